@@ -29,7 +29,8 @@ OFF = Rollout()
 
 app = Flask(__name__)
 cluster = folkmoot.sync.open(require_url=True)
-flags = cluster.map("flags", Rollout).cached(timeout=5)  # each worker loads it on first use
+# Each worker loads the view on first use. It survives `folkmoot resource delete flags`.
+flags = cluster.map("flags", Rollout).cached(timeout=5, follow=True)
 
 
 @app.get("/checkout/<int:user>")

@@ -35,7 +35,7 @@ BYTES = (1, 16, 64)
 PORTIONS: Bounds = {
     "core.replica.serving.output": {"RESUMED_MAX": FEW},
     "core.replica.serving.sessions": {"DISCONNECTED_MAX": FEW},
-    "core.replica.outstanding_commands": {"DECODED_BYTES_MAX": BYTES},
+    "core.replica.outstanding_commands": {"DECODED_BYTES_MAX": BYTES, "UNDER_WAY_COMMANDS": FEW},
     "core.replica.serving.read_queue": {"DECODED_BYTES_MAX": BYTES},
     "core.replica.routing": {"BATCH_ENTRIES_MAX": FEW},
     "core.replica.maintenance.state_comparison": {"STATE_BYTES_MAX": BYTES},
@@ -52,6 +52,7 @@ PORTIONS: Bounds = {
     "core.state.signature": {"_FITTING_MAX": (0, 1)},
     "primitives.base.grant_queue": {"WALKED_MAX": FEW},
     "primitives.base.grant_machine": {"GRANTED_MAX": FEW},
+    "primitives.watching.pacing": {"STEP_ITEMS": FEW},
     "primitives.watching.subscription": {"PAGE_MESSAGES": FEW},
     "primitives.messaging._topic_messages": {"PAGE_BYTES_MAX": BYTES},
     "primitives.maps.map_machine": {"PAGE_KEYS_MAX": FEW, "CLEAR_BYTES_MAX": BYTES},

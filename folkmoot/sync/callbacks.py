@@ -223,7 +223,7 @@ class Watchable:
         Args:
             function: A regular function. If it raises, the error is logged and it stays subscribed.
             *args: The arguments of `watch()`.
-            **options: The options of `watch()`, such as `initial`.
+            **options: The options of `watch()`, such as `initial` and `follow`.
 
         Returns:
             A handle that is already subscribed. Close it, or use it in a `with` block.

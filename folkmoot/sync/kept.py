@@ -10,7 +10,7 @@ from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.coordination import _ephemeral_entry, group, registry
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync
+from folkmoot.primitives.watching.watch import Resync
 from folkmoot.sync.proxy import ClusterBase, enter
 from folkmoot.sync.reader import Watch
 from folkmoot.sync.statement import watched
@@ -116,12 +116,12 @@ class Membership(Kept[group.Membership[V]], Generic[V]):
         """
         return self._cluster.run(lambda: self._async.send(value, to, **options))
 
-    def messages(self, *, buffer: int = BUFFER_EVENTS) -> Watch[group.GroupMessage | Resync[None]]:
+    def messages(self, *, buffer: int | None = None) -> Watch[group.GroupMessage | Resync[None]]:
         """Receive the messages sent to this member from the time the watch is entered.
 
         Args:
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
 
         Returns:
             A context manager and iterator of `GroupMessage` objects. A `Resync` means that messages

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar, cast
 
 import attrs
 
@@ -39,6 +39,20 @@ class Watch(Reader[_watch.Watch[C], C], Generic[C]):
     def revision(self) -> int:
         """The revision after which changes are delivered. 0 until the watch is entered."""
         return self._async.revision
+
+    def batches(self) -> Watch[list[C]]:
+        """Yield lists of events that never split a write or a transaction. Call it before entering.
+
+        A list has all events that have arrived, so it can hold several writes. Each list costs one
+        small read. Events that are unread when the resource is deleted are dropped.
+
+        Returns:
+            This watch. A `Resync` arrives in a list like any other event.
+        """
+        make: Callable[[], Any] = self._make
+        self._cluster.make(self._async.batches)
+        self._make = lambda: make().batches()
+        return cast("Watch[list[C]]", self)
 
     def on_change(self, function: Callable[[C], object]) -> Callback:
         """Pass each event to a function, instead of entering and reading this watch.

@@ -9,7 +9,9 @@ answer of a greater index, and before reads at their index.
 
 from __future__ import annotations
 
+import asyncio
 import itertools
+import sys
 from collections.abc import Awaitable, Callable
 from random import Random
 from types import SimpleNamespace
@@ -25,7 +27,18 @@ from folkmoot.core.session.events import LAST_EVENTS
 from folkmoot.core.session.requests import Ending, RequestTable
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import ConnectionState, Consistency
+from folkmoot.transport.backend import running_backend
 from tests.primitives.harness import Harness
+
+_TASKS = set()
+
+
+def _start_task(function):
+    if running_backend() == "trio":
+        sys.modules["trio"].lowlevel.spawn_system_task(function)
+    else:
+        _TASKS.add(task := asyncio.create_task(function()))
+        task.add_done_callback(_TASKS.remove)
 
 
 class FakeCall:
@@ -63,6 +76,7 @@ class FakeResource:
             config=ClientConfig(),
             limits=LimitsConfig(),
             check_process=lambda: None,
+            start_task=_start_task,
             check_alone=lambda what: None,
             describe_connection=lambda: "no connection",
         )

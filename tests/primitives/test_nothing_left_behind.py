@@ -120,6 +120,7 @@ def test_a_reader_that_is_behind_when_the_topic_is_deleted_gets_nothing_behind_t
             for number in range(7):
                 await topic.publish(number)
             await a.delete("t")
+            assert [(await anext(messages)).value for _ in range(4)] == [0, 1, 2, 3]
             with pytest.raises(folkmoot.ResourceDeleted):
                 await anext(messages)
 

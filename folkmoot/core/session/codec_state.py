@@ -32,6 +32,7 @@ class CodecState:
         "is_settled",
         "is_supported",
         "pending",
+        "predecessors",
         "record",
         "unchecked",
     )
@@ -55,6 +56,17 @@ class CodecState:
         """Whether writes need no claim: nothing is left to record, and changes arrive as events."""
         self.pending: Encoding | None = None
         """Set by encoding a value while unsettled, and taken by the next operation."""
+        self.predecessors: tuple[CodecState, ...] = ()
+        """Those of deleted resources whose readers have moved to this one."""
+
+    def succeed(self, deleted: CodecState) -> None:
+        """Make the proxies of a deleted resource decode with this one's codec."""
+        self.predecessors = (*dict.fromkeys((*self.predecessors, deleted, *deleted.predecessors)),)
+        self._update_predecessors()
+
+    def _update_predecessors(self) -> None:
+        for state in self.predecessors:
+            state.followed = self.followed
 
     def learn(self, record: object, index: int) -> None:
         """Note the record as of a log index."""
@@ -63,3 +75,4 @@ class CodecState:
         if index >= self.index:
             self.followed, self.index, self.hint = followed(record), index, ""
             self.record = record
+            self._update_predecessors()

@@ -34,7 +34,7 @@ from folkmoot.primitives.base.lease_claim import LeaseRequest, obtain_for_lease,
 from folkmoot.primitives.base.options import ReadOptions, time_to_live
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.watching.callbacks import Watchable
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.watching.watch import Resync, Watch
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -279,13 +279,16 @@ class Shared(Held, Watchable):
         """
         return await self._resource.command(SharedMachine.evict, token, timeout=timeout)
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[HeldChange]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[HeldChange]:
         """Watch the holders.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `Taken` and `Freed` events. A `Resync` replaces
@@ -296,7 +299,10 @@ class Shared(Held, Watchable):
             "freed": lambda fields, index: Freed(tuple(fields[0]), fields[1], index),
         }
         return self._watch(
-            *(SharedMachine.describe, changes, HeldDescription.of), initial=initial, buffer=buffer
+            *(SharedMachine.describe, changes, HeldDescription.of),
+            initial=initial,
+            buffer=buffer,
+            follow=follow,
         )
 
     async def describe(self, **options: Unpack[ReadOptions]) -> HeldDescription:

@@ -15,7 +15,7 @@ from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Consistency, Duration, seconds
 from folkmoot.primitives.base.options import Fence, ReadOptions, WriteOptions
 from folkmoot.primitives.watching.subscription_table import KEY
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, StateSource, Watch
+from folkmoot.primitives.watching.watch import StateSource, Watch
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -97,16 +97,17 @@ class Proxy:
         read: Callable[[Any], Any] = lambda answer: answer,
         *args: object,
         initial: bool = False,
-        buffer: int = BUFFER_EVENTS,
+        buffer: int | None = None,
+        follow: bool = False,
         key: str = "",
     ) -> Watch[C]:
         """Return a watch of what the machine tells, to all or to who watches a key: see
         `StateSource`.
         """
-        source = StateSource(self._resource, query, changes, read, *args)
+        source = StateSource(query, changes, read, *args)
         if key:
             source.filter = KEY, key
-        return Watch(self._resource, source, initial=initial, buffer=buffer)
+        return Watch(self._resource, source, initial=initial, buffer=buffer, follow=follow)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}>"

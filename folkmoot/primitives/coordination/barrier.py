@@ -20,7 +20,7 @@ from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.waiting import Waiting, Waits
 from folkmoot.primitives.coordination.barrier_machine import BarrierMachine, BarrierState
 from folkmoot.primitives.watching.callbacks import Watchable
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.watching.watch import Resync, Watch
 
 
 @attrs.frozen
@@ -122,13 +122,16 @@ class Barrier(Waiting, Watchable):
         found, _ = await self._read(BarrierMachine.describe, **options)
         return BarrierDescription.of(found)
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[BarrierChange]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[BarrierChange]:
         """Watch the number of waiters.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `Gathered` events. A `Resync` replaces missed
@@ -139,4 +142,4 @@ class Barrier(Waiting, Watchable):
             return Gathered(fields[0], fields[1], revision)
 
         source = BarrierMachine.describe, {"changed": gathered}, BarrierDescription.of
-        return self._watch(*source, initial=initial, buffer=buffer)
+        return self._watch(*source, initial=initial, buffer=buffer, follow=follow)

@@ -25,7 +25,7 @@ from folkmoot.primitives.coordination.double_barrier_machine import (
     DoubleBarrierState,
 )
 from folkmoot.primitives.watching.callbacks import Watchable
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.watching.watch import Resync, Watch
 from folkmoot.transport.backend import caller
 
 if TYPE_CHECKING:
@@ -187,14 +187,15 @@ class DoubleBarrier(Waiting, Watchable):
         return DoubleBarrierDescription.of(found)
 
     def watch(
-        self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
     ) -> Watch[DoubleBarrierChange]:
         """Watch the number of parties waiting and inside.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `Moved` events. A `Resync` replaces missed
@@ -205,7 +206,7 @@ class DoubleBarrier(Waiting, Watchable):
             return Moved(fields[0], fields[1], revision)
 
         source = DoubleBarrierMachine.describe, {"changed": moved}, DoubleBarrierDescription.of
-        return self._watch(*source, initial=initial, buffer=buffer)
+        return self._watch(*source, initial=initial, buffer=buffer, follow=follow)
 
     async def __aenter__(self) -> Self:
         await self.enter()

@@ -63,7 +63,7 @@ from folkmoot.primitives.coordination.election_machine import (
 )
 from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values
 from folkmoot.primitives.watching.callbacks import Watchable, check_callback
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.watching.watch import Resync, Watch
 from folkmoot.transport.backend import IN_CALLBACK
 
 if TYPE_CHECKING:
@@ -637,14 +637,15 @@ class Election(Proxy, Watchable, Generic[V]):
         return await self._order(ElectionMachine.evict, candidate, timeout)
 
     def watch(
-        self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
     ) -> Watch[ElectionChange[V]]:
         """Watch the leader. Iteration raises `ResourceDeleted` if the election is deleted.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `Elected`, `Proclaimed` and `Vacant` events. A
@@ -661,17 +662,18 @@ class Election(Proxy, Watchable, Generic[V]):
             "vacant": lambda fields, revision: Vacant(fields[0], fields[1], revision),
         }
         source = ElectionMachine.leader, changes, leader
-        return self._watch(*source, initial=initial, buffer=buffer)
+        return self._watch(*source, initial=initial, buffer=buffer, follow=follow)
 
     def watch_candidates(
-        self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
     ) -> Watch[CandidateChange[V]]:
         """Watch the queue of candidates.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `CandidateJoined` and `CandidateLeft` events. A
@@ -692,6 +694,7 @@ class Election(Proxy, Watchable, Generic[V]):
             *(ElectionMachine.describe, changes, candidates),
             initial=initial,
             buffer=buffer,
+            follow=follow,
             key=CANDIDATES,
         )
 

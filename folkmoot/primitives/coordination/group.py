@@ -26,13 +26,12 @@ from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values
 from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.subscription_table import KEY, Filter
 from folkmoot.primitives.watching.watch import (
-    BUFFER_EVENTS,
     Resync,
     Watch,
     WatchBacklog,
-    WatchEvent,
 )
 
 if TYPE_CHECKING:
@@ -80,12 +79,12 @@ class Membership(EphemeralEntry[V]):
         group: Group[V] = Group(self._resource)
         return await group.send(value, to, sender=self.name, **options)
 
-    def messages(self, *, buffer: int = BUFFER_EVENTS) -> Watch[GroupMessage | Resync[None]]:
+    def messages(self, *, buffer: int | None = None) -> Watch[GroupMessage | Resync[None]]:
         """Receive the messages sent to this member from the time the watch is entered.
 
         Args:
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
 
         Returns:
             An async context manager and iterator of `GroupMessage` objects. A `Resync` means that
@@ -213,20 +212,23 @@ class Group(Mapped[V], Watchable, Generic[V]):
         """
         return await self._map.describe(**options)
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[MapChange[V]]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[MapChange[V]]:
         """Watch members join, change and leave.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `Changed` and `Deleted` events, keyed by member
             name. `Changed.old` is `None` for a new member. A `Resync` replaces missed events; its
             snapshot is the full membership.
         """
-        return self._map.watch(initial=initial, buffer=buffer)
+        return self._map.watch(initial=initial, buffer=buffer, follow=follow)
 
 
 def _weight(name: str, key: str) -> bytes:
@@ -265,7 +267,7 @@ class _LeaseInbox(Watch[GroupMessage | Resync[None]]):
     """The messages to a member of a lease, which go to the clients that follow that lease."""
 
     def __init__(
-        self, resource: ResourceHandle, inbox: _Inbox, follower: LeaseFollower, buffer: int
+        self, resource: ResourceHandle, inbox: _Inbox, follower: LeaseFollower, buffer: int | None
     ) -> None:
         super().__init__(resource, inbox, buffer=buffer)
         self._follower = follower

@@ -19,7 +19,7 @@ from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.waiting import Waiting, Waits
 from folkmoot.primitives.coordination.latch_machine import LatchMachine, LatchState
 from folkmoot.primitives.watching.callbacks import Watchable
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.watching.watch import Resync, Watch
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -137,20 +137,23 @@ class Latch(Waiting, Watchable):
         found, _ = await self._read(LatchMachine.describe, **options)
         return _description(found)
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[LatchChange]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[LatchChange]:
         """Watch the count.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `CountedDown` events. A `Resync` replaces
             missed events; its snapshot is a `LatchDescription`.
         """
         source = LatchMachine.describe, {"changed": CountedDown}, _description
-        return self._watch(*source, initial=initial, buffer=buffer)
+        return self._watch(*source, initial=initial, buffer=buffer, follow=follow)
 
 
 def _description(found: LatchState) -> LatchDescription:

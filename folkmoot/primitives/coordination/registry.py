@@ -28,7 +28,8 @@ from folkmoot.primitives.maps.map_types import Range
 from folkmoot.primitives.maps.map_watch import MapChange, MapSource
 from folkmoot.primitives.maps.views import VIEW_BYTES, MapView
 from folkmoot.primitives.watching.callbacks import Watchable
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Watch, WatchEvent
+from folkmoot.primitives.watching.feed import WatchEvent
+from folkmoot.primitives.watching.watch import Watch
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -204,15 +205,21 @@ class Registry(Mapped[Instance], Watchable):
         return await self._map.describe(**options)
 
     def watch(
-        self, service: str = "", *, initial: bool = False, buffer: int = BUFFER_EVENTS
+        self,
+        service: str = "",
+        *,
+        initial: bool = False,
+        buffer: int | None = None,
+        follow: bool = False,
     ) -> Watch[MapChange[Instance]]:
         """Watch service instances.
 
         Args:
             service: The service name. An empty string watches all services.
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `Changed` and `Deleted` events, keyed by
@@ -220,13 +227,18 @@ class Registry(Mapped[Instance], Watchable):
             instances.
         """
         if not service:
-            return self._map.watch(initial=initial, buffer=buffer)
+            return self._map.watch(initial=initial, buffer=buffer, follow=follow)
         where = _Service(_prefix(service))
         source = MapSource(self._resource, where, self._map._values)  # noqa: SLF001 - of the kit
-        return _ServiceWatch(self._resource, source, initial=initial, buffer=buffer)
+        return _ServiceWatch(self._resource, source, initial=initial, buffer=buffer, follow=follow)
 
     def cached(
-        self, service: str = "", *, max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+        self,
+        service: str = "",
+        *,
+        max_bytes: int = VIEW_BYTES,
+        timeout: Duration | None = None,
+        follow: bool = False,
     ) -> MapView[Instance]:
         """Keep a live local copy of the instances, which is read without I/O.
 
@@ -235,12 +247,13 @@ class Registry(Mapped[Instance], Watchable):
             max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
                 that outgrows it becomes stale.
             timeout: Seconds allowed for the initial load. `None` means no limit.
+            follow: If the resource is deleted, keep the last contents until a new one exists.
 
         Returns:
             A read-only view to use in an `async with` block. It has the keys of `watch()`, and
             includes unhealthy instances.
         """
-        return MapView(self.watch(service), max_bytes, timeout)
+        return MapView(self.watch(service, follow=follow), max_bytes, timeout)
 
 
 class _Service(Range):

@@ -25,7 +25,7 @@ from folkmoot.primitives.base.settings import read_settings, write_settings
 from folkmoot.primitives.base.waiting import Waiting
 from folkmoot.primitives.data.counter_machine import INT_MAX, INT_MIN, CounterMachine
 from folkmoot.primitives.watching.callbacks import Watchable
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.watching.watch import Resync, Watch
 
 __all__ = [
     "Counted",
@@ -225,20 +225,25 @@ class Counter(Waiting, Watchable):
         )
         return Reading(*found)
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[CounterChange]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[CounterChange]:
         """Watch the value. Iteration raises `ResourceDeleted` if the counter is deleted.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `Counted` events. A `Resync` replaces missed
             events; its snapshot is the current value.
         """
         changes = {"changed": lambda payload, revision: Counted(payload[0], payload[1], revision)}
-        return self._watch(CounterMachine.get, changes, initial=initial, buffer=buffer)
+        return self._watch(
+            CounterMachine.get, changes, initial=initial, buffer=buffer, follow=follow
+        )
 
     async def configure(
         self, *, bounds: tuple[int | None, int | None] | None, timeout: Duration | None = None

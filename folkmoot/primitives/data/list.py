@@ -24,7 +24,7 @@ from folkmoot.primitives.data.list_machine import ListMachine
 from folkmoot.primitives.values.comparisons import expected_bytes
 from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values
 from folkmoot.primitives.watching.callbacks import Watchable
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.watching.watch import Resync, Watch
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -288,13 +288,16 @@ class List(Proxy, Watchable, Generic[V]):
         (_, length), _ = await self._read(ListMachine.slice, 0, 0, **options)
         return length
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[ListChange[V]]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[ListChange[V]]:
         """Watch the list.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `Inserted`, `Replaced` and `Removed` events. A
@@ -316,4 +319,4 @@ class List(Proxy, Watchable, Generic[V]):
             return [read("", one) for one in answer[0]]
 
         source = ListMachine.slice, changes, everything, 0, sys.maxsize
-        return self._watch(*source, initial=initial, buffer=buffer)
+        return self._watch(*source, initial=initial, buffer=buffer, follow=follow)

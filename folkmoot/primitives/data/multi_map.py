@@ -23,7 +23,8 @@ from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_types import plain_key
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.watching.callbacks import Watchable
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Watch
+from folkmoot.primitives.watching.pacing import each, slices, to_dict
+from folkmoot.primitives.watching.watch import Watch
 
 V = TypeVar("V")
 _BETWEEN = "\0"
@@ -181,7 +182,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
                 raise
         options["timeout"] = left.seconds()
         pairs = await self._map.keys(prefix=prefix, **options)
-        return list(dict.fromkeys(pair.partition(_BETWEEN)[0] for pair in pairs))
+        return list(await to_dict((pair.partition(_BETWEEN)[0], None) for pair in pairs))
 
     async def items(
         self, *, prefix: str = "", **options: Unpack[ReadOptions]
@@ -193,8 +194,13 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
         found: dict[str, list[V]] = {}
-        for pair, value in await self._map.items(prefix=prefix, **options):
-            found.setdefault(pair.partition(_BETWEEN)[0], []).append(value)
+
+        def add(pairs: list[tuple[str, V]]) -> None:
+            for pair, value in pairs:
+                found.setdefault(pair.partition(_BETWEEN)[0], []).append(value)
+
+        snapshot = await self._map.snapshot(prefix=prefix, **options)
+        await each(slices(snapshot.items.items()), add)
         return found
 
     async def size(self, **options: Unpack[ReadOptions]) -> int:
@@ -214,7 +220,12 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         return await self._map.describe(**options)
 
     def watch(
-        self, *, key: str | None = None, initial: bool = False, buffer: int = BUFFER_EVENTS
+        self,
+        *,
+        key: str | None = None,
+        initial: bool = False,
+        buffer: int | None = None,
+        follow: bool = False,
     ) -> Watch[MapChange[V]]:
         """Watch values being added and removed.
 
@@ -223,15 +234,16 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
         Args:
             key: The key to watch. `None` watches all keys.
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `Changed` and `Deleted` events. A `Resync`
             replaces missed events; its snapshot is a dict with keys of that form.
         """
         prefix = None if key is None else _checked(key) + _BETWEEN
-        return self._map.watch(prefix=prefix, initial=initial, buffer=buffer)
+        return self._map.watch(prefix=prefix, initial=initial, buffer=buffer, follow=follow)
 
     async def _distinct_keys(
         self, prefix: str, left: Deadline, options: ReadOptions

@@ -18,7 +18,7 @@ from folkmoot.primitives.maps.map_machine import KEEP
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.maps.views import VIEW_BYTES, SetView
 from folkmoot.primitives.watching.callbacks import Watchable
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Watch
+from folkmoot.primitives.watching.watch import Watch
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -173,24 +173,35 @@ class Set(Mapped[bytes], Watchable):
         return await self._map.describe(**options)
 
     def watch(
-        self, *, prefix: str | None = None, initial: bool = False, buffer: int = BUFFER_EVENTS
+        self,
+        *,
+        prefix: str | None = None,
+        initial: bool = False,
+        buffer: int | None = None,
+        follow: bool = False,
     ) -> Watch[MapChange[bytes]]:
         """Watch elements being added and removed.
 
         Args:
             prefix: Include only elements that start with this string.
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `Changed` and `Deleted` events whose `key` is
             the element. A `Resync` replaces missed events; its snapshot is a dict keyed by element.
         """
-        return self._map.watch(prefix=prefix, initial=initial, buffer=buffer)
+        return self._map.watch(prefix=prefix, initial=initial, buffer=buffer, follow=follow)
 
     def cached(
-        self, *, prefix: str = "", max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+        self,
+        *,
+        prefix: str = "",
+        max_bytes: int = VIEW_BYTES,
+        timeout: Duration | None = None,
+        follow: bool = False,
     ) -> SetView:
         """Keep a live local copy of the set, which is read without I/O.
 
@@ -199,8 +210,9 @@ class Set(Mapped[bytes], Watchable):
             max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
                 that outgrows it becomes stale.
             timeout: Seconds allowed for the initial load. `None` means no limit.
+            follow: If the resource is deleted, keep the last contents until a new one exists.
 
         Returns:
             A read-only view to use in an `async with` block.
         """
-        return SetView(self.watch(prefix=prefix), max_bytes, timeout)
+        return SetView(self.watch(prefix=prefix, follow=follow), max_bytes, timeout)

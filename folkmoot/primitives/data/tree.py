@@ -27,8 +27,9 @@ from folkmoot.primitives.maps.map_types import Entry, plain_key
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.values.encoding import Encoded
 from folkmoot.primitives.watching.callbacks import Watchable
+from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.subscription_table import EVERYTHING
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Watch, WatchBacklog, WatchEvent
+from folkmoot.primitives.watching.watch import Watch, WatchBacklog
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -257,22 +258,28 @@ class Tree(Mapped[V], Watchable, Generic[V]):
         return await self._map.describe(**options)
 
     def watch(
-        self, path: str = "", *, initial: bool = False, buffer: int = BUFFER_EVENTS
+        self,
+        path: str = "",
+        *,
+        initial: bool = False,
+        buffer: int | None = None,
+        follow: bool = False,
     ) -> Watch[MapChange[V]]:
         """Watch all descendants of a node.
 
         Args:
             path: The parent's path. An empty string means the root.
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `Changed` and `Deleted` events whose `key` is
             the path. A `Resync` replaces missed events; its snapshot is a dict keyed by path.
         """
         below = (_checked(path) if path else "") + "/"
-        return self._map.watch(prefix=below, initial=initial, buffer=buffer)
+        return self._map.watch(prefix=below, initial=initial, buffer=buffer, follow=follow)
 
 
 class _Children:
@@ -295,7 +302,7 @@ class _Children:
 
     async def present(self, since: int, backlog: WatchBacklog) -> list[str]:
         """Read the names at one index >= `since`."""
-        found, after = set[str](), ""
+        found, after = dict[str, None](), ""  # nearly in order, which makes sorting cheap
         while True:
             (names, after), since = await self._resource.query(
                 TreeMachine.children,
@@ -308,9 +315,11 @@ class _Children:
                     found.clear()
                     continue
                 parent, _, name = event.payload[0].rpartition("/")
-                if parent == self._path:
-                    (found.add if event.kind == "set" else found.discard)(name)
-            found.update(names)
+                if parent == self._path and event.kind == "set":
+                    found[name] = None
+                elif parent == self._path:
+                    found.pop(name, None)
+            found.update(dict.fromkeys(names))
             if not after:
                 return sorted(found)
 

@@ -18,7 +18,7 @@ from folkmoot.primitives.maps.map_types import Entry
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.maps.views import VIEW_BYTES, ValueView
 from folkmoot.primitives.watching.callbacks import Watchable
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Watch
+from folkmoot.primitives.watching.watch import Watch
 
 V = TypeVar("V")
 
@@ -224,23 +224,26 @@ class Value(Mapped[V], Watchable, Generic[V]):
         """
         return await self._map.describe(**options)
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[MapChange[V]]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[MapChange[V]]:
         """Watch the value.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `Changed` and `Deleted` events with an empty
             `key`. A `Resync` replaces missed events; its snapshot is `{"": value}`, or `{}` if the
             value is unset.
         """
-        return self._map.watch(key="", initial=initial, buffer=buffer)
+        return self._map.watch(key="", initial=initial, buffer=buffer, follow=follow)
 
     def cached(
-        self, *, max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+        self, *, max_bytes: int = VIEW_BYTES, timeout: Duration | None = None, follow: bool = False
     ) -> ValueView[V]:
         """Keep a live local copy of the value, which is read without I/O.
 
@@ -248,8 +251,9 @@ class Value(Mapped[V], Watchable, Generic[V]):
             max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
                 that outgrows it becomes stale.
             timeout: Seconds allowed for the initial load. `None` means no limit.
+            follow: If the resource is deleted, keep the last contents until a new one exists.
 
         Returns:
             A read-only view to use in an `async with` block.
         """
-        return ValueView(self.watch(), max_bytes, timeout)
+        return ValueView(self.watch(follow=follow), max_bytes, timeout)

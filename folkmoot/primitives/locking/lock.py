@@ -33,7 +33,7 @@ from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.settings import read_settings, write_settings
 from folkmoot.primitives.locking.lock_machine import LockMachine, LockState
 from folkmoot.primitives.watching.callbacks import Watchable
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Watch
+from folkmoot.primitives.watching.watch import Resync, Watch
 
 
 @attrs.frozen
@@ -240,13 +240,16 @@ class Lock(Entered, Watchable):
         broken = await self._resource.command(LockMachine.break_lock, token, timeout=timeout)
         return broken or None
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[LockChange]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[LockChange]:
         """Watch the lock's holder. Iteration raises `ResourceDeleted` if the lock is deleted.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `Granted`, `Released` and `Lost` events. A
@@ -254,7 +257,7 @@ class Lock(Entered, Watchable):
         """
         changes = {"granted": _granted, "freed": _freed}
         source = LockMachine.describe, changes, _description
-        return self._watch(*source, initial=initial, buffer=buffer)
+        return self._watch(*source, initial=initial, buffer=buffer, follow=follow)
 
     async def peek(self, **options: Unpack[ReadOptions]) -> str | None:
         """Look up the first waiter.

@@ -21,7 +21,9 @@ from folkmoot.primitives.maps.map_listing import (
 )
 from folkmoot.primitives.maps.map_machine import PAGE_BYTES_MAX, PAGE_KEYS_MAX, MapMachine
 from folkmoot.primitives.maps.map_types import Range
-from folkmoot.primitives.watching.watch import WatchBacklog, WatchEvent
+from folkmoot.primitives.watching.feed import WatchEvent
+from folkmoot.primitives.watching.pacing import each, slices
+from folkmoot.primitives.watching.watch import WatchBacklog
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -41,10 +43,9 @@ class EntryListing(Listing):
 
     async def present(self, since: int, backlog: WatchBacklog) -> dict[str, Row]:
         """Read the values and versions at one index >= `since`."""
-        rows, index = await read_pages(
-            self._read_page, _row_of, self._where, since, backlog, self._limit
-        )
-        await self._fill_ttls(rows, index)
+        found = await read_pages(self._read_page, _row_of, self._where, since, backlog, self._limit)
+        rows = await found.as_dict()
+        await self._fill_ttls(rows, found.revision)
         return rows
 
     async def _read_page(self, start: str, since: int) -> Page[Row]:
@@ -57,7 +58,10 @@ class EntryListing(Listing):
 
     async def _fill_ttls(self, rows: dict[str, Row], since: int) -> None:
         """Read the TTLs of the keys that were set during the listing. Events do not carry them."""
-        unknown = [key for key, row in rows.items() if row[2] == _UNKNOWN_TTL]
+        unknown: list[str] = []
+        await each(
+            slices(rows), lambda keys: unknown.extend(k for k in keys if rows[k][2] == _UNKNOWN_TTL)
+        )
         limits = self._resource.client.limits
         count = max(1, min(PAGE_KEYS_MAX, limits.frame_bytes_max // 2 // limits.key_bytes_max))
         for at in range(0, len(unknown), count):
@@ -83,7 +87,7 @@ class KeyListing(Listing):
         self._keys = sorted(set(keys))
         self._count = max(1, len(self._keys) // 2)
 
-    async def present(self, since: int, backlog: WatchBacklog) -> Found:
+    async def present(self, since: int, backlog: WatchBacklog) -> Found[bytes]:
         """Read the keys that exist at one index >= `since`."""
         return await read_pages(self._read_page, new_value, set(self._keys), since, backlog)
 

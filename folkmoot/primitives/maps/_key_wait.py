@@ -9,8 +9,9 @@ from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline
 from folkmoot.core.types import Duration
 from folkmoot.primitives.maps.map_listing import EVENTS, new_value, read_after
 from folkmoot.primitives.maps.map_machine import MapMachine
+from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.subscription_table import KEY, Filter
-from folkmoot.primitives.watching.watch import Watch, WatchBacklog, WatchEvent
+from folkmoot.primitives.watching.watch import Watch, WatchBacklog
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle

@@ -82,7 +82,8 @@ from folkmoot.primitives.maps.views import VIEW_BYTES, MapView
 from folkmoot.primitives.values.comparisons import expected_bytes
 from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values
 from folkmoot.primitives.watching.callbacks import Watchable
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS, Resync, Source, Watch
+from folkmoot.primitives.watching.pacing import to_dict, to_list
+from folkmoot.primitives.watching.watch import Resync, Source, Watch
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -677,13 +678,13 @@ class Map(Proxy, Watchable, Generic[V]):
         try:
             found, _ = await self._read(MapMachine.get_many, plain, **options)
         except LimitExceeded:
-            stored, _ = await self._read_pages(KeyListing(self._resource, plain), left)
-            found = [*map(stored.get, plain)]
-        return {
-            key: self._values.decode_among(key, data)
+            stored = await self._read_pages(KeyListing(self._resource, plain), left)
+            found = [*map((await stored.as_dict()).get, plain)]
+        return await to_dict(
+            (key, self._values.decode_among(key, data))
             for key, data in zip(wanted, found, strict=True)
             if data is not None
-        }
+        )
 
     async def wait_for(
         self, key: str, *, equals: V | _Unset = _UNSET, timeout: Duration | None = None
@@ -770,8 +771,8 @@ class Map(Proxy, Watchable, Generic[V]):
             Overloaded: The listing spans many pages and changes too quickly to complete.
         """
         where = Range(prefix, start, stop)
-        found, _ = await self._list(where, limit, with_values=False, **options)
-        return list(found)
+        found = await self._list(where, limit, with_values=False, **options)
+        return await found.keys()
 
     async def values(
         self,
@@ -795,7 +796,7 @@ class Map(Proxy, Watchable, Generic[V]):
             Overloaded: The listing spans many pages and changes too quickly to complete.
         """
         found = await self.snapshot(prefix=prefix, start=start, stop=stop, limit=limit, **options)
-        return list(found.items.values())
+        return await to_list(found.items.values())
 
     async def items(
         self,
@@ -819,7 +820,7 @@ class Map(Proxy, Watchable, Generic[V]):
             Overloaded: The listing spans many pages and changes too quickly to complete.
         """
         found = await self.snapshot(prefix=prefix, start=start, stop=stop, limit=limit, **options)
-        return list(found.items.items())
+        return await to_list(found.items.items())
 
     async def snapshot(
         self,
@@ -843,9 +844,8 @@ class Map(Proxy, Watchable, Generic[V]):
             Overloaded: The listing spans many pages and changes too quickly to complete.
         """
         where = Range(prefix, start, stop)
-        found, revision = await self._list(where, limit, with_values=True, **options)
-        values = {key: self._values.decode_among(key, data) for key, data in found.items()}
-        return MapSnapshot(values, revision)
+        found = await self._list(where, limit, with_values=True, **options)
+        return MapSnapshot(await found.decoded(self._values.decode_among, where), found.revision)
 
     async def entries(
         self,
@@ -876,7 +876,7 @@ class Map(Proxy, Watchable, Generic[V]):
             return page.items
         with needing_entry_pages(self):
             rows = await self._read_pages(EntryListing(self._resource, where, limit), left)
-        return self._entries(rows.items())
+        return await self._entries(rows.items())
 
     async def entry_page(
         self,
@@ -929,7 +929,8 @@ class Map(Proxy, Watchable, Generic[V]):
         key: str | None = None,
         prefix: str | None = None,
         initial: bool = False,
-        buffer: int = BUFFER_EVENTS,
+        buffer: int | None = None,
+        follow: bool = False,
     ) -> Watch[MapChange[V]]:
         """Watch for changes. Iteration raises `ResourceDeleted` if the map is deleted.
 
@@ -937,8 +938,9 @@ class Map(Proxy, Watchable, Generic[V]):
             key: Watch only this key.
             prefix: Include only keys that start with this string.
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             An async context manager and iterator of `Changed` and `Deleted` events. A `Resync`
@@ -951,10 +953,15 @@ class Map(Proxy, Watchable, Generic[V]):
             raise UsageError(f"{self!r}: watch a key or a prefix, not both")
         where = Range(self._key(prefix or "")) if key is None else Range.of_key(self._key(key))
         source = MapSource(self._resource, where, self._values)
-        return Watch(self._resource, source, initial=initial, buffer=buffer)
+        return Watch(self._resource, source, initial=initial, buffer=buffer, follow=follow)
 
     def cached(
-        self, *, prefix: str = "", max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+        self,
+        *,
+        prefix: str = "",
+        max_bytes: int = VIEW_BYTES,
+        timeout: Duration | None = None,
+        follow: bool = False,
     ) -> MapView[V]:
         """Keep a live local copy of the map, which is read without I/O.
 
@@ -963,11 +970,12 @@ class Map(Proxy, Watchable, Generic[V]):
             max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
                 that outgrows it becomes stale.
             timeout: Seconds allowed for the initial load. `None` means no limit.
+            follow: If the resource is deleted, keep the last contents until a new one exists.
 
         Returns:
             A read-only view to use in an `async with` block.
         """
-        return MapView(self.watch(prefix=prefix), max_bytes, timeout)
+        return MapView(self.watch(prefix=prefix, follow=follow), max_bytes, timeout)
 
     def __repr__(self) -> str:
         kind = self._resource.type_name.replace("_", " ").title().replace(" ", "")
@@ -1025,7 +1033,7 @@ class Map(Proxy, Watchable, Generic[V]):
 
     async def _list(
         self, where: Range, limit: int | None, with_values: bool, **options: Unpack[ReadOptions]
-    ) -> Found:
+    ) -> Found[bytes]:
         """Read a range: by one query if one page will do, else as a watch reads it."""
         if limit is not None:
             limit = integer(limit, "limit", 1)
@@ -1033,9 +1041,10 @@ class Map(Proxy, Watchable, Generic[V]):
         page = (where.prefix, where.start, where.stop, limit or PAGE_KEYS_MAX, with_values)
         (keys, values, more), revision = await self._read(MapMachine.page, *page, **options)
         if not more or len(keys) == limit:
-            return dict(zip(keys, values or repeat(b""), strict=False)), revision
-        listing = MapListing(self._resource, where, with_values=with_values, limit=limit)
-        return await self._read_pages(listing, left)
+            found = Found[bytes]()
+            found.add_page(zip(keys, values or repeat(b""), strict=False), revision)
+            return found
+        return await self._read_pages(MapListing(where, with_values=with_values, limit=limit), left)
 
     async def _read_pages(self, listing: Source[D], left: Deadline) -> D:
         with left.limit(f"{self!r} was not listed within the timeout", self._client):
@@ -1050,11 +1059,12 @@ class Map(Proxy, Watchable, Generic[V]):
         with needing_entry_pages(self):
             page, revision = await self._read(MapMachine.folkmoot_entry_page, *args, **options)
         keys, rows, more = page
-        entries = self._entries(zip(keys, rows, strict=True))
+        entries = await self._entries(zip(keys, rows, strict=True))
         return MapPage(entries, revision, next_start(keys, more))
 
-    def _entries(self, rows: Iterable[tuple[str, Row]]) -> dict[str, Entry[V]]:
-        return {key: _entry(self._values.decode_among(key, row[0]), row) for key, row in rows}
+    async def _entries(self, rows: Iterable[tuple[str, Row]]) -> dict[str, Entry[V]]:
+        decode = self._values.decode_among
+        return await to_dict((key, _entry(decode(key, row[0]), row)) for key, row in rows)
 
     def _key(self, key: str) -> str:
         bytes_max = self._client.limits.key_bytes_max

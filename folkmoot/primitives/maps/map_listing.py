@@ -17,21 +17,25 @@ So after the last page it is the whole range, at the index of that page.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Set
-from itertools import repeat
-from typing import TYPE_CHECKING, NoReturn, TypeVar, TypeVarTuple
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Set
+from itertools import islice, repeat
+from typing import TYPE_CHECKING, Generic, NoReturn, TypeVar, TypeVarTuple
 
 from folkmoot.core.types import Consistency
 from folkmoot.primitives.maps.map_machine import PAGE_KEYS_MAX, MapMachine
 from folkmoot.primitives.maps.map_types import Range
+from folkmoot.primitives.watching.feed import WatchEvent
+from folkmoot.primitives.watching.pacing import each, slices
 from folkmoot.primitives.watching.subscription_table import EVERYTHING
-from folkmoot.primitives.watching.watch import WatchBacklog, WatchEvent
+from folkmoot.primitives.watching.watch import WatchBacklog
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
     from folkmoot.core.client.resource import Operation
 
 T = TypeVar("T")
+V = TypeVar("V")
 Args = TypeVarTuple("Args")
 
 EVENTS: Mapping[str, bool] = {
@@ -56,42 +60,108 @@ class Listing:
 class MapListing(Listing):
     """A range of a map, to be read once: with or without values, not beyond `limit` keys."""
 
-    def __init__(
-        self, resource: ResourceHandle, where: Range, *, with_values: bool, limit: int | None
-    ) -> None:
-        self._resource = resource
+    def __init__(self, where: Range, *, with_values: bool, limit: int | None) -> None:
         self._where = where
         self._with_values = with_values
         self._limit = limit
 
-    async def present(self, since: int, backlog: WatchBacklog) -> Found:
+    async def present(self, since: int, backlog: WatchBacklog) -> Found[bytes]:
         """Read the range at one index >= `since`."""
-        return await read_range(
-            self._resource, self._where, since, backlog, self._with_values, self._limit
-        )
+        return await read_range(self._where, since, backlog, self._with_values, self._limit)
 
 
-Found = tuple[dict[str, bytes], int]
-"""Keys in order with their values (b"" where they were not asked for), and the index of that."""
+class Found(Generic[T]):
+    """The items of a listing at one revision. It can be consumed once.
+
+    They are kept in small dicts with ascending, disjoint keys, so that no step has to sort, decode
+    or free them all.
+    """
+
+    def __init__(self, limit: int | None = None) -> None:
+        self.revision = 0
+        self.count = 0
+        self._limit = limit
+        self._parts: list[dict[str, T]] = [{}]
+        self._starts = [""]
+        self._unsorted: set[int] = set()
+
+    def add_page(self, items: Iterable[tuple[str, T]], revision: int) -> None:
+        """Append items whose keys follow all others."""
+        for part in slices(items):
+            self._starts.append(part[0][0])
+            self._parts.append(dict(part))
+            self.count += len(part)
+        self.revision = revision
+
+    def put(self, key: str, item: T) -> None:
+        """Add or replace an item."""
+        number = bisect_right(self._starts, key) - 1
+        if key not in self._parts[number]:
+            self.count += 1
+            self._unsorted.add(number)
+        self._parts[number][key] = item
+
+    def remove(self, key: str) -> None:
+        """Remove an item, if it exists."""
+        part = self._parts[bisect_right(self._starts, key) - 1]
+        self.count -= key in part
+        part.pop(key, None)
+
+    def clear(self) -> None:
+        """Remove all items."""
+        self.count, self._parts, self._starts = 0, [{}], [""]
+
+    def parts(self) -> Iterator[dict[str, T]]:
+        """Remove and yield the items in key order, up to the limit."""
+        left = self.count if self._limit is None else self._limit
+        for number, part in enumerate(self._parts):
+            self._parts[number] = {}
+            items = dict(sorted(part.items())) if number in self._unsorted else part
+            if items and left > 0:
+                yield items if len(items) <= left else dict(islice(items.items(), left))
+            left -= len(items)
+
+    async def keys(self) -> list[str]:
+        """Return the keys."""
+        keys: list[str] = []
+        await each(self.parts(), keys.extend)
+        return keys
+
+    async def decoded(self, decode: Callable[[str, T], V], where: Range) -> dict[str, V]:
+        """Return the decoded items. A subclass of `Range` can exclude keys that a page has."""
+        values: dict[str, V] = {}
+
+        def add(part: dict[str, T]) -> None:
+            values.update({key: decode(key, item) for key, item in part.items() if key in where})
+
+        await each(self.parts(), add)
+        return values
+
+    async def as_dict(self) -> dict[str, T]:
+        """Return the items as they are."""
+        items: dict[str, T] = {}
+        await each(self.parts(), items.update)
+        return items
+
+
 Page = tuple[Iterable[tuple[str, T]], str | None, int]
 """The items of a page, the start of the next page if there is one, and the index of the read."""
 
 
 async def read_range(
-    resource: ResourceHandle,
     where: Range,
     since: int,
     backlog: WatchBacklog,
     with_values: bool = True,
     limit: int | None = None,
     on_page: Callable[[list[str], list[bytes]], None] | None = None,
-) -> Found:
+) -> Found[bytes]:
     """Read a range at one index >= `since`."""
 
     async def read_page(start: str, since: int) -> Page[bytes]:
         args = where.prefix, max(start, where.start), where.stop, limit or PAGE_KEYS_MAX
         (keys, values, more), index = await read_after(
-            resource, since, MapMachine.page, *args, with_values
+            backlog.resource, since, MapMachine.page, *args, with_values
         )
         if on_page is not None:
             on_page(keys, values or [])
@@ -107,27 +177,27 @@ async def read_pages(
     since: int,
     backlog: WatchBacklog,
     limit: int | None = None,
-) -> tuple[dict[str, T], int]:
+) -> Found[T]:
     """Read the selected keys at one index >= `since`, as the module's docstring explains.
 
     `read_page` takes the first key and the oldest acceptable index. `item_of` returns the item
     for a "set" event.
     """
-    found, boundary = backlog.progress or (dict[str, T](), "")
-    while boundary is not None and (limit is None or len(found) < limit):
+    found = Found[T](limit)
+    boundary: str | None = ""
+    while boundary is not None and (limit is None or found.count < limit):
         items, following, since = await read_page(boundary, since)
         for event in backlog.take_until(since):
             if event.kind == "cleared":
                 found.clear()
             elif (key := event.payload[0]) < boundary and key in selected:
                 if event.kind == "set":
-                    found[key] = item_of(event)
+                    found.put(key, item_of(event))
                 else:
-                    found.pop(key, None)
-        found.update(items)
-        backlog.progress = found, following
+                    found.remove(key)
+        found.add_page(items, since)
         boundary = following
-    return {key: found[key] for key in sorted(found)[:limit]}, since
+    return found
 
 
 def read_after(

@@ -13,8 +13,9 @@ from folkmoot.core.errors import TooLarge
 from folkmoot.primitives.maps.map_listing import EVENTS, read_range
 from folkmoot.primitives.maps.map_types import Changed, Deleted, Range
 from folkmoot.primitives.values.encoding import Values
+from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.subscription_table import PREFIX, PREFIX_LENGTH_MAX
-from folkmoot.primitives.watching.watch import Resync, WatchBacklog, WatchEvent
+from folkmoot.primitives.watching.watch import Resync, WatchBacklog
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -54,8 +55,5 @@ class MapSource(Generic[V]):
 
     async def present(self, since: int, backlog: WatchBacklog) -> MapChange[V]:
         """Read the range at one index >= `since`."""
-        found, revision = await read_range(self.resource, self.where, since, backlog)
-        read = self.values.decode_among
-        # A range may leave out keys that a page has: see `registry.py`.
-        values = {key: read(key, value) for key, value in found.items() if key in self.where}
-        return Resync(values, revision)
+        found = await read_range(self.where, since, backlog)
+        return Resync(await found.decoded(self.values.decode_among, self.where), found.revision)

@@ -22,11 +22,15 @@ D = TypeVar("D")
 
 
 class Encoded:
-    """A value that is unread, mutable or undecodable."""
+    """A value that is unread, mutable or undecodable.
+
+    Unread values that were loaded together share one instance, whose data is a dict. An object for
+    each key would make the garbage collector pause for long while a large view loads.
+    """
 
     __slots__ = ("_copy", "_data", "_values")
 
-    def __init__(self, data: bytes, values: Values[Any]) -> None:
+    def __init__(self, data: bytes | dict[str, bytes], values: Values[Any]) -> None:
         self._data, self._values = data, values
         self._copy: Callable[[], Any] | None = None
 
@@ -34,6 +38,9 @@ class Encoded:
         """Decode it, and store the result in `items` if readers can share it."""
         if self._copy is not None:
             return self._copy()
+        if isinstance(self._data, dict):
+            items[key] = own = Encoded(self._data[key], self._values)
+            return own.read(items, key)
         value = self._values.decode(key, self._data)
         if is_immutable(value):
             items[key] = value
@@ -48,7 +55,8 @@ class Encoded:
         try:
             return self.read(items, key)
         except DecodeError:
-            return self._values.decode_among(key, self._data)
+            data = self._data
+            return self._values.decode_among(key, data[key] if isinstance(data, dict) else data)
 
 
 @attrs.frozen

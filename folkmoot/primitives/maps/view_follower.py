@@ -1,16 +1,13 @@
 """Keeps a local copy of a range of a map current, from a watch.
 
-A transaction's commands have separate revisions, and their events can arrive in separate frames
-with nothing to mark the last. A read, however, never falls inside a transaction, and its response
-follows all earlier events. So each burst of events is confirmed with one small read, and the copy
-advances only to the revisions of reads.
+The copy advances by batches of events, which never end inside a transaction.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import anyio
 
@@ -23,8 +20,13 @@ from folkmoot.primitives.maps.map_listing import read_range
 from folkmoot.primitives.maps.map_watch import MapSource
 from folkmoot.primitives.maps.view_contents import Deferred, Encoded, State
 from folkmoot.primitives.watching.callbacks import CLOSED, client_failure, next_item
-from folkmoot.primitives.watching.watch import BatchWatch, Watch, WatchBacklog, WatchEvent
+from folkmoot.primitives.watching.feed import WatchEvent
+from folkmoot.primitives.watching.pacing import each, slices
+from folkmoot.primitives.watching.watch import StateWatch, Watch, WatchBacklog
 from folkmoot.transport.shelter import shelter_task
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
 
 _ENTRY_BYTES = 250
 """The approximate memory of an entry, apart from its key and encoded value."""
@@ -68,21 +70,38 @@ class _Copy:
             self._check(loaded)
 
         self.clear()
-        found, revision = await read_range(
-            source.resource, source.where, since, backlog, on_page=count
-        )
-        for key, data in found.items():
-            self._set(key, data)
+        found = await read_range(source.where, since, backlog, on_page=count)
+        await self._load(part.items() for part in found.parts())
+        self._check(self._bytes)
+        return State(self._items, found.revision)
+
+    async def apply(self, events: list[WatchEvent], revision: int) -> State:
+        if self.has_new_codec:
+            stored = self._data
+            self.clear()
+            await self._load(slices(stored.items()))
+        elif events:
+            self._items = self._items.copy()
+        await each(slices(events), self._apply_all)
         self._check(self._bytes)
         return State(self._items, revision)
 
-    def apply(self, events: list[WatchEvent], revision: int) -> State:
-        if self.has_new_codec:
-            values = self._source.values
-            self._items = {key: Encoded(data, values) for key, data in self._data.items()}
-            self._codec = values.name
-        elif events:
-            self._items = self._items.copy()
+    async def _load(self, parts: Iterable[Iterable[tuple[str, bytes]]]) -> None:
+        """Fill an empty copy, one dict after the other, so that no step has to enlarge both."""
+        loaded: list[dict[str, bytes]] = []
+
+        def add_data(items: Iterable[tuple[str, bytes]]) -> None:
+            loaded.append(part := {key: data for key, data in items if key in self._source.where})
+            self._bytes += sum(map(_size, part, part.values()))
+            self._data.update(part)
+
+        def add_items(part: dict[str, bytes]) -> None:
+            self._items.update(dict.fromkeys(part, Encoded(part, self._source.values)))
+
+        await each(parts, add_data)
+        await each(loaded, add_items)
+
+    def _apply_all(self, events: list[WatchEvent]) -> None:
         for event in events:
             if event.kind == "cleared":
                 self.clear()
@@ -90,8 +109,6 @@ class _Copy:
                 self._set(*event.payload[:2])
             else:
                 self._remove(event.payload[0])
-        self._check(self._bytes)
-        return State(self._items, revision)
 
     def _set(self, key: str, data: bytes) -> None:
         if key in self._source.where:
@@ -112,6 +129,35 @@ class _Copy:
             )
 
 
+class _Followers:
+    """Tells a resource's views of state changes. Each listener is called for every event, so the
+    views share this one.
+    """
+
+    def __init__(self, resource: ResourceHandle) -> None:
+        self.resource = resource
+        self._members: dict[Follower, None] = {}
+
+    @classmethod
+    def join(cls, resource: ResourceHandle, follower: Follower) -> _Followers:
+        found = next((one for one in resource.listeners if isinstance(one, cls)), cls(resource))
+        found._members[follower] = None  # noqa: SLF001 - of this class
+        resource.listen(found)
+        return found
+
+    def leave(self, follower: Follower) -> None:
+        del self._members[follower]
+        if not self._members:
+            self.resource.unlisten(self)
+
+    def on_state(self, state: ConnectionState, cause: str) -> None:
+        for follower in self._members:
+            follower.on_state(state, cause)
+
+    def on_event(self, index: int, kind: str, payload: object) -> None:
+        pass
+
+
 class Follower:
     """The task behind a view. Its attributes and properties can be read from any thread."""
 
@@ -122,7 +168,8 @@ class Follower:
         self._resource, self._client = source.resource, source.resource.client
         self._copy = _Copy(source, integer(max_bytes, "max_bytes", 1))
         self._timeout = None if timeout is None else seconds(timeout)
-        self._watch = BatchWatch(self._resource, self._copy, self._copy.apply)
+        self._watch = StateWatch(watch, self._copy, self._copy.apply)
+        self._group: _Followers | None = None
         self._is_current = self._is_closed = False
         self._changed: anyio.Event | None = None
         self.state: State | Deferred = Deferred(self._raise_unavailable)
@@ -156,7 +203,6 @@ class Follower:
         except BaseException:
             self.close()
             raise
-        self._resource.listen(self)
         self._update(state, None)
 
     def close(self, error: Exception | None = None) -> None:
@@ -165,7 +211,6 @@ class Follower:
             self._is_closed = True
             self._watch.close()
             self._copy.clear()
-            self._resource.unlisten(self)
             self._update(Deferred(self._raise_unavailable), error)
 
     async def wait_for(self, revision: int | None, timeout: Duration | None) -> None:
@@ -229,12 +274,20 @@ class Follower:
         self._update(self.state, error)
 
     def _update(self, state: State | Deferred, error: Exception | None) -> None:
+        self._listen(None if self._is_closed else self._watch.resource)
         self.state, self.error = state, error
         self.publish(state)
         self._is_current = error is None and not self._is_closed
         changed, self._changed = self._changed, None
         if changed is not None:
             changed.set()
+
+    def _listen(self, resource: ResourceHandle | None) -> None:
+        if self._group is not None and self._group.resource is not resource:
+            self._group.leave(self)
+            self._group = None
+        if self._group is None and resource is not None:
+            self._group = _Followers.join(resource, self)
 
     def _raise_unavailable(self) -> NoReturn:
         if self.error is not None:

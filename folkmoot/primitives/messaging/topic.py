@@ -53,7 +53,7 @@ from folkmoot.primitives.base.settings import read_settings, requires_upgrade, w
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values
 from folkmoot.primitives.watching.callbacks import Callback
-from folkmoot.primitives.watching.subscription import BUFFER_MESSAGES, Gap, Subscription
+from folkmoot.primitives.watching.subscription import Gap, Subscription
 from folkmoot.primitives.watching.watch import Asking, Resync
 from folkmoot.transport.backend import running_task
 
@@ -198,27 +198,31 @@ class Topic(Proxy, Generic[V]):
         self._revision = max(self._revision, revision)
         return revision
 
-    def subscribe(self, *, since: int | None = None, buffer: int = BUFFER_MESSAGES) -> Messages[V]:
+    def subscribe(
+        self, *, since: int | None = None, buffer: int | None = None, follow: bool = False
+    ) -> Messages[V]:
         """Subscribe to messages: `async with topic.subscribe() as messages`.
 
         Args:
             since: Start after this revision. 0 starts with the oldest retained message, and `None`
                 with the next one published.
-            buffer: Maximum number of buffered messages. A slower reader catches up from the
-                retained messages.
+            buffer: Maximum number of buffered messages. `None` allows 64 MiB. A slower reader
+                catches up from the retained messages.
+            follow: If the topic is deleted, wait for a new one and continue with its messages.
 
         Returns:
             An async context manager and iterator of `Message` objects. A `Resync` whose snapshot is
             a `Gap` reports messages that are no longer retained.
         """
-        return Messages(self._resource, self._make, since, buffer)
+        return Messages(self._resource, self._make, since, buffer, follow)
 
     def on_message(
         self,
         function: Callable[[TopicItem[V]], object],
         *,
         since: int | None = None,
-        buffer: int = BUFFER_MESSAGES,
+        buffer: int | None = None,
+        follow: bool = False,
     ) -> Callback:
         """Call a function with each item of `subscribe()`, one at a time.
 
@@ -227,12 +231,14 @@ class Topic(Proxy, Generic[V]):
                 error is logged and it stays subscribed.
             since: Start after this revision. 0 starts with the oldest retained message, and `None`
                 with the next one published.
-            buffer: Maximum number of buffered messages.
+            buffer: Maximum number of buffered messages. `None` allows 64 MiB.
+            follow: If the topic is deleted, wait for a new one and continue with its messages.
 
         Returns:
             A handle to close, or to use in an `async with` block.
         """
-        return Callback(self._client, self.subscribe(since=since, buffer=buffer), function)
+        messages = self.subscribe(since=since, buffer=buffer, follow=follow)
+        return Callback(self._client, messages, function)
 
     def cursor(
         self,
@@ -240,7 +246,7 @@ class Topic(Proxy, Generic[V]):
         *,
         since: int | None = None,
         auto_ack: bool = True,
-        buffer: int = BUFFER_MESSAGES,
+        buffer: int | None = None,
     ) -> Consumer[V]:
         """Read from a durable cursor: `async with topic.cursor("billing") as messages`.
 
@@ -253,8 +259,8 @@ class Topic(Proxy, Generic[V]):
                 message, and `None` with the next one published.
             auto_ack: Acknowledge each message when the next is requested. If false, call
                 `message.ack()`.
-            buffer: Maximum number of buffered messages. A slower reader catches up from the
-                retained messages.
+            buffer: Maximum number of buffered messages. `None` allows 64 MiB. A slower reader
+                catches up from the retained messages.
 
         Returns:
             An async context manager and iterator of `Delivery` objects. A `Resync` whose snapshot
@@ -381,9 +387,10 @@ class Messages(Generic[V]):
         resource: ResourceHandle,
         make: Callable[[int, int, bytes], Message[V]],
         since: int | None,
-        buffer: int,
+        buffer: int | None,
+        follow: bool = False,
     ) -> None:
-        self._reader = Subscription(resource, make, since, buffer)
+        self._reader = Subscription(resource, make, since, buffer, follow=follow)
 
     @property
     def revision(self) -> int:

@@ -2,7 +2,8 @@
 
 `Subscriptions` indexes subscribers by key filter. In the client, a `Feed` passes each event to the
 matching `Watch` objects. Buffers are bounded: a reader that falls behind catches up from the
-servers or is told of the gap.
+servers, in a background `Fetch`, or is told of the gap. Work that grows with the data runs in steps
+(`pacing.py`).
 
 Within `primitives`, it may import `base`, `values` and the topic's machine.
 """

@@ -34,6 +34,7 @@ CLOSED = (ClosedError, SessionClosed, StopAsyncIteration)
 _PERMANENT = (*CLOSED, ResourceDeleted, ResourceBroken, UsageError)
 _FIRST_DELAY_S = 1.0
 _DELAY_MAX_S = 30.0
+_STEP_S = 0.002
 
 
 class Stream(Protocol[T_co]):
@@ -178,8 +179,13 @@ class Callback:
             with self._scope:
                 await self._stream.__aenter__()
                 self._started.set()
+                now, yield_at = self._client.now, 0.0
                 while not self._is_closed:
-                    await checkpoint()  # a backlog must not starve the session's heartbeats
+                    # Slow calls must not starve heartbeats, but yielding after each quick one
+                    # would limit the callback to one event per turn of the loop.
+                    if now() >= yield_at:
+                        await checkpoint()
+                        yield_at = now() + _STEP_S
                     await self._call(await next_item(self._stream, self._client))
         except CLOSED:
             self.error = client_failure(self._client)
@@ -226,7 +232,7 @@ class Watchable:
             function: A regular or async function. If it raises, the error is logged and it stays
                 subscribed.
             *args: The arguments of `watch()`.
-            **options: The options of `watch()`, such as `initial`.
+            **options: The options of `watch()`, such as `initial` and `follow`.
 
         Returns:
             A handle to await or to enter with `async with`.

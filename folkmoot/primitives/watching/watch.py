@@ -1,23 +1,13 @@
-"""Watches: how a program reads what happens to a resource, missing nothing, in bounded memory.
+"""Watches: readers of a resource's changes that miss nothing, in bounded memory.
 
-This is the client's side, the same for every primitive. It does no I/O of its own and has no task:
-the session's loop hands in events through `Feed`, and all else happens in the reader's own task,
-inside `__anext__`.
+    resource --events--> Feed --those that match--> Watch (a bounded buffer) --> async for
 
-    resource --events--> Feed --what fits its filter--> Watch (a bounded buffer) --> async for
+A watch is complete from its `revision` on. If it loses events, because the session expired, the
+servers dropped them or the buffer overflowed, the watch is *cut*: its next item is a `Resync` with
+the current state. An overflow cuts only that watch. Each primitive supplies a `Source`, which
+selects and decodes events and reads the state.
 
-- FEED: one per resource and client. The servers send an event once per session, however many of its
-  watches want it; the feed hands it to each of them. 100 watches of one key are one event on the
-  wire.
-- WATCH: one reader. It is complete from `revision` on. Whenever that cannot be kept (the session
-  was lost, the servers cut a session that did not read, the buffer overflowed), the watch is CUT:
-  the reader's next change is a `Resync` with the present state, and then it goes on from there. An
-  overflow cuts that one watch, and never slows another.
-- SOURCE: what a primitive adds: which events are its watches', what change an event is to the user,
-  and how the present state is read.
-
-THE CUT AT ONE REVISION. The first state of a watch (`initial=True`), that of a Resync, and the
-listing of a map that is longer than one page are made alike:
+An initial state, a `Resync` and a listing of several pages are all read at one revision:
 
     1. subscribe, unless that still stands; all changes after some revision s come as events
     2. read the state, in pages if need be, each read at some index r >= s
@@ -28,9 +18,8 @@ listing of a map that is longer than one page are made alike:
 
 from __future__ import annotations
 
-import itertools
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from types import TracebackType
@@ -38,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, cast
 
 import attrs
 from anyio import CancelScope, sleep
-from anyio.lowlevel import checkpoint
+from anyio.lowlevel import cancel_shielded_checkpoint, checkpoint
 
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.diagnostics.usage_hints import READER, instead
@@ -46,20 +35,20 @@ from folkmoot.core.errors import (
     ClosedError,
     FolkmootError,
     Overloaded,
+    ResourceDeleted,
     UsageError,
 )
 from folkmoot.core.runtime.wakeup import Waiter
-from folkmoot.core.session.requests import Request
 from folkmoot.core.state.resource_directory import Directory
-from folkmoot.core.types import Consistency, integer
+from folkmoot.core.types import Consistency
+from folkmoot.primitives.watching.buffer_limits import buffer_limits
 from folkmoot.primitives.watching.callbacks import Callback
+from folkmoot.primitives.watching.feed import Feed, WatchEvent, feed_of
+from folkmoot.primitives.watching.fetch import Fetch
+from folkmoot.primitives.watching.following import successor, wait_until_recreated
+from folkmoot.primitives.watching.pacing import ITEM_BYTES, STEP_BYTES, to_list
 from folkmoot.primitives.watching.subscribe_request import SubscribeRequest
-from folkmoot.primitives.watching.subscription_table import (
-    EVERYTHING,
-    MISSED,
-    Filter,
-    Subscriptions,
-)
+from folkmoot.primitives.watching.subscription_table import EVERYTHING, Filter
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -68,13 +57,8 @@ C = TypeVar("C")
 S = TypeVar("S")
 C_co = TypeVar("C_co", covariant=True)
 
-BUFFER_EVENTS = 1024
-BUFFER_BYTES = 16 << 20
-"""What a watch holds for a reader that is behind; beyond either it is cut. The largest unread write
-counts as one event, because its events arrive before any reader can run.
-"""
 _READING_EVENTS = 65_536
-"""Instead of the former while the state is being read: a large map takes a while."""
+"""The least room while the state is being read, which takes a while for a large map."""
 _ASK_AGAIN_S = 0.05
 _CUTS_MAX = 8
 """Cuts in one reading of the state; then the reader is told that he cannot keep up."""
@@ -89,30 +73,14 @@ class Resync(Generic[S]):
     """The snapshot's revision. Later events have greater revisions."""
 
 
-@attrs.frozen
-class WatchEvent:
-    """One event as it arrived."""
-
-    index: int
-    kind: str
-    payload: Any
-    size_bytes: int = 0
-    """Of the keys and values in it."""
-
-
 @attrs.define
 class WatchBacklog:
-    """One reading of the state, with the events that arrive meanwhile.
+    """One reading of the state, with the events that arrive meanwhile."""
 
-    It outlives a read that is cancelled, or who polls with a timeout would never get a large state.
-    """
-
+    resource: ResourceHandle
+    """The resource to read. It changes when a watch follows a deletion."""
     _take: Callable[[int], list[WatchEvent]]
-    progress: Any = None
-    """A source that reads pages keeps here what it has so far, and goes on from that."""
     pages: int = 0
-    present: Any = None
-    """What the source has returned."""
 
     def take_until(self, index: int) -> list[WatchEvent]:
         """Take what happened up to `index`, in order. All of it has arrived."""
@@ -143,7 +111,6 @@ class StateSource(Generic[C_co]):
 
     def __init__(
         self,
-        resource: ResourceHandle,
         query: Callable[..., Any],
         changes: Mapping[str, Callable[[Any, int], C_co]],
         read: Callable[[Any], Any] = lambda answer: answer,
@@ -153,7 +120,6 @@ class StateSource(Generic[C_co]):
         `read` makes of the answer to `query(*args)` what a Resync has as its snapshot.
         """
         self.events: Mapping[str, bool] = dict.fromkeys(changes, False)
-        self._resource = resource
         self._query: Any = query
         self._args = args
         self._changes = changes
@@ -165,7 +131,7 @@ class StateSource(Generic[C_co]):
 
     async def present(self, since: int, backlog: WatchBacklog) -> Any:
         """Read the state, at an index >= `since`."""
-        answer, index = await self._resource.query(
+        answer, index = await backlog.resource.query(
             self._query, *self._args, consistency=Consistency.SEQUENTIAL, at_least=since
         )
         backlog.take_until(index)
@@ -196,66 +162,9 @@ class _Cut(Exception):
     """The backlog has a hole: read the state anew."""
 
 
-class Feed(Request):
-    """Distributes one resource's events to this client's watches. It exists while they do."""
-
-    reopens = receives_all_events = True
-    resource: ResourceHandle
-
-    def __init__(self, resource: ResourceHandle) -> None:
-        self.resource, self.key = resource, Feed
-        self._watches: dict[int, Watch[Any]] = {}
-        self._filters = Subscriptions()
-        self._numbers = itertools.count(1)
-        self.index = 0
-        """Of the last event."""
-
-    def join(self, watch: Watch[Any]) -> int:
-        """Add a watch; return its number."""
-        number = next(self._numbers)
-        self._filters.add(number, *watch.source.filter)  # first, as it may refuse
-        if not self._watches:
-            self.resource.client.requests.add(self)
-        self._watches[number] = watch
-        return number
-
-    def leave(self, number: int) -> None:
-        """Remove a watch."""
-        del self._watches[number]
-        self._filters.drop(number)
-        if not self._watches:
-            self.resource.client.requests.remove(self)
-
-    def on_event(self, index: int, kind: str, payload: object) -> None:
-        """Hand an event to the watches that it is for."""
-        self.index = max(self.index, index)
-        if kind in ("resync", MISSED):
-            for watch in self._all():
-                watch.cut(is_unsubscribed=kind == "resync")
-        else:
-            event = WatchEvent(index, kind, payload, _size_bytes(payload))
-            for watch in self._addressees(event):
-                watch.take(event)
-
-    def _all(self) -> list[Watch[Any]]:
-        return list(self._watches.values())
-
-    def _addressees(self, event: WatchEvent) -> list[Watch[Any]]:
-        kind = event.kind
-        kinds = (watch.source.events for watch in self._watches.values())
-        has_key = next((events[kind] for events in kinds if kind in events), None)
-        if has_key is None:  # an event that is not for watches
-            return []
-        watches = self._all()
-        if has_key:
-            watches = [self._watches[one] for one in self._filters.matching(event.payload[0])]
-        return [watch for watch in watches if kind in watch.source.events]
-
-
-def feed_of(resource: ResourceHandle) -> Feed:
-    """Return the one feed of a resource: all proxies of its name in a client share it."""
-    feed = resource.client.requests.find(resource, Feed)
-    return feed if isinstance(feed, Feed) else Feed(resource)
+def _detach(feed: Feed, number: int, request: SubscribeRequest) -> None:
+    feed.leave(number)
+    feed.resource.client.requests.cancel(request)
 
 
 @instead(READER)
@@ -282,7 +191,8 @@ class Watch(Generic[C]):
         source: Source[C],
         *,
         initial: bool = False,
-        buffer: int = BUFFER_EVENTS,
+        buffer: int | None = None,
+        follow: bool = False,
     ) -> None:
         self.source = source
         self.revision = 0
@@ -292,36 +202,39 @@ class Watch(Generic[C]):
         self._request: SubscribeRequest
         self._number = 0
         self._initial = initial
+        self._follows = follow
         self._first: C | None = None
         self._buffer: deque[WatchEvent] = deque()
-        self._buffer_max = integer(buffer, "buffer", 1)
+        self._buffer_max, self._bytes_max, self._overhead_bytes = buffer_limits(buffer)
         self._room = self._buffer_max
         self._size_bytes = 0
         self._last_extra = self._most_extra = 0
-        """Events beyond the first of the latest write, and of the largest since it was empty."""
+        """Events beyond the first of the latest write, and of the largest since it was empty.
+
+        The largest unread write counts as one event, because it arrives before a reader can run.
+        """
+        self._step_bytes = 0
+        """How much was delivered since the event loop last ran."""
         self._is_cut = False
         self._end: FolkmootError | None = None
         self._is_open = False
         self._waiter: Waiter[None] | None = None
         self._is_reading = False
         self._is_subscribed = False
-        self._backlog: WatchBacklog | None = None
+        self._fetch: Fetch[C | None] | None = None
         self._asking = Asking()
+        self._make_batch: Callable[[list[WatchEvent], int], Awaitable[Any]] | None = None
+        """If set, an item is made of all events up to a revision, and not of one event."""
+        self._make_resync: Callable[[Any], Any] = lambda state: state
+        self._wants_batch = False
+        """Whether to make a batch even if there are no events."""
 
     async def __aenter__(self) -> Self:
         if self._number:
             raise UsageError(f"{self!r} was entered before: create a new one for each block")
-        client, self._feed = self._resource.client, feed_of(self._resource)
-        self._number = self._feed.join(self)
-        self._request = SubscribeRequest(
-            self._resource,
-            self.source.filter,
-            lambda: self.cut(is_unsubscribed=True),
-            lambda ending: self.end(ending.error(f"{self} has ended")),
-        )
-        client.requests.add(self._request)
+        self._attach()
         self._is_open = True
-        retry = Retry(client, NO_DEADLINE, is_established=False)
+        retry = Retry(self._resource.client, NO_DEADLINE, is_established=False)
         try:
             with self._asking.until_closed(), suppress(_Cut):
                 if self._initial:
@@ -349,10 +262,41 @@ class Watch(Generic[C]):
             return
         self._is_open = False
         self._forget()
-        self._feed.leave(self._number)
-        self._resource.client.requests.cancel(self._request)
+        _detach(self._feed, self._number, self._request)
         del self._request  # a reference cycle would keep the resource open
         self._asking.close()
+        if self._fetch is not None:
+            self._fetch.cancel()
+        self._fetch = self._make_batch = None
+
+    def _attach(self) -> None:
+        if self._follows:
+            self._resource = successor(self._resource)
+        self._feed = feed_of(self._resource)
+        self._number = self._feed.join(self, self.source.events, self.source.filter)
+        self._request = SubscribeRequest(
+            self._resource,
+            self.source.filter,
+            lambda: self.cut(is_unsubscribed=True),
+            lambda ending: self.end(ending.error(f"{self} has ended")),
+        )
+        self._resource.client.requests.add(self._request)
+
+    def batches(self) -> Watch[list[C]]:
+        """Yield lists of events that never split a write or a transaction. Call it before entering.
+
+        A list has all events that have arrived, so it can hold several writes. Each list costs one
+        small read. Events that are unread when the resource is deleted are dropped.
+
+        Returns:
+            This watch. A `Resync` arrives in a list like any other event.
+        """
+        if self._number or self._make_batch is not None:
+            raise UsageError(f"{self!r}: call batches() once, before entering the watch")
+        change = self.source.change
+        self._make_batch = lambda events, _: to_list(map(change, events))
+        self._make_resync = lambda state: [state]
+        return cast("Watch[list[C]]", self)
 
     def on_change(self, function: Callable[[C], object]) -> Callback:
         """Pass each event to a function, instead of entering and reading this watch.
@@ -368,7 +312,11 @@ class Watch(Generic[C]):
     @property
     def _is_asking(self) -> bool:
         """Whether the read that is under way waits for an answer, not for something to happen."""
-        return self._waiter is None
+        return self._waiter is None or (self._fetch is not None and self._end is None)
+
+    @property
+    def _awaits_successor(self) -> bool:
+        return self._follows and isinstance(self._end, ResourceDeleted)
 
     def __aiter__(self) -> Self:
         return self
@@ -385,34 +333,42 @@ class Watch(Generic[C]):
             raise UsageError(f"another task is reading from {self!r}: give it a watch of its own")
         self._is_reading = True
         try:
-            if self._buffer and self._first is None and self._backlog is None:
-                return self._pop()
-            return await self._next()
+            while self._is_open:
+                if self._fetch is not None:
+                    if self._fetch.is_done:
+                        fetch, self._fetch = self._fetch, None
+                        if (item := fetch.result()) is not None:
+                            return item
+                        continue
+                elif self._first is not None:
+                    first, self._first = self._first, None
+                    return first
+                elif self._buffer and self._make_batch is None:
+                    if self._step_bytes < STEP_BYTES:
+                        return self._pop()
+                    self._step_bytes = 0
+                    await cancel_shielded_checkpoint()
+                    continue
+                elif self._is_cut or self._end or self._buffer or self._wants_batch:
+                    self._start_fetch()
+                self._resource.client.check_process()
+                self._step_bytes, self._waiter = 0, Waiter()
+                await self._waiter.wait()
+            raise StopAsyncIteration
         finally:
             self._is_reading = False
 
     def _pop(self) -> C:
         event = self._buffer.popleft()
-        self._size_bytes -= event.size_bytes
+        self._size_bytes -= event.size_bytes + self._overhead_bytes
+        self._step_bytes += event.size_bytes + ITEM_BYTES
         return self.source.change(event)
 
-    async def _next(self) -> C:
-        while self._is_open:
-            if self._first is not None:
-                first, self._first = self._first, None
-                return first
-            if self._buffer and self._backlog is None:
-                return self._pop()
-            if self._end is not None:
-                raise self._end
-            if self._is_cut or self._backlog is not None:
-                with self._asking.until_closed():
-                    self._first = await self._read_state(Retry(self._resource.client, NO_DEADLINE))
-                continue  # it may have been closed meanwhile
-            self._resource.client.check_process()
-            self._waiter = Waiter()
-            await self._waiter.wait()
-        raise StopAsyncIteration
+    def _start_fetch(self) -> None:
+        if self._end is not None and not self._awaits_successor:
+            raise self._end
+        read = self._read_batch if self._end is None and not self._is_cut else self._resync
+        self._fetch = Fetch(self._resource.client, partial(self._read_or_follow, read), self._wake)
 
     # Called by the feed, from the session's loop:
 
@@ -420,7 +376,7 @@ class Watch(Generic[C]):
         """Buffer an event; cut the watch where there is no room."""
         if self._is_cut or self._end is not None:
             return
-        self._size_bytes += event.size_bytes
+        self._size_bytes += event.size_bytes + self._overhead_bytes
         if not self._buffer:
             self._last_extra = self._most_extra = 0
         elif self._buffer[-1].index == event.index:
@@ -429,7 +385,7 @@ class Watch(Generic[C]):
         else:
             self._last_extra = 0
         self._buffer.append(event)
-        if len(self._buffer) > self._room + self._most_extra or self._size_bytes > BUFFER_BYTES:
+        if len(self._buffer) > self._room + self._most_extra or self._size_bytes > self._bytes_max:
             self.cut()
         self._wake()
 
@@ -442,7 +398,7 @@ class Watch(Generic[C]):
 
     def _forget(self) -> None:
         self._is_cut = True
-        self._first = self._backlog = None
+        self._first = None
         self._buffer.clear()
         self._size_bytes = 0
         self._wake()
@@ -453,7 +409,44 @@ class Watch(Generic[C]):
             self._end = error
             self._wake()
 
-    # In the reader's task:
+    # In the task that enters the watch, or in a fetch:
+
+    async def _read_or_follow(self, read: Callable[[], Awaitable[C | None]]) -> C | None:
+        """Return the next item, or None if the reader should look again."""
+        try:
+            return await read()
+        except ResourceDeleted as error:
+            if not self._follows:
+                raise
+            self.end(error)
+            return None
+
+    async def _resync(self) -> C | None:
+        if self._awaits_successor:
+            await wait_until_recreated(self._resource)
+            if not self._is_open:
+                return None
+            previous = self._feed, self._number, self._request
+            self._attach()
+            _detach(*previous)
+            self._end = None
+            self.cut(is_unsubscribed=True)
+        return await self._read_state(Retry(self._resource.client, NO_DEADLINE))
+
+    async def _read_batch(self) -> C | None:
+        """A transaction's commands have separate revisions, and nothing marks its last event. A
+        read, however, never falls inside a transaction, and its answer follows all earlier events.
+        """
+        make, self._wants_batch = self._make_batch, False
+        assert make is not None, f"{self!r} does not read batches"
+        try:
+            index = await Retry(self._resource.client, NO_DEADLINE).run(self._confirm_events)
+            return cast("C", await make(self._take_until(index), index))
+        except _Cut:
+            return None
+        except FolkmootError:
+            self.cut()
+            raise
 
     async def _begin(self) -> None:
         """From now on miss nothing after `revision`."""
@@ -478,11 +471,11 @@ class Watch(Generic[C]):
 
     async def _read_state(self, retry: Retry) -> C:
         """Read the present state, until that succeeds without a hole."""
-        self._room = _READING_EVENTS
+        self._room = max(self._buffer_max, _READING_EVENTS)
         try:
             for _ in range(_CUTS_MAX):
                 with suppress(_Cut):
-                    return await retry.run(self._read_on)
+                    return await retry.run(self._read_once)
                 if self._end is not None:
                     raise self._end
             raise Overloaded(f"{self!r}: changes come faster than the state can be read")
@@ -490,21 +483,17 @@ class Watch(Generic[C]):
             self._forget()  # also where it has ended: what is buffered lies behind a hole
             raise
 
-    async def _read_on(self) -> C:
-        """Begin to read the state, or go on where a read was cancelled."""
-        if self._backlog is None:
-            await self._begin()
-            self._backlog = WatchBacklog(self._take_until)
-        backlog = self._backlog
-        if backlog.present is None:
-            backlog.present = await self.source.present(self.revision, backlog)
+    async def _read_once(self) -> C:
+        await self._begin()
+        backlog = WatchBacklog(self._resource, self._take_until)
+        state = await self.source.present(self.revision, backlog)
         if backlog.pages > 1:
-            await self._confirm_pages()
+            await self._confirm_events()
         self._take_until(self.revision)
-        self._backlog, self._room = None, self._buffer_max
-        return cast("C", backlog.present)
+        self._room = self._buffer_max
+        return cast("C", self._make_resync(state))
 
-    async def _confirm_pages(self) -> int:
+    async def _confirm_events(self) -> int:
         """Pages make one state only with every event between them. Servers that leave some out say
         "resync", but perhaps some batches later: wait for that, which cuts the watch.
 
@@ -528,7 +517,7 @@ class Watch(Generic[C]):
         taken = []
         while self._buffer and self._buffer[0].index <= index:
             event = self._buffer.popleft()
-            self._size_bytes -= event.size_bytes
+            self._size_bytes -= event.size_bytes + self._overhead_bytes
             taken.append(event)
         self.revision = max(self.revision, index)
         return taken
@@ -545,57 +534,43 @@ class Watch(Generic[C]):
         return f"<watch of {self._resource.type_name} {self._resource.name!r}{where}: {state}>"
 
 
-class BatchWatch(Watch[C]):
+class StateWatch(Watch[C]):
     """A watch that yields the state, and then `apply(events, revision)` for each batch of events.
 
-    A batch never ends inside a transaction. If `apply` raises, the next read reloads the state.
+    If `apply` raises, the next read reloads the state.
     """
 
     def __init__(
         self,
-        resource: ResourceHandle,
+        like: Watch[Any],
         source: Source[C],
-        apply: Callable[[list[WatchEvent], int], C],
+        apply: Callable[[list[WatchEvent], int], Awaitable[C]],
     ) -> None:
-        super().__init__(resource, source, initial=True, buffer=_READING_EVENTS)
-        self._apply = apply
-        self._must_advance = False
+        """Watch the resource of `like`, and follow deletions if it does."""
+        super().__init__(like._resource, source, initial=True, follow=like._follows)  # noqa: SLF001
+        self._make_batch = apply
+        self._has_missed = False
+
+    @property
+    def resource(self) -> ResourceHandle:
+        """The resource that it currently watches."""
+        return self._resource
 
     @property
     def is_reloading(self) -> bool:
-        """Whether events were missed and the state has not been read again."""
-        return self._is_cut or self._is_reading
+        """Whether events were missed and the state has not been delivered again."""
+        return self._has_missed or self._end is not None
 
     def advance(self) -> None:
         """Request a batch even if there are no events."""
-        self._must_advance = True
+        self._wants_batch = True
         self._wake()
 
     async def __anext__(self) -> C:
-        while self._is_open:
-            if self._end is not None:
-                raise self._end
-            if self._first is not None or self._is_cut:
-                return await super().__anext__()
-            if self._buffer or self._must_advance:
-                with self._asking.until_closed(), suppress(_Cut):
-                    return await self._next_batch()
-            else:
-                self._waiter = Waiter()
-                await self._waiter.wait()
-        raise StopAsyncIteration
+        state = await super().__anext__()
+        self._has_missed = self._is_cut
+        return state
 
-    async def _next_batch(self) -> C:
-        self._must_advance = False
-        try:
-            index = await Retry(self._resource.client, NO_DEADLINE).run(self._confirm_pages)
-            return self._apply(self._take_until(index), index)
-        except FolkmootError:
-            self.cut()
-            raise
-
-
-def _size_bytes(payload: object) -> int:
-    if type(payload) is not list:
-        return 0
-    return sum([len(part) for part in payload if type(part) in (bytes, str)])
+    def _forget(self) -> None:
+        self._has_missed = True
+        super()._forget()

@@ -106,11 +106,8 @@ async def test_a_slow_reader_is_told_what_the_retention_took() -> None:
         mine = topic(client, count=3)
         async with mine.subscribe(buffer=2) as messages:
             revisions = [await mine.publish(str(number)) for number in range(8)]
-            gap, *rest = await read(messages, 4)
-            assert isinstance(gap, Gap)
-            assert gap.after < revisions[0]
-            assert gap.upto == revisions[4]
-            assert rest == ["5", "6", "7"]
+            gap = Gap(revisions[1], revisions[4])
+            assert await read(messages, 6) == ["0", "1", gap, "5", "6", "7"]
 
 
 @pytest.mark.parametrize("loss", ["expired", "cut", "connection"])

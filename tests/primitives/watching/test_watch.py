@@ -16,7 +16,7 @@ from folkmoot.core.errors import (
 from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.data.counter import Counted, Counter, CounterMachine
 from folkmoot.primitives.maps.map import Changed, Map, MapMachine
-from folkmoot.primitives.watching import watch as _watch
+from folkmoot.primitives.watching import buffer_limits
 from folkmoot.primitives.watching.watch import Resync
 from tests.primitives.fake_resource import resource_of
 from tests.primitives.harness import Harness
@@ -90,10 +90,12 @@ async def test_up_to_its_bound_a_buffer_overflows_not() -> None:
         assert [(await anext(changes)).revision for _ in range(3)] == indexes
 
 
-async def test_large_changes_overflow_by_their_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_watch, "BUFFER_BYTES", 100)
+@pytest.mark.parametrize("buffer", [None, 10])
+async def test_large_changes_overflow_by_their_bytes(monkeypatch, buffer) -> None:
+    monkeypatch.setattr(buffer_limits, "COUNTED_BYTES_MAX", 100)
+    monkeypatch.setattr(buffer_limits, "BUDGET_BYTES", 100 + buffer_limits.EVENT_BYTES)
     world = World(MapMachine)
-    async with world.map.watch() as changes:
+    async with world.map.watch(buffer=buffer) as changes:
         for _ in range(3):  # what was read makes room again
             world.do("set", "k", bytes(80))
             assert isinstance(await anext(changes), Changed)

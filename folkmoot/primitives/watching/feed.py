@@ -1,0 +1,109 @@
+"""Distributes a resource's events to a client's watches.
+
+The servers send an event once per session, however many of its watches want it. The cost of an
+event depends on the watches that receive it, and not on the others.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Protocol
+
+import attrs
+
+from folkmoot.core.session.requests import Request
+from folkmoot.primitives.watching.subscription_table import MISSED, Filter, Subscriptions
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+
+@attrs.define
+class WatchEvent:
+    """One event as it arrived. Watches share it, and must not change it."""
+
+    index: int
+    kind: str
+    payload: Any
+    size_bytes: int = 0
+    """The size of its keys and values."""
+
+
+class Receiver(Protocol):
+    """A watch, as its feed sees it."""
+
+    def take(self, event: WatchEvent) -> None:
+        """Buffer an event."""
+
+    def cut(self, *, is_unsubscribed: bool = False) -> None:
+        """Note that events were missed."""
+
+
+class Feed(Request):
+    """The distributor of one resource in one client. It exists while it has watches."""
+
+    reopens = receives_all_events = True
+    resource: ResourceHandle
+
+    def __init__(self, resource: ResourceHandle) -> None:
+        self.resource, self.key = resource, Feed
+        self._watches: dict[int, Receiver] = {}
+        self._by_kind: dict[str, tuple[bool, dict[int, Receiver]]] = {}
+        """Whether the payload of each kind of event begins with a key, and who wants that kind."""
+        self._filters = Subscriptions()
+        self._numbers = itertools.count(1)
+        self.index = 0
+        """The index of the latest event."""
+
+    def join(self, watch: Receiver, kinds: Mapping[str, bool], which: Filter) -> int:
+        """Add a watch, and return its number."""
+        number = next(self._numbers)
+        self._filters.add(number, *which)  # first, as it may refuse
+        if not self._watches:
+            self.resource.client.requests.add(self)
+        self._watches[number] = watch
+        for kind, has_key in kinds.items():
+            self._by_kind.setdefault(kind, (has_key, {}))[1][number] = watch
+        return number
+
+    def leave(self, number: int) -> None:
+        """Remove a watch."""
+        del self._watches[number]
+        for _, watches in self._by_kind.values():
+            watches.pop(number, None)
+        self._filters.drop(number)
+        if not self._watches:
+            self.resource.client.requests.remove(self)
+
+    def on_event(self, index: int, kind: str, payload: Any) -> None:
+        """Pass an event to the watches that want it."""
+        self.index = max(self.index, index)
+        if kind in ("resync", MISSED):
+            for watch in self._watches.values():
+                watch.cut(is_unsubscribed=kind == "resync")
+        elif kind in self._by_kind:
+            has_key, watches = self._by_kind[kind]
+            event = WatchEvent(index, kind, payload, _size_bytes(payload))
+            for number in self._filters.matching(payload[0]) if has_key else watches:
+                if number in watches:
+                    watches[number].take(event)
+
+
+def feed_of(resource: ResourceHandle) -> Feed:
+    """Return the feed of a resource, which all its proxies in a client share."""
+    feed = resource.client.requests.find(resource, Feed)
+    return feed if isinstance(feed, Feed) else Feed(resource)
+
+
+def _size_bytes(payload: Any) -> int:
+    if type(payload) is not list:
+        payload = [*payload, *payload.values()] if type(payload) is dict else [payload]
+    size_bytes = 0
+    for part in payload:
+        kind = type(part)
+        if kind is bytes or kind is str:
+            size_bytes += len(part)
+        elif kind is list or kind is dict:
+            size_bytes += _size_bytes(part)
+    return size_bytes

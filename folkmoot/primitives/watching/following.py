@@ -1,0 +1,45 @@
+"""Finds the resource that replaces a deleted one, for readers with `follow=True`.
+
+The directory is polled, because subscribing by name would create the resource. That would undo
+the deletion, and fix the type and settings before the next user could choose them.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, cast
+
+from folkmoot.core.client.deadline import NO_DEADLINE, Retry
+from folkmoot.core.state.resource_directory import Directory
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import Client, ResourceHandle
+
+_FIRST_DELAY_S = 0.05
+_DELAY_MAX_S = 1.0
+
+
+async def wait_until_recreated(resource: ResourceHandle) -> None:
+    """Wait until a resource with the same name and type exists."""
+    client, delay_s = resource.client, _FIRST_DELAY_S
+    client.check_running()
+    client.warn(f"{resource.type_name} {resource.name!r} was deleted; waiting for a new one")
+    find = partial(client.directory.query, Directory.find, resource.name)
+    while True:
+        await client.sleep(delay_s)
+        row, _ = await Retry(client, NO_DEADLINE).run(find)
+        if row is not None and row[2] == resource.type_name:
+            return
+        delay_s = min(2 * delay_s, _DELAY_MAX_S)
+
+
+def successor(resource: ResourceHandle) -> ResourceHandle:
+    """Return the current handle for a resource's name, which is itself unless it was deleted."""
+    old = resource.target
+    if not old.deleted:
+        return resource
+    client = cast("Client", resource.client)
+    found = client.resource(old.name, old.type_name, old.type_version, old.config)
+    found.machine = found.machine or resource.machine
+    found.target.codec.succeed(old.codec)
+    return found
