@@ -1,7 +1,9 @@
 """Shares one watch among streams, and keeps its recent events so that a stream can resume.
 
-Readers have no buffers. One whose position a feed does not cover, because it is new, slow or was
-away, catches up from the servers: by a `resync` with the current state, or from a topic's history.
+Readers have no buffers. A feed keeps a short history, and beyond it what its connected readers have
+yet to read, within a budget that all feeds share. A reader whose position the feed does not cover,
+because it is new, slow or was away, catches up from the servers: by a `resync` with the current
+state, or from a topic's history.
 """
 
 import asyncio
@@ -23,6 +25,8 @@ LINGER_S = 30.0
 IDLE_FEEDS_MAX = 256
 FEED_BYTES_MAX = 1 << 20
 TOTAL_BYTES = 32 << 20
+BURST_BYTES = 64 << 20
+"""What all feeds together keep for connected readers, beyond their histories."""
 _CHUNK_BYTES = 16 << 10
 
 Data = dict[str, object]
@@ -72,11 +76,24 @@ class Source:
         return Position(revision), encode_event("resync", Position(revision), state)
 
 
+@attrs.define
+class _Bursts:
+    """The bytes that all feeds hold against `BURST_BYTES`."""
+
+    size: int = 0
+
+
 class Feed:
     """One watch. `_events` holds every event after `_floor`, in order."""
 
-    def __init__(self, source: Followable, bytes_max: Callable[[], int]) -> None:
+    def __init__(self, source: Followable, bytes_max: Callable[[], int], bursts: _Bursts) -> None:
         self.readers = 0
+        self._positions: dict[object, Position] = {}
+        """How far each connected reader is."""
+        self._bursts = bursts
+        self._burst_size = 0
+        self._untrimmed = 0
+        """The bytes appended since the last `_trim`."""
         self._source = source
         self._bytes_max = bytes_max
         self._events: deque[tuple[Position, bytes]] = deque()
@@ -91,6 +108,19 @@ class Feed:
         self, position: Position | None, heartbeat_s: float
     ) -> AsyncGenerator[bytes, None]:
         """Yield the events after a position."""
+        reader = object()
+        try:
+            async with aclosing(self._read(reader, position, heartbeat_s)) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+        finally:
+            self._positions.pop(reader, None)
+            if self._burst_size:
+                self._trim()
+
+    async def _read(
+        self, reader: object, position: Position | None, heartbeat_s: float
+    ) -> AsyncGenerator[bytes, None]:
         while not self._known_revision:
             await self._wait()
         has_begun = False
@@ -101,7 +131,10 @@ class Feed:
                 self._known_revision = max(self._known_revision, position.revision)
             else:
                 position, chunk = self._after(position)
+            self._positions[reader] = position
             if not chunk and has_begun:
+                if self._burst_size:
+                    self._trim()
                 with anyio.move_on_after(heartbeat_s):
                     await self._wait()
                     continue
@@ -132,7 +165,7 @@ class Feed:
                         self._restart(change.revision)
                     elif (unread := unread + self._append(change)) >= _CHUNK_BYTES:
                         unread = 0
-                        await asyncio.sleep(0)  # readers get a burst before it is trimmed
+                        await asyncio.sleep(0)  # readers keep pace with a burst
                     del change  # a snapshot can be large
         except Exception as error:  # noqa: BLE001 - each reader raises it
             self._error = error
@@ -143,6 +176,7 @@ class Feed:
     def _restart(self, revision: int) -> None:
         self._events.clear()
         self._size, self._floor = 0, Position(revision)
+        self._trim()
         self._announce(revision)
 
     def _append(self, change: Any) -> int:
@@ -151,13 +185,30 @@ class Feed:
         position = Position(change.revision, ordinal)
         kind, data = self._source.describe_change(change)
         event = encode_event(kind, position, data)
-        while self._size > self._bytes_max():
-            self._floor, dropped = self._events.popleft()
-            self._size -= len(dropped)
+        if self._untrimmed >= min(self._bytes_max(), _CHUNK_BYTES):
+            self._trim()
+        self._untrimmed += len(event)
         self._events.append((position, event))
         self._size += len(event)
         self._announce(change.revision)
         return len(event)
+
+    def _trim(self) -> None:
+        """Drop the events beyond the history that no reader needs, or that exceed the budget."""
+        history = self._bytes_max()
+        self._bursts.size -= self._burst_size
+        if self._size > history:
+            most = history + max(BURST_BYTES - self._bursts.size, 0)
+            slowest = min(
+                (at for at in self._positions.values() if at >= self._floor), default=None
+            )
+            while self._size > history:
+                if slowest is not None and self._events[0][0] > slowest and self._size <= most:
+                    break
+                self._floor, dropped = self._events.popleft()
+                self._size -= len(dropped)
+        self._burst_size, self._untrimmed = max(self._size - history, 0), 0
+        self._bursts.size += self._burst_size
 
     def _announce(self, revision: int) -> None:
         self._known_revision = max(self._known_revision, revision)
@@ -170,6 +221,7 @@ class Feeds:
 
     def __init__(self, heartbeat_s: float) -> None:
         self._heartbeat_s = heartbeat_s
+        self._bursts = _Bursts()
         self._feeds: dict[Hashable, Feed] = {}
         self._idle: dict[Hashable, asyncio.TimerHandle] = {}
 
@@ -181,7 +233,7 @@ class Feeds:
             timer.cancel()
         feed = self._feeds.get(key)
         if feed is None or feed.task.done():
-            feed = self._feeds[key] = Feed(source, self._bytes_per_feed)
+            feed = self._feeds[key] = Feed(source, self._bytes_per_feed, self._bursts)
         feed.readers += 1
         try:
             async with aclosing(feed.read(position, self._heartbeat_s)) as chunks:

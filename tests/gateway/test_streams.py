@@ -1,6 +1,7 @@
 """A stream misses no event without saying so."""
 
 import asyncio
+import re
 
 import pytest
 
@@ -97,6 +98,7 @@ async def test_topic_resumes_on_another_gateway(node):
 
 async def test_subscriber_behind_the_feed_misses_nothing(api, monkeypatch):
     monkeypatch.setattr(feeds, "FEED_BYTES_MAX", 200)
+    monkeypatch.setattr(feeds, "BURST_BYTES", 0)
 
     async def publish(numbers):
         await asyncio.gather(*(api.cluster.topic("t").publish([n, "x" * 2000]) for n in numbers))
@@ -110,6 +112,20 @@ async def test_subscriber_behind_the_feed_misses_nothing(api, monkeypatch):
             [{"op": "topic.publish", "name": "t", "value": n} for n in range(20)],
         )
         assert [(await read())[1]["value"] for _ in range(20)] == list(range(20))
+
+
+async def test_connected_reader_gets_a_burst_that_exceeds_the_history(api):
+    count = 40  # of 400 kB: more than the history and the socket's buffers hold
+    async with api.raw("GET /v1/values/v/events HTTP/1.1\nHost: localhost\n\n") as reader:
+        await reader.readuntil(b"event: resync")
+        for _ in range(count):
+            await api.cluster.value("v").set("x" * 400_000)
+        await api.cluster.value("v").set("the end")
+        received = bytearray()
+        while b"the end" not in received[-500_000:]:
+            received += await reader.read(1 << 16)
+        assert re.findall(rb"event: (\w+)", received) == [b"set"] * (count + 1)
+        await until(lambda: not api.gateway.feeds._bursts.size)
 
 
 async def test_leader_changes(api):
@@ -133,7 +149,8 @@ async def test_heartbeats_and_cleanup(kind, monkeypatch):
 
 
 @pytest.mark.parametrize("kind", ["values", "topics"])
-async def test_stalled_reader_is_bounded_and_costs_no_grant(kind):
+async def test_stalled_reader_is_bounded_and_costs_no_grant(kind, monkeypatch):
+    monkeypatch.setattr(feeds, "BURST_BYTES", 1 << 20)
     request = f"GET /v1/{kind}/v/events HTTP/1.1\nHost: localhost\n\n"
     async with running(limits=Limits(transfer_s=0.3)) as api, api.raw(request) as reader:
         await reader.readuntil(b"event: ")
@@ -142,6 +159,6 @@ async def test_stalled_reader_is_bounded_and_costs_no_grant(kind):
         for _ in range(60):
             await write("x" * 400_000)
         (feed,) = api.gateway.feeds._feeds.values()
-        assert feed._size < feeds.FEED_BYTES_MAX + 500_000
+        assert feed._size < feeds.FEED_BYTES_MAX + feeds.BURST_BYTES + 500_000
         await until(lambda: not api.session.streams.used)
         await api.ok(f"POST grants/{grant['id']}/renew")
