@@ -68,8 +68,6 @@ from folkmoot.primitives.messaging.queue import QueueDescription, QueueItem
 from folkmoot.primitives.messaging.schedule import ScheduleDescription
 from folkmoot.primitives.messaging.topic import Message, TopicDescription, TopicItem, TopicRetention
 from folkmoot.primitives.values.encoding import Codec, CodecName
-from folkmoot.primitives.watching.subscription import BUFFER_MESSAGES
-from folkmoot.primitives.watching.watch import BUFFER_EVENTS
 from folkmoot.sync.callbacks import Callback, Watchable
 from folkmoot.sync.campaign import Campaign
 from folkmoot.sync.grant import (
@@ -787,7 +785,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         key: str | None = None,
         prefix: str | None = None,
         initial: bool = False,
-        buffer: int = BUFFER_EVENTS,
+        buffer: int | None = None,
+        follow: bool = False,
     ) -> Watch[MapChange[V]]:
         """Watch for changes. Iteration raises `ResourceDeleted` if the map is deleted.
 
@@ -795,8 +794,9 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             key: Watch only this key.
             prefix: Include only keys that start with this string.
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Changed` and `Deleted` events. A `Resync`
@@ -807,11 +807,18 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         """
         return Watch(
             self._cluster,
-            lambda: self._async.watch(key=key, prefix=prefix, initial=initial, buffer=buffer),
+            lambda: self._async.watch(
+                key=key, prefix=prefix, initial=initial, buffer=buffer, follow=follow
+            ),
         )
 
     def cached(
-        self, *, prefix: str = "", max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+        self,
+        *,
+        prefix: str = "",
+        max_bytes: int = VIEW_BYTES,
+        timeout: Duration | None = None,
+        follow: bool = False,
     ) -> MapView[V]:
         """Keep a live local copy of the map, which is read without I/O.
 
@@ -820,13 +827,16 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
                 that outgrows it becomes stale.
             timeout: Seconds allowed for the initial load. `None` means no limit.
+            follow: If the resource is deleted, keep the last contents until a new one exists.
 
         Returns:
             A read-only view to use in a `with` block.
         """
         return MapView(
             self._cluster,
-            lambda: self._async.cached(prefix=prefix, max_bytes=max_bytes, timeout=timeout),
+            lambda: self._async.cached(
+                prefix=prefix, max_bytes=max_bytes, timeout=timeout, follow=follow
+            ),
         )
 
 
@@ -973,19 +983,24 @@ class Lock(Watchable, Entered[_lock.Lock]):
         """
         return self._run(lambda: self._async.break_lock(token=token, timeout=timeout))
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[LockChange]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[LockChange]:
         """Watch the lock's holder. Iteration raises `ResourceDeleted` if the lock is deleted.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Granted`, `Released` and `Lost` events. A
             `Resync` replaces missed events; its snapshot is a `LockDescription`.
         """
-        return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
+        return Watch(
+            self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer, follow=follow)
+        )
 
     def peek(self, **options: Unpack[ReadOptions]) -> str | None:
         """Look up the first waiter.
@@ -1269,19 +1284,24 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
         """
         return self._run(lambda: self._async.evict(token, timeout=timeout))
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[HeldChange]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[HeldChange]:
         """Watch the holders.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Taken` and `Freed` events. A `Resync` replaces
             missed events; its snapshot is a `HeldDescription`.
         """
-        return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
+        return Watch(
+            self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer, follow=follow)
+        )
 
     def describe(self, **options: Unpack[ReadOptions]) -> HeldDescription:
         """Return the current holders and waiters.
@@ -1574,19 +1594,24 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
         """
         return self._run(lambda: self._async.evict(token, timeout=timeout))
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[HeldChange]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[HeldChange]:
         """Watch the holders.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Taken` and `Freed` events. A `Resync` replaces
             missed events; its snapshot is a `HeldDescription`.
         """
-        return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
+        return Watch(
+            self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer, follow=follow)
+        )
 
     def describe(self, **options: Unpack[ReadOptions]) -> HeldDescription:
         """Return the current holders and waiters.
@@ -1852,37 +1877,42 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
         return self._run(lambda: self._async.evict(candidate, timeout=timeout))
 
     def watch(
-        self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
     ) -> Watch[ElectionChange[V]]:
         """Watch the leader. Iteration raises `ResourceDeleted` if the election is deleted.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Elected`, `Proclaimed` and `Vacant` events. A
             `Resync` replaces missed events; its snapshot is the current `Leader` or `None`.
         """
-        return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
+        return Watch(
+            self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer, follow=follow)
+        )
 
     def watch_candidates(
-        self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
     ) -> Watch[CandidateChange[V]]:
         """Watch the queue of candidates.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `CandidateJoined` and `CandidateLeft` events. A
             `Resync` replaces missed events; its snapshot is the result of `candidates()`.
         """
         return Watch(
-            self._cluster, lambda: self._async.watch_candidates(initial=initial, buffer=buffer)
+            self._cluster,
+            lambda: self._async.watch_candidates(initial=initial, buffer=buffer, follow=follow),
         )
 
 
@@ -2007,19 +2037,24 @@ class Counter(Watchable, Proxy[_counter.Counter]):
             lambda: self._async.wait_for(at_least=at_least, at_most=at_most, timeout=timeout)
         )
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[CounterChange]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[CounterChange]:
         """Watch the value. Iteration raises `ResourceDeleted` if the counter is deleted.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Counted` events. A `Resync` replaces missed
             events; its snapshot is the current value.
         """
-        return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
+        return Watch(
+            self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer, follow=follow)
+        )
 
     def configure(
         self, *, bounds: tuple[int | None, int | None] | None, timeout: Duration | None = None
@@ -2121,19 +2156,24 @@ class Latch(Watchable, Proxy[_latch.Latch]):
         """
         return self._run(lambda: self._async.describe(**options))
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[LatchChange]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[LatchChange]:
         """Watch the count.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `CountedDown` events. A `Resync` replaces
             missed events; its snapshot is a `LatchDescription`.
         """
-        return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
+        return Watch(
+            self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer, follow=follow)
+        )
 
 
 @instead(
@@ -2192,19 +2232,24 @@ class Barrier(Watchable, Proxy[_barrier.Barrier]):
         """
         return self._run(lambda: self._async.describe(**options))
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[BarrierChange]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[BarrierChange]:
         """Watch the number of waiters.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Gathered` events. A `Resync` replaces missed
             events; its snapshot is a `BarrierDescription`.
         """
-        return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
+        return Watch(
+            self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer, follow=follow)
+        )
 
 
 @instead({"await": "barrier.enter()", "async with": "with barrier:"})
@@ -2254,20 +2299,23 @@ class DoubleBarrier(Watchable, Proxy[_double_barrier.DoubleBarrier]):
         return self._run(lambda: self._async.describe(**options))
 
     def watch(
-        self, *, initial: bool = False, buffer: int = BUFFER_EVENTS
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
     ) -> Watch[DoubleBarrierChange]:
         """Watch the number of parties waiting and inside.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Moved` events. A `Resync` replaces missed
             events; its snapshot is a `DoubleBarrierDescription`.
         """
-        return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
+        return Watch(
+            self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer, follow=follow)
+        )
 
     def __enter__(self) -> Self:
         self._run(self._async.__aenter__)
@@ -2415,20 +2463,25 @@ class Group(Watchable, Proxy[_group.Group[V]], Generic[V]):
         """
         return self._run(lambda: self._async.describe(**options))
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[MapChange[V]]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[MapChange[V]]:
         """Watch members join, change and leave.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Changed` and `Deleted` events, keyed by member
             name. `Changed.old` is `None` for a new member. A `Resync` replaces missed events; its
             snapshot is the full membership.
         """
-        return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
+        return Watch(
+            self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer, follow=follow)
+        )
 
     @property
     def revision(self) -> int:
@@ -2640,19 +2693,24 @@ class List(Watchable, Proxy[_list.List[V]], Generic[V]):
         """
         return self._run(lambda: self._async.size(**options))
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[ListChange[V]]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[ListChange[V]]:
         """Watch the list.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Inserted`, `Replaced` and `Removed` events. A
             `Resync` with the whole list follows `clear()` and replaces missed events.
         """
-        return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
+        return Watch(
+            self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer, follow=follow)
+        )
 
 
 @instead(
@@ -2825,7 +2883,12 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
         return self._run(lambda: self._async.describe(**options))
 
     def watch(
-        self, *, key: str | None = None, initial: bool = False, buffer: int = BUFFER_EVENTS
+        self,
+        *,
+        key: str | None = None,
+        initial: bool = False,
+        buffer: int | None = None,
+        follow: bool = False,
     ) -> Watch[MapChange[V]]:
         """Watch values being added and removed.
 
@@ -2834,15 +2897,17 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
         Args:
             key: The key to watch. `None` watches all keys.
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Changed` and `Deleted` events. A `Resync`
             replaces missed events; its snapshot is a dict with keys of that form.
         """
         return Watch(
-            self._cluster, lambda: self._async.watch(key=key, initial=initial, buffer=buffer)
+            self._cluster,
+            lambda: self._async.watch(key=key, initial=initial, buffer=buffer, follow=follow),
         )
 
     @property
@@ -3384,15 +3449,21 @@ class Registry(Watchable, Proxy[_registry.Registry]):
         return self._run(lambda: self._async.describe(**options))
 
     def watch(
-        self, service: str = "", *, initial: bool = False, buffer: int = BUFFER_EVENTS
+        self,
+        service: str = "",
+        *,
+        initial: bool = False,
+        buffer: int | None = None,
+        follow: bool = False,
     ) -> Watch[MapChange[Instance]]:
         """Watch service instances.
 
         Args:
             service: The service name. An empty string watches all services.
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Changed` and `Deleted` events, keyed by
@@ -3400,11 +3471,17 @@ class Registry(Watchable, Proxy[_registry.Registry]):
             instances.
         """
         return Watch(
-            self._cluster, lambda: self._async.watch(service, initial=initial, buffer=buffer)
+            self._cluster,
+            lambda: self._async.watch(service, initial=initial, buffer=buffer, follow=follow),
         )
 
     def cached(
-        self, service: str = "", *, max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+        self,
+        service: str = "",
+        *,
+        max_bytes: int = VIEW_BYTES,
+        timeout: Duration | None = None,
+        follow: bool = False,
     ) -> MapView[Instance]:
         """Keep a live local copy of the instances, which is read without I/O.
 
@@ -3413,13 +3490,17 @@ class Registry(Watchable, Proxy[_registry.Registry]):
             max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
                 that outgrows it becomes stale.
             timeout: Seconds allowed for the initial load. `None` means no limit.
+            follow: If the resource is deleted, keep the last contents until a new one exists.
 
         Returns:
             A read-only view to use in a `with` block. It has the keys of `watch()`, and
             includes unhealthy instances.
         """
         return MapView(
-            self._cluster, lambda: self._async.cached(service, max_bytes=max_bytes, timeout=timeout)
+            self._cluster,
+            lambda: self._async.cached(
+                service, max_bytes=max_bytes, timeout=timeout, follow=follow
+            ),
         )
 
     @property
@@ -3581,26 +3662,38 @@ class Set(Watchable, Proxy[_set.Set]):
         return self._run(lambda: self._async.describe(**options))
 
     def watch(
-        self, *, prefix: str | None = None, initial: bool = False, buffer: int = BUFFER_EVENTS
+        self,
+        *,
+        prefix: str | None = None,
+        initial: bool = False,
+        buffer: int | None = None,
+        follow: bool = False,
     ) -> Watch[MapChange[bytes]]:
         """Watch elements being added and removed.
 
         Args:
             prefix: Include only elements that start with this string.
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Changed` and `Deleted` events whose `key` is
             the element. A `Resync` replaces missed events; its snapshot is a dict keyed by element.
         """
         return Watch(
-            self._cluster, lambda: self._async.watch(prefix=prefix, initial=initial, buffer=buffer)
+            self._cluster,
+            lambda: self._async.watch(prefix=prefix, initial=initial, buffer=buffer, follow=follow),
         )
 
     def cached(
-        self, *, prefix: str = "", max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+        self,
+        *,
+        prefix: str = "",
+        max_bytes: int = VIEW_BYTES,
+        timeout: Duration | None = None,
+        follow: bool = False,
     ) -> SetView:
         """Keep a live local copy of the set, which is read without I/O.
 
@@ -3609,13 +3702,16 @@ class Set(Watchable, Proxy[_set.Set]):
             max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
                 that outgrows it becomes stale.
             timeout: Seconds allowed for the initial load. `None` means no limit.
+            follow: If the resource is deleted, keep the last contents until a new one exists.
 
         Returns:
             A read-only view to use in a `with` block.
         """
         return SetView(
             self._cluster,
-            lambda: self._async.cached(prefix=prefix, max_bytes=max_bytes, timeout=timeout),
+            lambda: self._async.cached(
+                prefix=prefix, max_bytes=max_bytes, timeout=timeout, follow=follow
+            ),
         )
 
     @property
@@ -3887,21 +3983,30 @@ class Tree(Watchable, Proxy[_tree.Tree[V]], Generic[V]):
         return self._run(lambda: self._async.describe(**options))
 
     def watch(
-        self, path: str = "", *, initial: bool = False, buffer: int = BUFFER_EVENTS
+        self,
+        path: str = "",
+        *,
+        initial: bool = False,
+        buffer: int | None = None,
+        follow: bool = False,
     ) -> Watch[MapChange[V]]:
         """Watch all descendants of a node.
 
         Args:
             path: The parent's path. An empty string means the root.
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Changed` and `Deleted` events whose `key` is
             the path. A `Resync` replaces missed events; its snapshot is a dict keyed by path.
         """
-        return Watch(self._cluster, lambda: self._async.watch(path, initial=initial, buffer=buffer))
+        return Watch(
+            self._cluster,
+            lambda: self._async.watch(path, initial=initial, buffer=buffer, follow=follow),
+        )
 
     @property
     def revision(self) -> int:
@@ -4115,23 +4220,28 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
         """
         return self._run(lambda: self._async.describe(**options))
 
-    def watch(self, *, initial: bool = False, buffer: int = BUFFER_EVENTS) -> Watch[MapChange[V]]:
+    def watch(
+        self, *, initial: bool = False, buffer: int | None = None, follow: bool = False
+    ) -> Watch[MapChange[V]]:
         """Watch the value.
 
         Args:
             initial: Start with a `Resync` that contains the current state.
-            buffer: Maximum number of unread events. A reader that falls further behind gets a
-                `Resync`.
+            buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
+                further behind gets a `Resync`.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
             A context manager and iterator of `Changed` and `Deleted` events with an empty
             `key`. A `Resync` replaces missed events; its snapshot is `{"": value}`, or `{}` if the
             value is unset.
         """
-        return Watch(self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer))
+        return Watch(
+            self._cluster, lambda: self._async.watch(initial=initial, buffer=buffer, follow=follow)
+        )
 
     def cached(
-        self, *, max_bytes: int = VIEW_BYTES, timeout: Duration | None = None
+        self, *, max_bytes: int = VIEW_BYTES, timeout: Duration | None = None, follow: bool = False
     ) -> ValueView[V]:
         """Keep a live local copy of the value, which is read without I/O.
 
@@ -4139,12 +4249,14 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
             max_bytes: The size limit of the copy. Loading more raises `LimitExceeded`, and a view
                 that outgrows it becomes stale.
             timeout: Seconds allowed for the initial load. `None` means no limit.
+            follow: If the resource is deleted, keep the last contents until a new one exists.
 
         Returns:
             A read-only view to use in a `with` block.
         """
         return ValueView(
-            self._cluster, lambda: self._async.cached(max_bytes=max_bytes, timeout=timeout)
+            self._cluster,
+            lambda: self._async.cached(max_bytes=max_bytes, timeout=timeout, follow=follow),
         )
 
     @property
@@ -4191,27 +4303,33 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
         """
         return self._run(lambda: self._async.publish(message, **options))
 
-    def subscribe(self, *, since: int | None = None, buffer: int = BUFFER_MESSAGES) -> Messages[V]:
+    def subscribe(
+        self, *, since: int | None = None, buffer: int | None = None, follow: bool = False
+    ) -> Messages[V]:
         """Subscribe to messages: `with topic.subscribe() as messages`.
 
         Args:
             since: Start after this revision. 0 starts with the oldest retained message, and `None`
                 with the next one published.
-            buffer: Maximum number of buffered messages. A slower reader catches up from the
-                retained messages.
+            buffer: Maximum number of buffered messages. `None` allows 64 MiB. A slower reader
+                catches up from the retained messages.
+            follow: If the topic is deleted, wait for a new one and continue with its messages.
 
         Returns:
             A context manager and iterator of `Message` objects. A `Resync` whose snapshot is
             a `Gap` reports messages that are no longer retained.
         """
-        return Messages(self._cluster, lambda: self._async.subscribe(since=since, buffer=buffer))
+        return Messages(
+            self._cluster, lambda: self._async.subscribe(since=since, buffer=buffer, follow=follow)
+        )
 
     def on_message(
         self,
         function: Callable[[TopicItem[V]], object],
         *,
         since: int | None = None,
-        buffer: int = BUFFER_MESSAGES,
+        buffer: int | None = None,
+        follow: bool = False,
     ) -> Callback:
         """Call a function with each item of `subscribe()`, one at a time.
 
@@ -4220,12 +4338,13 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
                 error is logged and it stays subscribed.
             since: Start after this revision. 0 starts with the oldest retained message, and `None`
                 with the next one published.
-            buffer: Maximum number of buffered messages.
+            buffer: Maximum number of buffered messages. `None` allows 64 MiB.
+            follow: If the topic is deleted, wait for a new one and continue with its messages.
 
         Returns:
             A handle to close, or to use in a `with` block.
         """
-        return Callback(self.subscribe(since=since, buffer=buffer), function)
+        return Callback(self.subscribe(since=since, buffer=buffer, follow=follow), function)
 
     def cursor(
         self,
@@ -4233,7 +4352,7 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
         *,
         since: int | None = None,
         auto_ack: bool = True,
-        buffer: int = BUFFER_MESSAGES,
+        buffer: int | None = None,
     ) -> Consumer[V]:
         """Read from a durable cursor: `with topic.cursor("billing") as messages`.
 
@@ -4246,8 +4365,8 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
                 message, and `None` with the next one published.
             auto_ack: Acknowledge each message when the next is requested. If false, call
                 `message.ack()`.
-            buffer: Maximum number of buffered messages. A slower reader catches up from the
-                retained messages.
+            buffer: Maximum number of buffered messages. `None` allows 64 MiB. A slower reader
+                catches up from the retained messages.
 
         Returns:
             A context manager and iterator of `Delivery` objects. A `Resync` whose snapshot

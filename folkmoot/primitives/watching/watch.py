@@ -57,6 +57,8 @@ C = TypeVar("C")
 S = TypeVar("S")
 C_co = TypeVar("C_co", covariant=True)
 
+BUFFER_EVENTS = 1024
+"""Kept for custom proxies that use it as their default for `buffer=`."""
 _READING_EVENTS = 65_536
 """The least room while the state is being read, which takes a while for a large map."""
 _ASK_AGAIN_S = 0.05
