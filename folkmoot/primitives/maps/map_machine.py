@@ -159,10 +159,11 @@ class MapMachine(SubscribedMachine):
     retention = Retention.ENTRIES
     is_proven = True  # in tests/core/state/test_owned_items.py; it saves a seventh of a command
     folkmoot_adopts: ClassVar[Set[str]] = frozenset()
-    """The map's newer commands that a subclass offers. Any other could break its invariants."""
+    """The map's newer commands that another type offers. Any other could break its invariants."""
 
     def __init_subclass__(cls) -> None:
-        offered = _INHERITED_COMMANDS | cls.folkmoot_adopts
+        is_map = cls.type_name == MapMachine.type_name
+        offered = MapMachine.commands if is_map else _INHERITED_COMMANDS | cls.folkmoot_adopts
         cls.commands = {
             name: operation
             for name, operation in {**MapMachine.commands, **cls.commands}.items()

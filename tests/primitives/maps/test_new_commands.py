@@ -44,7 +44,7 @@ def test_a_subclass_gets_a_new_command_only_if_it_adopts_it(monkeypatch):
     monkeypatch.setattr(MapMachine, "commands", {**MapMachine.commands, "rename": rename})
 
     class Plain(MapMachine):
-        pass
+        type_name = "plain"
 
     class Adopting(Plain):
         folkmoot_adopts = frozenset({"rename"})
