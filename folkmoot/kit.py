@@ -27,6 +27,7 @@ from folkmoot.core.state.machine import (
     query,
 )
 from folkmoot.core.state.signature import Between, Count, Key, Milliseconds, Request, Size, Value
+from folkmoot.primitives.base.call_origin import acquires
 from folkmoot.primitives.base.grant_machine import HeldMachine, SharedMachine
 from folkmoot.primitives.base.grant_proxy import Entered, Held, Shared, held_words
 from folkmoot.primitives.base.guarded_grant import Grant, Guarded
@@ -75,6 +76,7 @@ __all__ = [
     "Watch",
     "WatchedMachine",
     "WriteOptions",
+    "acquires",
     "command",
     "frees",
     "held_words",

@@ -56,6 +56,7 @@ from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.resources import check_name
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import ConnectionState, Duration, SessionLifetime
+from folkmoot.primitives.base.call_origin import acquires
 from folkmoot.primitives.base.lease import (
     Lease,
     LeaseInfo,
@@ -739,6 +740,7 @@ class Cluster:
         """
         return Transaction(self._client, timeout)
 
+    @acquires
     async def wait_any(
         self, *what: Proxy | Callable[..., Awaitable[Any]], timeout: Duration | None = None
     ) -> tuple[int, Any]:

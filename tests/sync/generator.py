@@ -309,6 +309,7 @@ class Writer:
         self, owner: str, node: ast.FunctionDef | ast.AsyncFunctionDef, module: Module
     ) -> str:
         decorators = [ast.unparse(one) for one in node.decorator_list]
+        decorators = [one for one in decorators if one != "acquires"]  # it concerns tasks only
         returned = ast.unparse(node.returns) if node.returns else "None"
         if f"{owner}.{node.name}" == "Election.run":
             returned = "R"

@@ -19,6 +19,7 @@ import difflib
 import functools
 import inspect
 import os
+import sys
 import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping
 from types import FunctionType
@@ -120,16 +121,17 @@ def instead(forms: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
 def explained(function: Callable[..., object], forms: Mapping[str, str]) -> Callable[..., object]:
     """Make a function say what it takes when it is called with something else."""
     is_named = any(form.startswith(f"{function.__name__}(") for form in forms)
-    has_options = function.__code__.co_kwonlyargcount and not inspect.iscoroutinefunction(function)
+    is_async = inspect.iscoroutinefunction(function)
+    has_options = function.__code__.co_kwonlyargcount and not is_async
     if not is_named and not has_options:
         return function
 
-    @functools.wraps(function)
+    @functools.wraps(function, updated=())  # without the mark of `mark_as_async`
     def call(*args: object, **options: object) -> object:
         try:
             return function(*args, **options)
         except TypeError as error:
-            if error.__traceback__ is None or error.__traceback__.tb_next is not None:
+            if not is_async and (error.__traceback__ is None or error.__traceback__.tb_next):
                 raise  # from within the function
             names = inspect.signature(function).parameters
             wrong = next((name for name in options if name not in names), "")
@@ -148,6 +150,16 @@ def explained(function: Callable[..., object], forms: Mapping[str, str]) -> Call
             raise UsageError(f"{error}: {right}") from None
 
     return call
+
+
+def mark_as_async(function: Callable[..., T]) -> Callable[..., T]:
+    """Make `inspect.iscoroutinefunction` accept a plain function that returns a coroutine."""
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(function)
+    else:  # `inspect` reads this flag, but the bytecode alone decides how a call runs
+        code = function.__code__
+        function.__code__ = code.replace(co_flags=code.co_flags | inspect.CO_COROUTINE)
+    return function
 
 
 def warn(text: str, category: type[Warning] = UserWarning) -> None:

@@ -197,7 +197,8 @@ def held_by_client(resource: ResourceHandle) -> Claim | None:
 def held_by_caller(resource: ResourceHandle) -> Claim | None:
     """Return the oldest grant that the caller acquired, or whose block encloses it.
 
-    A block that the same pool thread entered for another request does not count.
+    Failing that, return the oldest grant whose acquiring call the caller created. A block that the
+    same pool thread entered for another request does not count.
     """
     client, me = resource.client, caller()
     enclosing = client.enclosing_grants()
@@ -205,6 +206,9 @@ def held_by_caller(resource: ResourceHandle) -> Claim | None:
         if not isinstance(one, Claim) or one.resource is not resource:
             continue
         if one.state in GRANTED and (one.owner is not me or one in enclosing):
+            return one
+    for one in client.requests.of(resource):
+        if isinstance(one, Claim) and one.state in GRANTED and one.creator and one.creator() is me:
             return one
     return None
 

@@ -99,6 +99,8 @@ class Claim(Request):
     timed: TimedWait | None = None
     on_final: Callable[[], None] | None = None
     """Called in the event loop when it has ended for any reason, including its release."""
+    creator: ref[Any] | None = None
+    """The task that created the acquiring call, which another may have run (`call_origin.py`)."""
     scope: LeaseScope | None = None
     """For a claim of a lease: what each command on the grant must pass as its fence."""
 

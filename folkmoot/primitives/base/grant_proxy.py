@@ -25,6 +25,7 @@ from folkmoot.primitives.base import grant_machine as _held_machine
 from folkmoot.primitives.base.acquire import (
     Acquisition,
     held_by_caller,
+    held_by_client,
 )
 from folkmoot.primitives.base.claim import Claim, ClaimKind
 from folkmoot.primitives.base.grant_machine import HeldMachine, HeldState, SharedMachine
@@ -201,12 +202,24 @@ class Held(Proxy):
         if grant is None:
             claim = held_by_caller(self._resource)
             if claim is None:
-                raise NotHeld(f"this task or thread does not hold {self!r}: was it lost?")
+                raise self._not_held()
             return Grant(claim)
         given: object = grant  # whatever its type says
         if not isinstance(given, Grant) or not given.is_of(self._resource):
             raise UsageError(f"{grant!r} is not a grant of {self!r}: pass one that it returned")
         return grant
+
+    def _not_held(self) -> NotHeld:
+        text = f"this task or thread does not hold {self!r}"
+        if (other := held_by_client(self._resource)) is None:
+            return NotHeld(f"{text}, nor does any other of this client: was it lost or released?")
+        text += (
+            f", which is still held by another (token {other.token}). Any task or thread can call "
+            "grant.release() on the grant that was returned"
+        )
+        if self._resource.type_name == "lock":
+            text += ", or release() on a cluster.mutex(name) of folkmoot.sync"
+        return NotHeld(text)
 
     def _new_claim(self, part: int = 1) -> Claim:
         return Claim(self._resource, self._words, part=part)

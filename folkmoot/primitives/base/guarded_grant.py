@@ -29,6 +29,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.session.claim_states import State
+from folkmoot.primitives.base.call_origin import acquires
 from folkmoot.primitives.base.claim import Claim, Outcome, TransactionRelease
 from folkmoot.transport.backend import is_stray_cancellation, running_task
 
@@ -212,7 +213,8 @@ async def release_together(grant: Grant) -> None:
 def cannot_be_sent(grant: object) -> UsageError:
     """Return the error for a grant that is pickled, for another process."""
     return UsageError(
-        f"{grant!r} cannot be sent: send its `fence`, which any process may give as `fence=`"
+        f"{grant!r} cannot be sent: send its `fence`, which any process may give as `fence=`. To "
+        "release it in another process, acquire it with `lease=` and send the lease's `id`"
     )
 
 
@@ -232,6 +234,7 @@ class Guarded(Generic[G]):
         self._title = title
         self._grant: G | None = None
 
+    @acquires
     async def obtain(self) -> G:
         """Acquire the grant without guarding a block.
 
@@ -241,14 +244,18 @@ class Guarded(Generic[G]):
         Raises:
             UsageError: This object was already used.
         """
+        self._grant = await self._request()
+        return self._grant
+
+    def _request(self) -> Awaitable[G]:
         obtain, self._obtain = self._obtain, None
         if obtain is None:
             raise UsageError(f"{self._title} was entered before: create a new one for each block")
-        self._grant = await obtain()
-        return self._grant
+        return obtain()
 
     async def __aenter__(self) -> G:
-        return await (await self.obtain()).__aenter__()
+        self._grant = await self._request()
+        return await self._grant.__aenter__()
 
     async def __aexit__(
         self,

@@ -26,6 +26,7 @@ import attrs
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import LockLost, LockTimeout, WouldBlock
 from folkmoot.core.types import Duration, seconds
+from folkmoot.primitives.base.call_origin import acquires
 from folkmoot.primitives.base.grant_proxy import Entered, Party, claim_options, held_words
 from folkmoot.primitives.base.guarded_grant import Grant, Guarded
 from folkmoot.primitives.base.lease import Lease, lease_request
@@ -153,6 +154,7 @@ class Lock(Entered, Watchable):
             f"{self!r}.hold()",
         )
 
+    @acquires
     async def acquire(
         self,
         *,
@@ -196,6 +198,7 @@ class Lock(Entered, Watchable):
             LockMachine.acquire, timeout, *claim_options(ttl, label), lease=request
         )
 
+    @acquires
     async def acquire_nowait(
         self,
         *,

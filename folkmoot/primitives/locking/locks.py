@@ -32,6 +32,7 @@ from folkmoot.primitives.base.acquire import (
     Acquisition,
     until_granted,
 )
+from folkmoot.primitives.base.call_origin import acquires
 from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.base.guarded_grant import Grant
 from folkmoot.primitives.base.lease import Lease, lease_request
@@ -85,6 +86,7 @@ class Locks:
         self._ttl_ms, self._label = time_to_live(ttl), label
         self._stack: AsyncExitStack | None = None
 
+    @acquires
     async def obtain(self) -> Grants[Grant]:
         """Acquire all the locks without guarding a block. Prefer `async with`.
 

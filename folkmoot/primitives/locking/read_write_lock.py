@@ -12,6 +12,7 @@ from __future__ import annotations
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import LockLost, LockTimeout
 from folkmoot.core.types import Duration
+from folkmoot.primitives.base.call_origin import acquires
 from folkmoot.primitives.base.grant_proxy import Shared, claim_options, held_words
 from folkmoot.primitives.base.guarded_grant import Grant, Guarded, claim_of
 from folkmoot.primitives.base.lease import Lease, lease_request
@@ -105,6 +106,7 @@ class ReadWriteLock(Shared):
             f"{self!r}.write()",
         )
 
+    @acquires
     async def acquire_read(
         self,
         *,
@@ -149,6 +151,7 @@ class ReadWriteLock(Shared):
         )
         return await self._acquire(timeout, ttl, label, request, writes=False)
 
+    @acquires
     async def acquire_write(
         self,
         *,

@@ -16,6 +16,7 @@ from folkmoot.core.client.resource import Call
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import SemaphoreLost, SemaphoreTimeout, WouldBlock
 from folkmoot.core.types import Duration, integer
+from folkmoot.primitives.base.call_origin import acquires
 from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.base.grant_proxy import Entered, Shared, claim_options, held_words
 from folkmoot.primitives.base.guarded_grant import Grant, Guarded, claim_of
@@ -95,6 +96,7 @@ class Semaphore(Entered, Shared):
             f"{self!r}.hold()",
         )
 
+    @acquires
     async def acquire(
         self,
         permits: int = 1,
@@ -146,6 +148,7 @@ class Semaphore(Entered, Shared):
             SemaphoreMachine.acquire, timeout, *args, part=count, lease=request
         )
 
+    @acquires
     async def acquire_nowait(
         self,
         permits: int = 1,
@@ -172,6 +175,7 @@ class Semaphore(Entered, Shared):
         except SemaphoreTimeout as error:
             raise WouldBlock(f"{permits} permits of {self.name!r} are not free") from error
 
+    @acquires
     async def drain(self, *, lease: Lease | None = None) -> Grant:
         """Acquire all available permits.
 
