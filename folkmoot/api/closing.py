@@ -61,15 +61,18 @@ class Closing:
         for claim in waiting:
             claim.apply(Input.GIVE_UP)
         try:
-            while blocks := self._blocks():  # a thread may still enter a grant that it has acquired
-                for claim in blocks:
-                    if claim.ending is None:
-                        claim.revoke(_ENDING)
-                await real_time.sleep(_POLL_S)
+            await self._revoke_blocks()
         finally:
             for claim in waiting:
                 claim.on_closing()
             leaving.set()
+
+    async def _revoke_blocks(self) -> None:
+        while blocks := self._blocks():  # a thread may still enter a grant that it has acquired
+            for claim in blocks:
+                if claim.ending is None:
+                    claim.revoke(_ENDING)
+            await real_time.sleep(_POLL_S)
 
     def _claims(self) -> list[Claim]:
         return [one for one in self._client.requests.all() if isinstance(one, Claim)]

@@ -36,6 +36,7 @@ import attrs
 
 from folkmoot.api.background_task import BackgroundTask
 from folkmoot.api.closing import Closing
+from folkmoot.api.lock_names import lock_chooser
 from folkmoot.api.relative_path import as_given, data_directory, with_certificates
 from folkmoot.api.surroundings import REDIRECTION, SURROUNDINGS
 from folkmoot.api.transaction import Transaction
@@ -168,6 +169,7 @@ class Cluster:
         surroundings = SURROUNDINGS.get()
         rng = None if surroundings is None else Random(surroundings.random.random())
         self._client = client or Client(config=config, rng=rng)
+        self._client.cluster = self
         if surroundings is not None:
             surroundings.clients.append(self._client)
         if "opentelemetry.sdk" in sys.modules:
@@ -771,14 +773,29 @@ class Cluster:
 
     @overload
     def exclusive(
-        self, name: str, *, timeout: Duration | None = None, skip: Literal[False] = False
+        self,
+        name: str,
+        *,
+        key: str | Callable[..., object] | None = None,
+        timeout: Duration | None = None,
+        skip: Literal[False] = False,
     ) -> Callable[[Callable[P, Awaitable[R]]], Callable[P, Awaitable[R]]]: ...
     @overload
     def exclusive(
-        self, name: str, *, timeout: Duration | None = None, skip: Literal[True]
+        self,
+        name: str,
+        *,
+        key: str | Callable[..., object] | None = None,
+        timeout: Duration | None = None,
+        skip: Literal[True],
     ) -> Callable[[Callable[P, Awaitable[R]]], Callable[P, Awaitable[R | None]]]: ...
     def exclusive(
-        self, name: str, *, timeout: Duration | None = None, skip: bool = False
+        self,
+        name: str,
+        *,
+        key: str | Callable[..., object] | None = None,
+        timeout: Duration | None = None,
+        skip: bool = False,
     ) -> Callable[[Callable[P, Awaitable[Any]]], Callable[P, Awaitable[Any]]]:
         """Decorate a function so that it runs under a lock: `@cluster.exclusive("nightly")`.
 
@@ -788,22 +805,26 @@ class Cluster:
 
         Args:
             name: The lock's name.
+            key: Use one lock per key, named `NAME/KEY`. Pass a format string that names the
+                function's parameters, such as `"{order.id}"`, or a function of the same arguments.
             timeout: Seconds that each call waits for the lock before raising `LockTimeout`.
             skip: If the lock is held, return `None` without calling the function.
 
         Returns:
             The decorator.
         """
-        lock = self.lock(name)
+        chooser = lock_chooser(self.lock, name, key)
 
         def decorate(function: Callable[P, Awaitable[Any]]) -> Callable[P, Awaitable[Any]]:
             if not iscoroutinefunction(function):
                 raise UsageError(
                     f"exclusive({name!r}) needs `async def`; in threads, use folkmoot.sync"
                 )
+            choose = chooser(function)
 
             @wraps(function)
             async def call(*args: P.args, **options: P.kwargs) -> Any:
+                lock = choose(args, options)
                 try:
                     grant = await lock.acquire(timeout=0 if skip else timeout)
                 except LockTimeout:
@@ -1161,8 +1182,12 @@ class Cluster:
         """Another process gets what describes it, and opens a session of its own."""
         if self._addresses is None:
             raise UsageError(f"{self!r} is in this process, and cannot be sent to another one")
+        return _described, self._description()
+
+    def _description(self) -> tuple[object, ...]:
+        """Return the arguments of `_described`. Equal ones give interchangeable clients."""
         machines = self._machines if self._shared_dir else ()  # it may have to start the server
-        return _described, (self._addresses, self._client.config, machines)
+        return tuple(self._addresses or ()), self._client.config, machines
 
     def __repr__(self) -> str:
         if self._addresses is not None:
@@ -1178,6 +1203,6 @@ def _bound(resource: ResourceHandle, codec: object) -> Any:
 
 
 def _described(
-    addresses: list[str], config: ClientConfig, machines: Iterable[type[Machine]] = ()
+    addresses: Iterable[str], config: ClientConfig, machines: Iterable[type[Machine]] = ()
 ) -> Cluster:
-    return Cluster(addresses, None, machines=machines, config=config)
+    return Cluster(list(addresses), None, machines=machines, config=config)

@@ -26,6 +26,7 @@ from types import AsyncGeneratorType, GeneratorType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Self, TypeVar
 from weakref import finalize
 
+from folkmoot.api.lock_names import Key, lock_chooser
 from folkmoot.core.client.blocks import Statements
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import instead
@@ -471,7 +472,7 @@ def obtain_any(
         found = await cluster.session().cluster.wait_any(*waits, timeout=timeout)
         return {"": found[1]} if isinstance(found[1], _guarded_grant.Grant) else {}
 
-    grants = obtain_all(cluster, _as_a_thread_holds_it, ask)
+    grants = obtain_all(cluster, thread_grant, ask)
     return found[0], grants.get("", found[1])
 
 
@@ -485,7 +486,8 @@ def _wait_of(what: Any) -> Any:
     return getattr(owner._async, what.__name__) if isinstance(owner, Proxy) else what  # noqa: SLF001
 
 
-def _as_a_thread_holds_it(cluster: ClusterBase, counterpart: Any) -> Grant:
+def thread_grant(cluster: ClusterBase, counterpart: Any) -> Grant:
+    """Return the blocking form of an async grant."""
     if isinstance(counterpart, election.Term):
         return Term(cluster, counterpart)
     if isinstance(counterpart, queue.Task):
@@ -642,11 +644,17 @@ class Entered(Proxy[E]):
 
 
 def exclusive(
-    lock: Entered[Any], timeout: Duration | None, *, skip: bool
+    lock_named: Callable[[str], Entered[Any]],
+    name: str,
+    key: Key | None,
+    timeout: Duration | None,
+    *,
+    skip: bool,
 ) -> Callable[[Callable[P, Any]], Callable[P, Any]]:
     """Return what lets a function run under a lock (see `Cluster.exclusive`)."""
+    chooser = lock_chooser(lock_named, name, key)
 
-    def ask() -> Any:
+    def ask(lock: Entered[Any]) -> Any:
         return lock._async.acquire(timeout=0 if skip else timeout)  # noqa: SLF001 - of this module
 
     def decorate(function: Callable[P, Any]) -> Callable[P, Any]:
@@ -657,12 +665,14 @@ def exclusive(
                 f"{function!r} is a generator, whose body would run without the lock: write "
                 "`with cluster.lock(...)` in it"
             )
+        choose = chooser(function)
 
         @wraps(function)
         def call(*args: P.args, **options: P.kwargs) -> Any:
+            lock = choose(args, options)
             try:
                 # Not `lock.acquire`: a signal's handler may run in its wrapper, as that returns.
-                grant = obtain(lock._cluster, Grant, ask)  # noqa: SLF001 - of this module
+                grant = obtain(lock.cluster, Grant, partial(ask, lock))
             except LockTimeout:
                 if skip:
                     return None

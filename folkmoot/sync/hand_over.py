@@ -19,7 +19,12 @@ class HandOver:
 
     def __enter__(self) -> str:
         """End the code that is guarded, and offer what it held; return the offer."""
-        return self._cluster.run(self._async.__aenter__)
+
+        async def enter() -> str:
+            self._cluster.session().monopolize()
+            return await self._async.__aenter__()
+
+        return self._cluster.run(enter)
 
     def __exit__(
         self,

@@ -20,9 +20,11 @@ from folkmoot.core.errors import GrantLost, LockTimeout, NotHeld, SessionExpired
 from folkmoot.core.runtime import real_time
 from folkmoot.core.types import DURATION_MAX_S, Duration
 from folkmoot.primitives.locking.lock import Lock
+from folkmoot.sync.custom import blocking_proxy
 from folkmoot.sync.grant import Grant, obtain
 from folkmoot.sync.process import Process
-from folkmoot.sync.proxy import ClusterBase, Proxy
+from folkmoot.sync.proxy import ClusterBase, Proxy, Session
+from folkmoot.sync.sharing import copy_of
 from folkmoot.sync.statement import unless_left, watched
 from folkmoot.sync.thread import this_caller, this_process
 
@@ -278,8 +280,8 @@ _HELD: set[Mutex] = set()
 class ClusterWithMutexes(ClusterBase):
     """The part of `folkmoot.sync.Cluster` that has no async counterpart."""
 
-    def __init__(self, cluster: AsyncCluster) -> None:
-        super().__init__(cluster)
+    def __init__(self, cluster: AsyncCluster, _session_type: type[Session] = Session) -> None:
+        super().__init__(cluster, _session_type)
         self._mutexes: WeakValueDictionary[tuple[str, bool], Mutex] = WeakValueDictionary()
         self._mutex_client: ClusterBase | None = None
         """On `shared://`, a second client whose session has the process lifetime."""
@@ -312,12 +314,19 @@ class ClusterWithMutexes(ClusterBase):
         finally:
             super().close()
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return copy_of, (type(self), self._session.cluster)
+
+    def _blocking_proxy(self, kind: type, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
+        return blocking_proxy(self, kind, args, options)
+
     def _client_for_mutexes(self) -> ClusterBase:
         session = self.session()
         with this_process().lock:
             if self._mutex_client is None and not session.is_closed:
                 second = session.cluster._with_process_lifetime()  # noqa: SLF001
-                self._mutex_client = None if second is None else ClusterBase(second)
+                if second is not None:  # copies of a cluster share this session too
+                    self._mutex_client = ClusterBase(second, self._session_type)
             return self._mutex_client or self
 
 

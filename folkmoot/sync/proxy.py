@@ -13,7 +13,7 @@ import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 import anyio
 
@@ -22,6 +22,7 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ClosedError, OperationTimeout, UsageError
 from folkmoot.core.types import ConnectionState, Duration, seconds
+from folkmoot.primitives.base.proxy_recipe import recipe_of
 from folkmoot.sync import thread
 from folkmoot.sync.statement import unless_left, watched
 
@@ -44,11 +45,45 @@ class Session:
     def __init__(self, cluster: AsyncCluster) -> None:
         self.cluster = cluster
         self.process = thread.this_process()
-        self.is_started = False
+        self._is_started = False
         self.has_failed = False
         self.is_closed = False
         """It never starts, if it has not."""
         self._start: asyncio.Task[AsyncCluster] | None = None
+
+    @property
+    def is_started(self) -> bool:
+        """Whether the cluster has started, so that only the event loop may touch it."""
+        return self._is_started
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether a call can skip `perform`."""
+        return self._is_started
+
+    @property
+    def must_be_replaced(self) -> bool:
+        """Whether the next call needs a new session."""
+        return self.has_failed
+
+    @property
+    def state(self) -> ConnectionState:
+        """The state of the connection and session."""
+        return self.cluster.state
+
+    def note_proxy(self, proxy: object) -> None:
+        """Note an async proxy that was created. Only a shared session needs to (`sharing.py`)."""
+
+    def note_session_state(self) -> None:
+        """Note a write that lasts as long as the session. Only a shared session needs to."""
+
+    def monopolize(self) -> None:
+        """Stop sharing the session with other clusters."""
+
+    async def perform(self, function: Callable[[], Awaitable[R]], *, is_cleanup: bool) -> R:
+        """Await `function()`, with the cluster started."""
+        await self.start()
+        return await function()
 
     async def start(self) -> None:
         """Start it, once; later calls wait for that. Raises what the first one raises."""
@@ -65,7 +100,7 @@ class Session:
             self.has_failed = True  # the next call begins another one
             _OPEN.discard(self)
             raise
-        self.is_started = True
+        self._is_started = True
 
     async def close(self) -> None:
         """Close it. Idempotent."""
@@ -73,6 +108,10 @@ class Session:
             await self.cluster.close()
         finally:  # not before: the end of the program has to wait for it
             _OPEN.discard(self)
+
+    def let_go(self) -> None:
+        """Close it without waiting, because its cluster was garbage collected."""
+        thread.run_later(self.close)
 
 
 _OPEN: set[Session] = set()
@@ -87,7 +126,7 @@ def open_sessions() -> list[Session]:
 def _let_go(session: Session) -> None:
     """Nobody has the cluster any more."""
     if session.process is thread.this_process():
-        thread.run_later(session.close)
+        session.let_go()
 
 
 _CLUSTERS: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -113,13 +152,14 @@ class ClusterBase:
     In a fork it goes on with a session of its own, and leaves its parent's alone.
     """
 
-    def __init__(self, cluster: AsyncCluster) -> None:
+    def __init__(self, cluster: AsyncCluster, _session_type: type[Session] = Session) -> None:
         _refuse_in_simulation()
+        self._session_type = _session_type
         self._adopt(cluster)
         _CLUSTERS.add(self)
 
     def _adopt(self, cluster: AsyncCluster) -> None:
-        self._session = session = Session(cluster)
+        self._session = session = self._session_type(cluster)
         weakref.finalize(self, _let_go, session).atexit = False
 
     def session(self) -> Session:
@@ -128,12 +168,12 @@ class ClusterBase:
         Raises UsageError in a fork of a process that has the cluster in its own memory.
         """
         process, session = thread.this_process(), self._session
-        if session.process is not process or session.has_failed:
+        if session.process is not process or session.must_be_replaced:
             with process.lock:
                 session = self._session
                 if session.process is not process:
                     self._adopt(self._for_fork(session))
-                elif session.has_failed:
+                elif session.must_be_replaced:
                     self._adopt(session.cluster.again())
                     self._session.is_closed = session.is_closed  # it was closed while it started
         return self._session
@@ -165,14 +205,13 @@ class ClusterBase:
         session = self.session()
         _refuse_in_simulation()
         thread.warn_of_blocking()
-        if session.is_started:
+        if session.is_direct:
             return thread.run(function, undo, is_interruptible=is_interruptible)
 
-        async def start_and_run() -> R:
-            await session.start()
-            return await function()
+        def perform() -> Awaitable[R]:  # the session may have been replaced meanwhile
+            return self.session().perform(function, is_cleanup=not is_interruptible)
 
-        return thread.run(start_and_run, undo, is_interruptible=is_interruptible)
+        return thread.run(perform, undo, is_interruptible=is_interruptible)
 
     def clean_up(self, function: Callable[[], Awaitable[object]]) -> None:
         """Await `function()`, which gives something back, whatever was lost meanwhile.
@@ -237,13 +276,14 @@ class ClusterBase:
     @property
     def state(self) -> ConnectionState:
         """The current state of the connection and session."""
-        return self.session().cluster.state
+        return self.session().state
 
     def __repr__(self) -> str:
         return repr(self._session.cluster)
 
-    def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self._session.cluster,)
+    def _blocking_proxy(self, kind: type, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
+        """Return the blocking form of a custom proxy. The public class implements it."""
+        raise NotImplementedError
 
 
 def enter(cluster: ClusterBase, entered: object, counterpart: Any) -> None:
@@ -265,17 +305,20 @@ class Proxy(Generic[A]):
     def __init__(self, cluster: ClusterBase, make: Callable[[AsyncCluster], A]) -> None:
         self._cluster = cluster
         self._make = make
-        self._session = cluster.session()
-        self._found = cluster.make(lambda: make(self._session.cluster))
+        self._bind(cluster.session())
         self._run = cluster.run
+
+    def _bind(self, session: Session) -> None:
+        self._found = self._cluster.make(lambda: self._make(session.cluster))
+        session.note_proxy(self._found)
+        self._session = session
 
     @property
     def _async(self) -> A:
         """The counterpart, in the session of this process."""
         session = self._cluster.session()
         if session is not self._session:
-            self._found = self._cluster.make(lambda: self._make(session.cluster))
-            self._session = session
+            self._bind(session)
         return self._found
 
     @property
@@ -284,11 +327,26 @@ class Proxy(Generic[A]):
         found: Any = self._found
         return str(found.name)
 
+    @property
+    def cluster(self) -> Any:
+        """The cluster that it belongs to."""
+        return self._cluster
+
     def __repr__(self) -> str:
         return repr(self._found)
 
-    def __reduce__(self) -> NoReturn:
-        raise UsageError(f"{self!r} cannot be sent: send its cluster, and ask that for it by name")
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self._cluster, recipe_of(self._found, self._session.cluster))
+
+    def _owning(self, owned: bool) -> bool:
+        """Pass on a write's `owned` argument."""
+        if owned:
+            self._cluster.session().note_session_state()
+        return owned
+
+    def _blocking_proxy(self, kind: type, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
+        """Return the blocking form of a custom proxy whose first argument is this object."""
+        return self._cluster._blocking_proxy(kind, args, options)  # noqa: SLF001 - of this module
 
 
 @instead(

@@ -57,6 +57,8 @@ class Transaction:
             raise self._async._not_a_method(operation)  # noqa: SLF001 - its counterpart
         counterpart: Any = getattr(owner._async, operation.__name__)  # noqa: SLF001 - what it calls
         how = {name: counterpart_of(value) for name, value in options.items()}
+        if options.get("owned"):
+            self._cluster.session().note_session_state()
         outcome: Outcome[R] = self._async.do(counterpart, *args, **how)
         if isinstance(owner, Grant):
             self._grants.append(owner)

@@ -19,7 +19,7 @@ from folkmoot.api.surroundings import REDIRECTION
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.state.machine import Machine
 from folkmoot.node import Node
-from folkmoot.sync import proxy, thread, views
+from folkmoot.sync import proxy, sharing, thread, views
 from folkmoot.transport.tcp import TcpTransport
 
 
@@ -66,6 +66,7 @@ class _Server:
 def _temporary_sync_sessions() -> Iterator[None]:
     """Give each sync cluster a new session. Proxies follow it as they do after a fork."""
     original = {cluster: cluster._session for cluster in proxy._CLUSTERS.copy()}
+    thread.run(sharing.retire_all)
     for cluster, session in original.items():
         if not session.is_closed:
             cluster._adopt(session.cluster.again())
@@ -79,6 +80,7 @@ def _temporary_sync_sessions() -> Iterator[None]:
                 cluster._session = original[cluster]
             else:  # the test may have imported the application, which later tests also use
                 cluster._adopt(cluster._session.cluster.again())
+        thread.run(sharing.retire_all)
         thread.run(views._unload_all)
 
 

@@ -124,7 +124,7 @@ BY_HAND = {
         return Transaction(self, timeout)
     """,
     "Cluster.exclusive": """
-        return exclusive(self.lock(name), timeout, skip=skip)
+        return exclusive(self.lock, name, key, timeout, skip=skip)
     """,
     "Cluster.session_remaining": """
         cluster = self.session().cluster
@@ -423,6 +423,7 @@ def _passed(arguments: ast.arguments) -> str:
         given.append(f"*{arguments.vararg.arg}")
     given += [f"{one.arg}={one.arg}" for one in arguments.kwonlyargs]
     given = ["lease=async_lease(lease)" if one == "lease=lease" else one for one in given]
+    given = ["owned=self._owning(owned)" if one == "owned=owned" else one for one in given]
     if arguments.kwarg:
         given.append(f"**{arguments.kwarg.arg}")
     return ", ".join(given)

@@ -482,7 +482,7 @@ def test_multiprocessing_may_still_be_loading(monkeypatch: pytest.MonkeyPatch) -
 def test_what_cannot_be_sent_to_another_process_says_so(cluster: folkmoot.sync.Cluster) -> None:
     with pytest.raises(folkmoot.UsageError, match="in this process"):
         pickle.dumps(cluster)
-    with pytest.raises(folkmoot.UsageError, match="ask that for it by name"):
+    with pytest.raises(folkmoot.UsageError, match="in this process"):
         pickle.dumps(cluster.lock("l"))
     remote = folkmoot.sync.open("folkmoot://a:1,b:2", name="me")
     copied = pickle.loads(pickle.dumps(remote))

@@ -382,11 +382,10 @@ async def test_and_the_marker_names_it(folkmoot_simulation: object) -> None:
         assert await cluster.resource(Shelf, "s").command(Shelf.put, "a", 1)
 
 
-def test_a_proxy_says_that_it_is_not_for_threads() -> None:
-    with folkmoot.sync.open("memory://", machines=[Shelf]) as cluster:
-        resource: Any = cluster.resource(Shelf, "s")
-        with pytest.raises(folkmoot.UsageError, match="needs a resource of an asynchronous"):
-            kit.Proxy(resource)
+def test_a_proxy_needs_a_resource() -> None:
+    resource: Any = Shelf
+    with pytest.raises(folkmoot.UsageError, match=r"needs a resource.*cluster\.resource"):
+        kit.Proxy(resource)
 
 
 class Sized(Shelf):

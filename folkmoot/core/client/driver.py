@@ -91,6 +91,8 @@ class SessionDriver(ABC, Generic[Handle]):
         self.random = rng or random.Random()
         self.telemetry: Telemetry | None = None
         """Set it before the first resource is asked for."""
+        self.cluster: Any = None
+        """The `Cluster` that uses it, with which its proxies are pickled."""
         self.recorder: Recorder | None = None
         """Set it before the client is entered."""
         self.proofs: SessionProofs | None = None

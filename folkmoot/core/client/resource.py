@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import functools
 import math
+import operator
 from collections.abc import Callable
 from typing import (
     Any,
@@ -26,6 +27,7 @@ from typing import (
 import anyio
 
 from folkmoot.core.client.driver import SessionDriver
+from folkmoot.core.client.resource_recipe import ResourceRecipe
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import warn
 from folkmoot.core.errors import (
@@ -444,6 +446,13 @@ class ResourceHandle:
         return self.target.name
 
     @property
+    def cluster(self) -> Any:
+        """The cluster that it belongs to."""
+        if self.client.cluster is None:
+            raise UsageError(f"{self!r} belongs to no cluster: get it from folkmoot.open()")
+        return self.client.cluster
+
+    @property
     def type_name(self) -> str:
         """The state machine's type name."""
         return self.target.type_name
@@ -673,6 +682,12 @@ class ResourceHandle:
             listener: The listener to remove.
         """
         self.listeners.pop(listener, None)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return operator.call, (ResourceRecipe.of(self), self.cluster)
+
+    def __copy__(self) -> ResourceHandle:
+        return self  # a client has one handle for each resource
 
     def __repr__(self) -> str:
         return f"<Resource {self.target!r}>"

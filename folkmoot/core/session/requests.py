@@ -14,7 +14,7 @@ again. Primitives subclass `Request` to decode events and wake their callers.
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Callable, Container
 from typing import Any, ClassVar
 
 import attrs
@@ -106,6 +106,8 @@ class RequestTable:
         self._rows: dict[object, dict[object, dict[Request, None]]] = {}
         self._receivers: dict[object, dict[Request, None]] = {}
         self._interrupted: dict[Request, None] = {}
+        self.on_add: Callable[[Request], None] | None = None
+        """Told of each added request, if several users share the client."""
 
     def all(self) -> list[Request]:
         """Return all requests. Safe from any thread."""
@@ -126,6 +128,8 @@ class RequestTable:
     def add(self, request: Request) -> None:
         """Add a request, before its command can be answered."""
         request.is_open = True
+        if self.on_add is not None:
+            self.on_add(request)
         self._rows.setdefault(request.resource, {}).setdefault(request.key, {})[request] = None
         if request.receives_all_events:
             self._receivers.setdefault(request.resource, {})[request] = None

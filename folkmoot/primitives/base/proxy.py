@@ -6,14 +6,17 @@ A proxy is a thin typed face. It has no state of its own but the greatest revisi
 from __future__ import annotations
 
 import inspect
+import operator
 from collections.abc import Callable, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, TypeVarTuple
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, TypeVarTuple
 
 from folkmoot.core.client.resource import Operation, Owner
 from folkmoot.core.diagnostics.usage_hints import unknown_option
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Consistency, Duration, seconds
 from folkmoot.primitives.base.options import Fence, ReadOptions, WriteOptions
+from folkmoot.primitives.base.proxy_recipe import recipe_of
 from folkmoot.primitives.watching.subscription_table import KEY
 from folkmoot.primitives.watching.watch import StateSource, Watch
 
@@ -41,17 +44,35 @@ class Proxy:
             raise UsageError(f"a {name} belongs to a cluster: cluster.{name.lower()}({resource!r})")
         if not hasattr(resource, "client"):
             raise UsageError(
-                f"a {type(self).__name__} needs a resource of an asynchronous cluster, not "
-                f"{resource!r}: with folkmoot.sync call its command() and query() yourself"
+                f"a {type(self).__name__} needs a resource, not {resource!r}: pass the result of "
+                "cluster.resource(machine, name) as its first argument"
             )
         self._resource = resource
         self._client = resource.client
         self._revision = 0
 
+    if not TYPE_CHECKING:  # they check calls against `__init__`
+
+        def __new__(cls, *args, **options):
+            """Return a proxy, or its blocking form for a resource of `folkmoot.sync`."""
+            first = args[0] if args else next(iter(options.values()), None)
+            if hasattr(type(first), "_blocking_proxy"):  # it belongs to `folkmoot.sync`
+                return first._blocking_proxy(cls, args, options)  # noqa: SLF001
+            proxy = super().__new__(cls)
+            vars(proxy)["_folkmoot_arguments"] = args, options  # for `proxy_recipe.py`
+            return proxy
+
+        __new__.__wrapped__ = __init__  # for `inspect.signature`
+
     @property
     def name(self) -> str:
         """The resource's name."""
         return self._resource.name
+
+    @cached_property  # unlike a property, it lets a subclass set its own `cluster`
+    def cluster(self) -> Any:
+        """The cluster that it belongs to. Enter it before you use an unpickled proxy."""
+        return self._resource.cluster
 
     def _write(
         self,
@@ -108,6 +129,17 @@ class Proxy:
         if key:
             source.filter = KEY, key
         return Watch(self._resource, source, initial=initial, buffer=buffer, follow=follow)
+
+    def __reduce__(self) -> str | tuple[Any, ...]:
+        if type(self).__getstate__ is not object.__getstate__:  # a subclass pickles itself
+            return object.__new__, (type(self),), self.__getstate__()
+        cluster = self._resource.cluster
+        return operator.call, (recipe_of(self, cluster), cluster)
+
+    def __copy__(self) -> Self:
+        copied = object.__new__(type(self))
+        vars(copied).update(vars(self))
+        return copied
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name!r}>"

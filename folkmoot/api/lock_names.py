@@ -1,0 +1,74 @@
+"""The lock that each call of a function under `Cluster.exclusive` takes."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Callable, Mapping
+from string import Formatter
+from typing import Any, TypeVar
+
+from folkmoot.core.errors import UsageError
+
+L = TypeVar("L")
+Key = str | Callable[..., object]
+Choice = Callable[[tuple[object, ...], Mapping[str, object]], L]
+"""Takes a call's positional and keyword arguments."""
+
+_ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+")
+
+
+def lock_chooser(
+    lock_named: Callable[[str], L], name: str, key: Key | None
+) -> Callable[[Callable[..., Any]], Choice[L]]:
+    """Check the decorator's arguments, and return what finds the locks for a function's calls."""
+    lock = lock_named(name)
+    if key is None:
+        return lambda _function: lambda _args, _options: lock
+    if not (isinstance(key, str) or callable(key)):
+        raise UsageError(f'exclusive(key={key!r}): pass a template such as "{{id}}", or a function')
+
+    def for_function(function: Callable[..., Any]) -> Choice[L]:
+        suffix = _template(key, function) if isinstance(key, str) else _computed(key)
+        return lambda args, options: lock_named("/".join((name, suffix(args, options))))
+
+    return for_function
+
+
+def _computed(key: Callable[..., object]) -> Choice[str]:
+    return lambda args, options: format(_checked(key(*args, **options)))
+
+
+def _template(key: str, function: Callable[..., Any]) -> Choice[str]:
+    signature = inspect.signature(function)
+    try:
+        fields = [field for _, field, _, _ in Formatter().parse(key) if field is not None]
+    except ValueError as error:
+        raise UsageError(f"exclusive(key={key!r}) is not a format string: {error}") from None
+    used = {re.split(r"[.\[]", field)[0] for field in fields}
+    if not used or not used <= signature.parameters.keys():
+        known = ", ".join(f"{{{name}}}" for name in signature.parameters) or "it has none"
+        raise UsageError(f"exclusive(key={key!r}): name the function's parameters: {known}")
+
+    def fill(args: tuple[object, ...], options: Mapping[str, object]) -> str:
+        bound = signature.bind(*args, **options)
+        bound.apply_defaults()
+        return _CheckingFormatter().vformat(key, (), bound.arguments)
+
+    return fill
+
+
+class _CheckingFormatter(Formatter):
+    def convert_field(self, value: object, conversion: str | None) -> Any:
+        return super().convert_field(_checked(value), conversion)
+
+
+def _checked(value: object) -> object:
+    """Refuse a value whose text differs between processes, which would take different locks."""
+    is_unordered = isinstance(value, set | frozenset)
+    if is_unordered or (not isinstance(value, str) and _ADDRESS.search(str(value))):
+        raise UsageError(
+            f"exclusive(key=...) got {value!r:.80}, whose text differs between processes: use a "
+            "string, a number or another stable ID"
+        )
+    return value

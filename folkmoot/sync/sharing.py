@@ -1,0 +1,261 @@
+"""One client for all unpickled copies of a cluster in a process.
+
+A pool unpickles its arguments for every job. Copies with equal addresses and settings therefore
+share a session, and each copy is a `Member` of it. A member records the requests that its calls
+open, so that closing it ends those and no others.
+
+Some state can only end with the session, such as a key written with `owned=True`. When a member
+that wrote any is closed, the session is *retired*: it accepts no new member, and closes as soon as
+the remaining ones are idle. Those then continue in a new session, as they would after a fork.
+
+Any thread can add a member, or remove one that made no call. All else happens in the event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import Context, ContextVar
+from typing import Any, TypeVar
+from weakref import WeakKeyDictionary, WeakValueDictionary
+
+from folkmoot.api.closing import Closing
+from folkmoot.api.cluster import Cluster as AsyncCluster
+from folkmoot.core.client.driver import CLOSE_TIMEOUT_S
+from folkmoot.core.client.resource import ResourceHandle
+from folkmoot.core.errors import ClosedError, FolkmootError, SessionClosed, UsageError
+from folkmoot.core.session.claim_states import State
+from folkmoot.core.session.requests import CLOSED, Ending, Request
+from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.types import ConnectionState
+from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.base.lease_state import LeaseState
+from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
+from folkmoot.primitives.watching.watch import Feed
+from folkmoot.sync import thread
+from folkmoot.sync.proxy import ClusterBase, Session
+
+R = TypeVar("R")
+
+LINGER_S = 10.0
+"""How long a session waits for the next job after its last copy was garbage collected."""
+
+_MEMBER: ContextVar[Member | None] = ContextVar("folkmoot_member", default=None)
+"""The copy whose call the running task performs."""
+_SHARES: WeakValueDictionary[object, _Share] = WeakValueDictionary()
+
+
+class _Share:
+    """A session and the copies that use it."""
+
+    def __init__(self, cluster: AsyncCluster) -> None:
+        self.session = Session(cluster)
+        self.members: set[Member] = set()
+        """The members that are open and have not been moved to another session."""
+        self.owners: WeakKeyDictionary[Request, Member] = WeakKeyDictionary()
+        self.is_retired = False
+        self._linger: asyncio.TimerHandle | None = None
+        cluster.client.requests.on_add = self._record
+
+    @property
+    def accepts_members(self) -> bool:
+        session = self.session
+        has_ended = session.is_started and session.cluster.state is ConnectionState.CLOSED
+        return not (self.is_retired or session.has_failed or has_ended)
+
+    def _record(self, request: Request) -> None:
+        # A feed and a lease's state serve the whole client, and end with their last user.
+        if (member := _MEMBER.get()) is not None and not isinstance(request, Feed | LeaseState):
+            self.owners.setdefault(request, member)
+
+    def is_busy_besides(self, member: Member | None) -> bool:
+        """Whether another member would notice the end of the session."""
+        others = self.members - {member}
+        in_transaction = bool(others and self.session.cluster.client.transactions)
+        return in_transaction or any(other.is_busy for other in others)
+
+    def tidy(self) -> None:
+        """Close the session if it is retired and idle, or later if it stays unused."""
+        if self.is_retired and not self.is_busy_besides(None):
+            self.members.clear()
+            thread.run_later(self.session.close)
+        elif not self.members:
+            if self._linger is not None:
+                self._linger.cancel()
+            loop = asyncio.get_running_loop()
+            self._linger = loop.call_later(LINGER_S, self._expire, context=Context())
+
+    def _expire(self) -> None:
+        if not self.members:
+            self.is_retired = True
+            self.tidy()
+
+
+class Member(Session):
+    """One copy's part in a shared session."""
+
+    def __init__(self, cluster: AsyncCluster) -> None:
+        key = thread.this_process(), cluster._description()  # noqa: SLF001 - its counterpart
+        share = _SHARES.get(key)
+        if share is None or not share.accepts_members:
+            share = _SHARES[key] = _Share(cluster.again())
+        super().__init__(share.session.cluster)
+        self._share = share
+        self._calls: set[thread.Call[Any]] = set()
+        self._has_session_state = False
+        self._is_used = self._has_ended = False
+        share.members.add(self)
+        if share.is_retired:  # by the event loop, just now
+            share.members.discard(self)
+
+    @property
+    def is_started(self) -> bool:
+        """Whether the shared client runs."""
+        return self._share.session.is_started
+
+    @property
+    def is_direct(self) -> bool:
+        """False: every call has to be recorded."""
+        return False
+
+    @property
+    def must_be_replaced(self) -> bool:
+        """Whether the copy has to join another session."""
+        share = self._share
+        return not self.is_closed and (self not in share.members or share.session.has_failed)
+
+    @property
+    def state(self) -> ConnectionState:
+        """The state of the shared session, until this copy is closed."""
+        return ConnectionState.CLOSED if self._has_ended else self.cluster.state
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether it has a call in flight, or anything in the session."""
+        return bool(self._calls or self._has_session_state or self.requests())
+
+    def requests(self) -> list[Request]:
+        """Return the open requests that its calls have made."""
+        owners = self._share.owners
+        return [one for one in self.cluster.client.requests.all() if owners.get(one) is self]
+
+    def note_proxy(self, proxy: object) -> None:
+        """Note the session state that a double barrier or a custom machine may keep."""
+        handle = proxy if isinstance(proxy, ResourceHandle) else getattr(proxy, "_resource", None)
+        hook = getattr(getattr(handle, "machine", None), "session_ended", None)
+        is_custom = hook is not None and not hook.__module__.startswith("folkmoot.")
+        if is_custom or isinstance(proxy, DoubleBarrier):
+            self.note_session_state()
+
+    def note_session_state(self) -> None:
+        """Note that closing this copy has to end the session."""
+        self._has_session_state = True
+
+    def monopolize(self) -> None:
+        """Move the other copies to a new session. Raises UsageError if one is busy."""
+        if self._share.is_busy_besides(self):
+            raise UsageError(
+                f"{self.cluster!r} shares its session with another unpickled copy that is in use: "
+                "close that copy first, or open this cluster with folkmoot.sync.open()"
+            )
+        self._share.is_retired, self._share.members = True, {self}
+
+    async def perform(self, function: Callable[[], Awaitable[R]], *, is_cleanup: bool) -> R:
+        """Await `function()` for this copy, with the shared client started."""
+        share, call = self._share, thread.present_call()
+        if self._has_ended or (self.is_closed and not self._is_used):
+            if is_cleanup and self._is_used:
+                return await function()
+            raise ClosedError("this copy of the cluster is closed: unpickle or open another")
+        _MEMBER.set(self)
+        self._is_used = True
+        self._calls.add(call)
+        try:
+            if not self.is_started:
+                await share.session.start()
+            return await function()
+        finally:
+            self._calls.discard(call)
+            if share.is_retired:
+                share.tidy()
+
+    async def close(self) -> None:
+        """End this copy, and the session too if no other copy is open."""
+        await self._end(keeps_session=bool(self._share.members - {self}))
+
+    def let_go(self) -> None:
+        """End this copy, and keep the session for the next one."""
+        if thread.this_process().thread is None:
+            self._share.members.discard(self)
+        thread.run_later(lambda: self._end(keeps_session=True))
+
+    async def _end(self, *, keeps_session: bool) -> None:
+        share = self._share
+        self.is_closed = True
+        try:
+            if self in share.members and not self._has_ended:
+                share.is_retired |= self._has_session_state or not keeps_session
+                if share.is_retired and not share.is_busy_besides(self):
+                    share.members = {self}
+                    await share.session.close()
+                else:
+                    await self._end_requests()
+        finally:
+            self._has_ended = True
+            if self in share.members:
+                share.members.remove(self)
+                share.tidy()
+
+    async def _end_requests(self) -> None:
+        await _MemberClosing(self).end_holders()
+        self._has_ended = True
+        requests = self.requests()
+        for request in requests:
+            self._end_request(request)
+        for call in tuple(self._calls):
+            call.interrupt(SessionClosed("this copy of the cluster was closed during the call"))
+        if any(isinstance(one, Claim) or one.call is not None for one in requests):
+            await self._flush()
+
+    def _end_request(self, request: Request) -> None:
+        if isinstance(request, Claim) and request.scope is not None:
+            request.on_closing()  # the grant stays with its lease
+        elif not (isinstance(request, Claim) and request.state is State.RELEASING):
+            self.cluster.client.requests.cancel(request)
+            request.on_end(Ending(CLOSED, 0, "closed by the client"))
+
+    async def _flush(self) -> None:
+        """Wait briefly for the withdrawals, by a command that follows them and does nothing."""
+        with suppress(FolkmootError):
+            await self.cluster.client.directory.command(
+                Directory.choice_over, 0, timeout=CLOSE_TIMEOUT_S
+            )
+
+
+class _MemberClosing(Closing):
+    """Waits for the holders of one copy's grants, while the other copies continue."""
+
+    def __init__(self, member: Member) -> None:
+        super().__init__(member.cluster.client)
+        self._member = member
+        self.exclude_caller()
+
+    def _claims(self) -> list[Claim]:
+        return [one for one in self._member.requests() if isinstance(one, Claim)]
+
+    async def _stop_blocks(self) -> None:
+        await self._revoke_blocks()
+
+
+def copy_of(kind: type[ClusterBase], cluster: AsyncCluster) -> ClusterBase:
+    """Return the sync cluster for an unpickled description."""
+    return kind(cluster, Session if cluster.is_embedded else Member)
+
+
+async def retire_all() -> None:
+    """Make the copies that are created from now on start a new session."""
+    for share in list(_SHARES.values()):
+        if share.session.process is thread.this_process():
+            share.is_retired = True
+            share.tidy()
