@@ -204,7 +204,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
                 ttl=ttl,
                 expires_at=expires_at,
                 if_version=if_version,
-                owned=owned,
+                owned=self._owning(owned),
                 lease=async_lease(lease),
                 **options,
             )
@@ -270,7 +270,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
                 value,
                 ttl=ttl,
                 expires_at=expires_at,
-                owned=owned,
+                owned=self._owning(owned),
                 lease=async_lease(lease),
                 **options,
             )
@@ -2765,7 +2765,7 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
                 value,
                 ttl=ttl,
                 expires_at=expires_at,
-                owned=owned,
+                owned=self._owning(owned),
                 lease=async_lease(lease),
                 **options,
             )
@@ -3550,7 +3550,7 @@ class Set(Watchable, Proxy[_set.Set]):
                 element,
                 ttl=ttl,
                 expires_at=expires_at,
-                owned=owned,
+                owned=self._owning(owned),
                 lease=async_lease(lease),
                 **options,
             )
@@ -3870,7 +3870,12 @@ class Tree(Watchable, Proxy[_tree.Tree[V]], Generic[V]):
         """
         return self._run(
             lambda: self._async.create(
-                path, value, owned=owned, lease=async_lease(lease), parents=parents, **options
+                path,
+                value,
+                owned=self._owning(owned),
+                lease=async_lease(lease),
+                parents=parents,
+                **options,
             )
         )
 
@@ -4082,7 +4087,7 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
                 ttl=ttl,
                 expires_at=expires_at,
                 if_version=if_version,
-                owned=owned,
+                owned=self._owning(owned),
                 lease=async_lease(lease),
                 **options,
             )
@@ -4932,16 +4937,31 @@ class Cluster(ClusterWithMutexes):
 
     @overload
     def exclusive(
-        self, name: str, *, timeout: Duration | None = None, skip: Literal[False] = False
+        self,
+        name: str,
+        *,
+        key: str | Callable[..., object] | None = None,
+        timeout: Duration | None = None,
+        skip: Literal[False] = False,
     ) -> Callable[[Callable[P, R]], Callable[P, R]]: ...
 
     @overload
     def exclusive(
-        self, name: str, *, timeout: Duration | None = None, skip: Literal[True]
+        self,
+        name: str,
+        *,
+        key: str | Callable[..., object] | None = None,
+        timeout: Duration | None = None,
+        skip: Literal[True],
     ) -> Callable[[Callable[P, R]], Callable[P, R | None]]: ...
 
     def exclusive(
-        self, name: str, *, timeout: Duration | None = None, skip: bool = False
+        self,
+        name: str,
+        *,
+        key: str | Callable[..., object] | None = None,
+        timeout: Duration | None = None,
+        skip: bool = False,
     ) -> Callable[[Callable[P, Any]], Callable[P, Any]]:
         """Decorate a function so that it runs under a lock: `@cluster.exclusive("nightly")`.
 
@@ -4951,13 +4971,15 @@ class Cluster(ClusterWithMutexes):
 
         Args:
             name: The lock's name.
+            key: Use one lock per key, named `NAME/KEY`. Pass a format string that names the
+                function's parameters, such as `"{order.id}"`, or a function of the same arguments.
             timeout: Seconds that each call waits for the lock before raising `LockTimeout`.
             skip: If the lock is held, return `None` without calling the function.
 
         Returns:
             The decorator.
         """
-        return exclusive(self.lock(name), timeout, skip=skip)
+        return exclusive(self.lock, name, key, timeout, skip=skip)
 
     def resource(
         self, machine: type[Machine], name: str, config: Mapping[str, object] | None = None
