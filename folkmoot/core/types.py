@@ -22,7 +22,7 @@ DURATION_MAX_S = 1e9
 """Some thirty years. What is to last longer has no limit, and is None."""
 
 GATEWAY_NAME_PREFIX = "folkmoot-gateway "
-"""Marks a client whose grants other processes rely on, even after it has died or given up.
+"""Marks a gateway that predates leases. Its callers rely on its grants even after it has died.
 
 Unless it is closed deliberately, its session is left to time out.
 """
