@@ -26,6 +26,7 @@ from folkmoot.core.errors import (
     LimitExceeded,
     ResourceDeleted,
     UsageError,
+    without_secrets,
 )
 from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.replica.admin.session_requests import OWNERS_MAX
@@ -40,7 +41,6 @@ from folkmoot.transport.address import format_address, parse_address
 from folkmoot.views.holders import KINDS, lock_of
 from folkmoot.views.members import MemberView, merge
 from folkmoot.views.problems import MEASURES, problems_of
-from folkmoot.views.redaction import without_secrets
 
 RESOURCES_MAX = 50
 SEARCHED_PAGES_MAX = 5

@@ -22,10 +22,19 @@ message names the thing, the value, and what to do.
 from __future__ import annotations
 
 import copy
+import re
 from collections.abc import Callable
 from typing import Any, ClassVar, Literal, cast
 
 Applied = Literal["no", "maybe", "yes"]
+
+# Also matches an ID that was cut short or mistyped, but not a name such as "lease-7-production".
+_LEASE_ID = r"(?i)(lease-\d+-)(?:[0-9a-f]{8}\w*|\w{30,})"
+
+
+def without_secrets(text: str) -> str:
+    """Return the text with the secret part of each lease ID hidden."""
+    return re.sub(_LEASE_ID, r"\1(hidden)", text)
 
 
 class FolkmootError(Exception):
@@ -46,6 +55,10 @@ class UsageError(FolkmootError):
     """The library was called incorrectly. Nothing was sent."""
 
     code = "usage"
+
+    def __init__(self, *args: object) -> None:
+        # The message repeats a wrong argument, which may be a lease's ID.
+        super().__init__(*(without_secrets(one) if type(one) is str else one for one in args))
 
 
 class ClosedError(UsageError):

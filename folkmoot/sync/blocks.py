@@ -16,6 +16,7 @@ from contextlib import suppress
 from contextvars import ContextVar, Token
 from inspect import CO_GENERATOR
 from types import FrameType
+from typing import Protocol
 from weakref import ref
 
 from folkmoot.core.client.unreported import THREAD_REQUEST
@@ -25,12 +26,27 @@ _ENTERED: ContextVar[tuple[ref[Block], ...]] = ContextVar("folkmoot_blocks", def
 _PLUMBING = ("folkmoot.sync.", "contextlib")
 
 
+class Cleanup(Protocol):
+    """Decides whether a block that was told to stop may make its final calls."""
+
+    @property
+    def is_aware(self) -> bool:
+        """Whether the code in the block knows that it has to stop."""
+
+    def admit(self) -> bool:
+        """Let a call of code that knows it run, if the grant is still held."""
+
+    def note_interruption(self) -> None:
+        """Record that a call raised the loss, so that the code knows."""
+
+
 class Block:
     """An open `with` block. Only the entered object keeps it alive."""
 
     __slots__ = (
         "__weakref__",
         "calls",
+        "cleanup",
         "generators",
         "is_open",
         "job",
@@ -47,6 +63,7 @@ class Block:
         """What the event loop knows the block by: a claim, or a cursor's consumer."""
         self.why_lost = why_lost
         """Returns the error that calls inside the block raise, or None while all is well."""
+        self.cleanup: Cleanup | None = None
         self.job = _current_job()
         self.generators = _entering_generators()
         self.is_open = False

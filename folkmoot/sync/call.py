@@ -228,9 +228,14 @@ class Call(Generic[R]):
 
     def _notice_loss(self) -> None:
         """Consult the clock, as the event loop may not have noticed a loss yet."""
-        for block in self.blocks:
-            if (lost := block.why_lost()) is not None:
-                self.interrupt(lost)
+        lost = [(block, error) for block in self.blocks if (error := block.why_lost()) is not None]
+        is_aware = any(block.cleanup and block.cleanup.is_aware for block, _ in lost)
+        for block, error in lost:
+            if is_aware and block.cleanup is not None and block.cleanup.admit():
+                continue
+            self.interrupt(error)
+            if block.cleanup is not None and self._is_interruptible:
+                block.cleanup.note_interruption()
 
     async def _end_if_interrupted(self) -> None:
         self._notice_loss()

@@ -8,6 +8,7 @@ from weakref import WeakSet, ref
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import UsageError
+from folkmoot.core.session.claim_states import State
 from folkmoot.core.session.requests import CLOSED, Ending
 from folkmoot.primitives.base.guarded_grant import Grant, claim_of
 from folkmoot.sync.blocks import Block
@@ -32,6 +33,7 @@ class Holder:
         """The thread that entered the grant, or else the one that acquired it."""
         self._grant = grant
         self._block: ref[Block] | None = None
+        self._is_cleaning_up = False
         _HOLDERS.add(self)
 
     @property
@@ -46,7 +48,7 @@ class Holder:
             raise UsageError(f"{self._grant!r} guards a body already")
         self.thread = this_caller()
         block = Block(self.thread, self.claim, self._grant.error_of_loss)
-        self._block = ref(block)
+        block.cleanup, self._block = self, ref(block)
         self.process.blocks.enter(block)
         return block
 
@@ -63,11 +65,31 @@ class Holder:
         """Report the loss, and interrupt the calls inside the block. In the event loop."""
         self.lost.set()
         block = self.block
+        if self._is_cleaning_up and self.admit():
+            return
         if block is not None and (error := self._grant.error_of_loss()) is not None:
             if error.cause not in (CLOSED, "handed over"):  # by this program
                 logger.warning("%s; its thread was notified, but cannot be stopped", error)
             for interrupt in tuple(block.calls):
                 interrupt(error)
+                self.note_interruption()
+
+    @property
+    def is_aware(self) -> bool:
+        """Whether the thread has been told to stop, and has noticed."""
+        return self.lost.was_seen
+
+    def admit(self) -> bool:
+        """Let the thread clean up if its own program has stopped it: the grant is still held."""
+        state, ending = self.claim.status
+        self._is_cleaning_up = (
+            state is State.REVOKED and ending is not None and ending.cause == CLOSED
+        )
+        return self._is_cleaning_up
+
+    def note_interruption(self) -> None:
+        """Record that a call in the block has raised the loss."""
+        self.lost.was_seen = True
 
 
 def _is_lost(grant: Grant, process: object) -> bool:
@@ -86,6 +108,10 @@ class _Sessions:
         for holder in found:
             holder.lost.set()
         return bool(found)
+
+    def is_cleaning_up(self, me: Caller) -> bool:
+        """Whether another thread has noticed the request to stop, and is still in its block."""
+        return any(one.is_aware and one.block is not None for one in _beside(me))
 
     def end_waits(self, me: Caller) -> bool:
         """Revoke the grants whose blocks wait in a call; return whether there are any."""

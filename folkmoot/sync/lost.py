@@ -32,13 +32,18 @@ class Lost(Event):
         self._is_lost = is_lost
         """Reads the clock: after a pause, the holder may run before the loop sets the flag."""
         self._flag = False
+        self.was_seen = False
+        """Whether the application has found it set, or has had a callback started."""
         self._gates: set[Gate] = set()
         """One for each thread that waits."""
         self._callbacks: deque[Callable[[], object]] = deque()
 
     def is_set(self) -> bool:
         """Whether it is set."""
-        return self._is_lost() or self._flag
+        is_set = self._is_lost() or self._flag
+        if is_set:
+            self.was_seen = True
+        return is_set
 
     def clear(self) -> None:
         """Unset it."""
@@ -47,6 +52,8 @@ class Lost(Event):
     def set(self) -> None:
         """Set it, wake all that wait, and start the callbacks."""
         self._flag = True
+        if self._callbacks or self._gates:
+            self.was_seen = True
         with suppress(KeyError):
             while True:
                 self._gates.pop().release()
@@ -63,7 +70,7 @@ class Lost(Event):
                 gate.acquire(timeout=-1 if timeout is None else max(timeout, 0))
         finally:
             self._gates.discard(gate)
-        return self._is_lost() or self._flag
+        return self.is_set()
 
     def add(self, callback: Callable[[], object]) -> None:
         """Call this in a new thread or greenlet once it is set; now, if it is."""

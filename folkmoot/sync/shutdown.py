@@ -12,17 +12,21 @@ from typing import Any, Protocol
 
 import anyio
 
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.runtime import native
 from folkmoot.sync.host import Caller
 from folkmoot.sync.log_thread import LOG_WITHIN_S
 from folkmoot.sync.process import ON_START, Process, this_caller, this_process
 from folkmoot.sync.thread import run
+from folkmoot.transport import shelter
 
 END_WITHIN_S = 2.0
 """The end of the program waits so long for sessions to be closed; else they expire by themselves.
 """
 LEAVE_WITHIN_S = 0.5
-"""The end of the program waits so long for daemon threads to leave what a lock guards."""
+"""The end of the program waits so long for daemon threads to leave what a lock guards. Those
+that have noticed the request get CLEANUP_TIMEOUT_S.
+"""
 _OWN_THREADS = ("folkmoot.", "folkmoot-")
 """Name prefixes of the threads that end when the sessions are closed."""
 
@@ -32,6 +36,9 @@ class AtTheEnd(Protocol):
 
     def ask_holders(self, me: Caller) -> bool:
         """Ask the other threads to give back what they hold; tell whether there are any."""
+
+    def is_cleaning_up(self, me: Caller) -> bool:
+        """Whether another thread has noticed that request, and is still in its block."""
 
     def end_waits(self, me: Caller) -> bool:
         """Revoke the grants of other threads that wait in a call; tell whether there are any."""
@@ -128,7 +135,7 @@ def _end() -> None:
         thread.is_ending = True
         # Daemon threads work until the process is gone: closed now, the sessions would hand their
         # locks to others too early. Left open, they expire after that.
-        thread.is_closing = await _have_left(me)
+        thread.is_closing = await _have_left(me) or await _have_cleaned_up(me)
         # Who waits in a call cannot look at `lost`. Not earlier: the call may be its cleaning up.
         if not thread.is_closing and [one for one in _AT_THE_END if one.end_waits(me)]:
             thread.is_closing = await _have_left(me)
@@ -152,6 +159,26 @@ async def _have_left(me: Caller) -> bool:
             await anyio.sleep(0.01)
         return True
     return False
+
+
+async def _have_cleaned_up(me: Caller) -> bool:
+    """Wait for the threads that are cleaning up; return whether all holders have left then."""
+    with anyio.move_on_after(shelter.CLEANUP_TIMEOUT_S) as waiting:
+        if not _is_cleaning_up(me):
+            return False
+        while _is_cleaning_up(me):  # noqa: ASYNC110 - threads tell nobody
+            await anyio.sleep(0.01)
+    if waiting.cancelled_caught:
+        loggers.client.warning(
+            "a thread did not finish its cleanup within %g s of the program's exit: its grants "
+            "expire with the session",
+            shelter.CLEANUP_TIMEOUT_S,
+        )
+    return await _have_left(me)
+
+
+def _is_cleaning_up(me: Caller) -> bool:
+    return any(one.is_cleaning_up(me) for one in _AT_THE_END)
 
 
 def _ask_to_leave(me: Caller) -> bool:

@@ -99,7 +99,7 @@ class Options:
 
     def notice(self, text: str) -> None:
         """Tell something that is no result and no error, on standard error; with --json nothing."""
-        from folkmoot.views.redaction import without_secrets
+        from folkmoot.core.errors import without_secrets
 
         if not self.json:
             sys.stderr.write(f"folkmoot: {without_secrets(typed(text))}\n")

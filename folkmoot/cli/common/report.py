@@ -78,7 +78,7 @@ def let_go(stream: TextIO) -> None:
 def _tell(failure: Failure, traceback: str, *, as_json: bool) -> None:
     from folkmoot.cli.common.output import to_json
     from folkmoot.core.diagnostics.printable import printable
-    from folkmoot.views.redaction import without_secrets
+    from folkmoot.core.errors import without_secrets
 
     # Any error may quote an argument, and a lease ID may have been typed in the wrong place.
     hint, message = (without_secrets(typed(text)) for text in (failure.hint, failure.message))

@@ -11,7 +11,7 @@ from folkmoot.cli.common.argument_types import NAME, SECONDS, Whole
 from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.lease_id import FROM_VARIABLE, read_lease_id
 from folkmoot.cli.common.options import CliGroup, Options
-from folkmoot.views.redaction import without_secrets
+from folkmoot.core.errors import without_secrets
 from folkmoot.views.units import duration
 
 if TYPE_CHECKING:

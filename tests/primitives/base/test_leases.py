@@ -386,6 +386,8 @@ async def test_mistakes_are_named_without_the_secret(sim, a, b):
         "30 days": lambda: a.lease(31 * 24 * 3600),
         "lease.renew": lambda: a.lock("held").extend(grant, 5),
         "number, not a string": lambda: a.revoke_lease(lease.id),
+        "not a grant": lambda: a.map("m").set("k", 1, fence=lease.id),
+        "ttl=": lambda: a.lease(lease.id),
         "wait_any": lambda: a.wait_any(functools.partial(lock.acquire, lease=lease)),
     }
     for text, call in mistakes.items():
