@@ -45,6 +45,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "set": ("folkmoot.cli.contents.data:set_", "Set the value of a key."),
         "add": ("folkmoot.cli.contents.data:add", "Add to a set, list, multimap or counter map."),
         "del": ("folkmoot.cli.contents.data:delete", "Delete a key."),
+        "clear": ("folkmoot.cli.contents.clear:clear", "Delete all entries of a collection."),
         "keys": ("folkmoot.cli.contents.data:keys", "List the keys of a collection."),
         "items": ("folkmoot.cli.contents.data:items", "List the contents of a data primitive."),
         "watch": ("folkmoot.cli.contents.watch:watch", "Stream changes to a data primitive."),
@@ -54,7 +55,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "export": ("folkmoot.cli.contents.transfer:export", "Write data as JSON Lines."),
         "import": (
             "folkmoot.cli.contents.transfer:import_",
-            "Load an export, or a JSON or TOML object.",
+            "Load an export, or a file of keys and values.",
         ),
         "codec": ("folkmoot.cli.contents.data:codec_", "Show or change a resource's codec record."),
         "configure": (

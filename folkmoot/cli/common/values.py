@@ -12,7 +12,7 @@ import base64
 import contextlib
 import json
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import Any, Literal, NamedTuple, NoReturn
 
@@ -135,15 +135,6 @@ class TypedValues:
                 return parse_boolean(data.decode())
         return self._refuse(data, kinds)
 
-    def check_encoded(self, data: bytes) -> None:
-        """Raise UsageError unless an encoded value has a type that is already in use."""
-        kinds = {_kind(value) for value in self.replaced or self.known}
-        if self.codec == "bytes" or kinds <= {"null"}:
-            return
-        value = _SAMPLERS[self.codec](data)
-        if self._like_one_of(kinds, value, b"") is _NONE:
-            raise UsageError(f"{self._describe(kinds)}, but {value!r:.40} has a different type")
-
     def doubt(self, data: bytes, value: object) -> str:
         """Say what else VALUE may have been meant to be; "" where what is there leaves no doubt.
 
@@ -204,6 +195,19 @@ class TypedValues:
             f"{forms}, or pass --type {type_} to store it anyway (applications may fail to read "
             "it)"
         )
+
+
+@contextlib.contextmanager
+def encoding_errors() -> Iterator[None]:
+    """Replace the library's advice on a value that the codec rejects with advice for a shell."""
+    try:
+        yield
+    except UsageError as error:
+        problem, has_advice, _ = str(error).partition("; to store other types, ")
+        if not has_advice:
+            raise
+        advice = "write it as a string, or use a resource with another --codec"
+        raise UsageError(f"{problem}; {advice}") from None
 
 
 _NONE = object()
@@ -306,6 +310,11 @@ _KINDS = {
 
 def _kind(value: object) -> str:
     return next((name for name, kind in _KINDS.items() if type(value) in kind.types), "null")
+
+
+def kind_name(value: object) -> str:
+    """Return the type of a value as messages name it, such as "a list"."""
+    return _KINDS[_kind(value)].one
 
 
 def _reads_like(data: bytes) -> str:

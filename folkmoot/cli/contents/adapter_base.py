@@ -210,6 +210,10 @@ class Adapter(ABC):
         """Like `delete`, for one of several values of a key."""
         raise self.unsupported("del --value")
 
+    async def clear(self) -> int | None:
+        """Delete all entries atomically. Return the revision, if the type reports one."""
+        raise self.unsupported("clear")
+
     # Export and import
 
     def exported(self) -> AsyncIterator[RawEntry]:

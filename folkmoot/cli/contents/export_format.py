@@ -44,10 +44,13 @@ class Section:
     line: int = 0
     count: int = 0
     is_codec_explicit: bool = False
+    outcome: Record = attrs.Factory(dict)
+    """What `import --replace` adds to the summary."""
 
     def summary(self) -> Record:
         """Return the row that commands print."""
-        return {"name": self.name, "type": self.adapter.type_name, "entries": self.count}
+        row = {"name": self.name, "type": self.adapter.type_name, "entries": self.count}
+        return row | self.outcome
 
     def heading(self) -> Record:
         """Return the record that starts the section."""

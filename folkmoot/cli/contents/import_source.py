@@ -1,14 +1,16 @@
-"""Readers for import files: text decoding, and plain JSON and TOML objects with line numbers."""
+"""Readers for import files: decompression, decoding, and plain JSON and TOML with line numbers."""
 
 from __future__ import annotations
 
 import codecs
 import datetime
+import gzip
 import json
 import re
 import tomllib
+import zlib
 from collections.abc import Callable, Iterator
-from typing import IO, Any
+from typing import IO, Any, cast
 
 from folkmoot.core.errors import UsageError
 from folkmoot.primitives.values.json_form import DECODER
@@ -19,7 +21,16 @@ RECORD_CHARACTERS_MAX = 64 << 20
 _SPACE = re.compile(r"[ \t\r\n]*")
 _TOKEN_CHARACTERS_MAX = 16
 """A JSON token that is cut by the end of the buffer fails within this distance from it."""
+_TRAILING_COMMA = "invalid JSON: remove the comma after the last item"
+_COMMENT = "invalid JSON: remove the comment"
+_OTHER_COMPRESSION = {
+    b"PK\3\4": "zip",
+    b"\xfd7zXZ": "xz",
+    b"(\xb5/\xfd": "zstd",
+    b"BZh91AY&SY": "bzip2",
+}
 
+Notify = Callable[[str], None]
 Member = tuple[int, str, Any]
 """The line, key and value of an object's member."""
 
@@ -31,15 +42,53 @@ class LineError(UsageError):
         super().__init__(f"line {line}: {problem}" if line else str(problem))
 
 
+class _Input:
+    """A file whose first bytes can be inspected, even if it is a pipe."""
+
+    def __init__(self, file: IO[bytes], on_progress: Callable[[int], None]) -> None:
+        self.head = file.read(16)
+        self._file, self._on_progress, self._position = file, on_progress, 0
+
+    def read(self, size: int) -> bytes:
+        data = self.head[self._position : self._position + size]
+        data += self._file.read(size - len(data))
+        self._position += len(data)
+        self._on_progress(self._position)
+        return data
+
+
+def _decompressed(file: _Input) -> Callable[[int], bytes]:
+    for magic, name in _OTHER_COMPRESSION.items():
+        if file.head.startswith(magic):
+            raise UsageError(f"the file is compressed with {name}: decompress it, or use gzip")
+    if not file.head.startswith(b"\x1f\x8b"):
+        return file.read
+    archive = gzip.GzipFile(fileobj=cast("IO[bytes]", file), mode="rb")
+
+    def read(size: int) -> bytes:
+        try:
+            return archive.read(size)
+        except (EOFError, gzip.BadGzipFile, zlib.error) as error:
+            raise UsageError(
+                f"the gzip data is truncated or corrupt ({error}): copy or create the file again"
+            ) from None
+
+    return read
+
+
 class Source:
-    """A forward-only reader of UTF-8 text, or of UTF-16 with a BOM as PowerShell writes it."""
+    """A forward-only reader of UTF-8 text, or of UTF-16 with a BOM as PowerShell writes it.
+
+    The text may be compressed with gzip.
+    """
 
     def __init__(self, file: IO[bytes], on_progress: Callable[[int], None]) -> None:
         self.line = 1
-        self._file = file
-        self._on_progress = on_progress
-        self._text, self._position, self._read_bytes = "", 0, 0
-        head = file.read(CHUNK_BYTES)
+        self._read = _decompressed(_Input(file, on_progress))
+        self._text, self._position = "", 0
+        head = self._read(CHUNK_BYTES)
+        if head.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)) or b"\0" in head[:2]:
+            raise UsageError("the file is neither UTF-8 nor UTF-16 with a BOM: save it as UTF-8")
         is_wide = head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
         self._decoder = codecs.getincrementaldecoder("utf-16" if is_wide else "utf-8-sig")()
         self._append(head)
@@ -56,11 +105,18 @@ class Source:
         """Consume and return one of these characters."""
         found = self.peek()
         if not found or found not in characters:
+            if found in ("/", "#"):
+                raise LineError(self.line, _COMMENT)
             expected = " or ".join(map(repr, characters))
             instead = repr(found) if found else "the end of the file"
             raise LineError(self.line, f"invalid JSON: expected {expected}, found {instead}")
         self._position += 1
         return found
+
+    def expect_end(self) -> None:
+        """Raise LineError unless only whitespace remains."""
+        if self.peek():
+            raise LineError(self.line, "text follows the JSON document: put all keys in one")
 
     def value(self) -> Any:
         """Consume and return one JSON value."""
@@ -75,6 +131,10 @@ class Source:
                     continue
                 line = self.line + self._text.count("\n", self._position, error.pos)
                 problem = f"invalid JSON: {error.msg.removesuffix(' at').removesuffix(' starting')}"
+                if _has_trailing_comma(self._text, error.pos):
+                    problem, may_continue = _TRAILING_COMMA, False
+                elif self._text.startswith(("//", "/*", "#"), error.pos):
+                    problem, may_continue = _COMMENT, False
                 if line != self.line:
                     problem += f", in the value that starts on line {self.line}"
                 if may_continue:
@@ -102,8 +162,10 @@ class Source:
         pending = len(self._text) - self._position
         if pending > RECORD_CHARACTERS_MAX:
             limit = f"{RECORD_CHARACTERS_MAX >> 20} MiB"
-            raise LineError(self.line, f"a JSON value or TOML file exceeds {limit}: split it")
-        chunk = self._file.read(max(CHUNK_BYTES, pending))
+            raise LineError(
+                self.line, f"a JSON value, or a file in another format, exceeds {limit}: split it"
+            )
+        chunk = self._read(max(CHUNK_BYTES, pending))
         self._append(chunk)
         return bool(chunk)
 
@@ -117,34 +179,56 @@ class Source:
             raise LineError(line, problem) from None
         if chunk:
             self._text, self._position = self._text[self._position :] + text, 0
-            self._read_bytes += len(chunk)
-            self._on_progress(self._read_bytes)
+
+
+def _has_trailing_comma(text: str, position: int) -> bool:
+    """Python reports the position of the bracket, or since 3.13 that of the comma."""
+    before, after = text[:position].rstrip()[-1:], text[position:]
+    return bool(re.match(r",\s*[]}]", after) or (before == "," and after[:1] in ("]", "}")))
+
+
+def _elements(source: Source, opening: str, closing: str) -> Iterator[None]:
+    """Stop before each element of an object or array, which the caller must consume."""
+    source.expect(opening)
+    separator = source.expect(closing) if source.peek() == closing else ","
+    while separator == ",":
+        yield
+        separator, line = source.expect("," + closing), source.line
+        if separator == "," and source.peek() == closing:
+            raise LineError(line, _TRAILING_COMMA)
+
+
+def json_keys(source: Source) -> Iterator[tuple[int, str]]:
+    """Yield the line and key of each member of an object. The caller must consume its value."""
+    for _ in _elements(source, "{", "}"):
+        if (found := source.peek()) != '"':
+            problem = "invalid JSON: expected a key in double quotes"
+            raise LineError(source.line, _COMMENT if found in ("/", "#") else problem)
+        line, key = source.line, source.value()
+        source.expect(":")
+        yield line, key
+
+
+def json_items(source: Source) -> Iterator[tuple[int, Any]]:
+    """Yield the line and value of each item of an array without loading all of it."""
+    for _ in _elements(source, "[", "]"):
+        source.peek()
+        yield source.line, source.value()
 
 
 def json_members(source: Source) -> Iterator[Member]:
     """Yield the members of one JSON object without loading all of it."""
-    source.expect("{")
-    separator = source.expect("}") if source.peek() == "}" else ","
-    while separator == ",":
-        if source.peek() != '"':
-            raise LineError(source.line, "invalid JSON: expected a key in double quotes")
-        line, key = source.line, source.value()
-        source.expect(":")
+    for line, key in json_keys(source):
         yield line, key, source.value()
-        separator = source.expect(",}")
-    if source.peek():
-        raise LineError(source.line, "text follows the JSON object: put all keys in one object")
+    source.expect_end()
 
 
-def toml_members(source: Source) -> Iterator[Member]:
+def toml_members(text: str) -> Iterator[Member]:
     """Yield the top-level keys of a TOML document. Dates and times become ISO 8601 strings."""
-    text = source.rest()
     try:
         document = _without_dates(tomllib.loads(text + "\n"))
     except (ValueError, RecursionError) as error:
-        raise UsageError(
-            f"invalid TOML: {error}; the file must be an export, or a JSON or TOML object"
-        ) from None
+        raise UsageError(f"invalid TOML: {error}") from None
     lines: dict[str, int] = {}  # tomllib reports no positions for valid input
     for number, line in enumerate(text.split("\n"), 1):
         if found := re.match(r"""[\s\[]*("[^"]*"|'[^']*'|[\w-]+)\s*[=.\]]""", line):

@@ -7,11 +7,14 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from folkmoot.api.stored_values import AmbiguousCodec, describe_stored
+from folkmoot.cli.common.values import encoding_errors
 from folkmoot.cli.contents.adapter_base import Adapter, Record
 from folkmoot.cli.contents.export_format import MARK, VERSION, Section, check_fields
-from folkmoot.cli.contents.import_source import LineError, Member, Source
+from folkmoot.cli.contents.import_replace import Replacement
+from folkmoot.cli.contents.import_source import LineError, Member, Notify, Source
 from folkmoot.cli.contents.import_spool import Spool
 from folkmoot.cli.contents.import_types import check_types
+from folkmoot.cli.contents.map_adapters import MultiMapAdapter, StoredAsMap
 from folkmoot.core.errors import ResourceTypeError, UsageError
 from folkmoot.primitives.maps.map_entries import RawEntry
 from folkmoot.primitives.values.json_form import to_form
@@ -21,7 +24,7 @@ if TYPE_CHECKING:
 
 
 async def plain_section(target: Adapter, codec: str | None) -> Section:
-    """Describe the target of a plain JSON or TOML object."""
+    """Describe the target of a plain file."""
     if target.fields != ("key", "value"):
         raise ResourceTypeError(f"{target} has no keys with values: import an object into a map")
     encoding = (await target.values_for_write(codec)).codec
@@ -32,24 +35,39 @@ async def plain_section(target: Adapter, codec: str | None) -> Section:
 class Import:
     """The contents of one file. Only `write` changes the cluster."""
 
-    def __init__(self, spool: Spool) -> None:
+    def __init__(self, spool: Spool, notify: Notify, *, replaces: bool = False) -> None:
         self.sections: list[Section] = []
         self.has_written = False
-        self._spool = spool
+        self._spool, self._notify, self._replaces = spool, notify, replaces
 
     @property
     def count(self) -> int:
         """The number of entries."""
         return sum(section.count for section in self.sections)
 
-    def read_object(self, section: Section, members: Iterable[Member]) -> None:
-        """Read a plain object. Its values are literal: no tag has a special meaning."""
+    def read_object(
+        self, section: Section, members: Iterable[Member], *, splits_lists: bool, is_tagged: bool
+    ) -> None:
+        """Read a plain file. Unless `is_tagged`, no tag has a special meaning.
+
+        A list for a multimap is several values if `splits_lists`, and is otherwise refused.
+        """
         self.sections.append(section)
-        for line, key, value in members:
+        for line, key, found in members:
             try:
-                is_raw = section.encoding == "bytes" and isinstance(value, str)
-                record = {"key": key, "value": to_form(value.encode() if is_raw else value)}
-                self._add(record, line)
+                is_several = section.adapter is MultiMapAdapter and isinstance(found, list)
+                if is_several and not splits_lists:
+                    raise UsageError(
+                        "a list could be one value of the multimap or several: pass the file's "
+                        "format, such as --format json, to add each item, and write [[1, 2]] for "
+                        "a list that is one value"
+                    )
+                for value in found if is_several else [found]:
+                    is_raw = section.encoding == "bytes" and isinstance(value, str)
+                    form = value if is_tagged else to_form(value)
+                    self._add(
+                        {"key": key, "value": to_form(value.encode()) if is_raw else form}, line
+                    )
             except (UsageError, UnicodeError) as error:
                 raise LineError(line, f"key {key!r:.60}: {error}") from None
             except RecursionError:
@@ -98,7 +116,9 @@ class Import:
 
     def _add(self, record: Record, line: int) -> None:
         section = self.sections[-1]
-        self._spool.add(len(self.sections) - 1, line, section.from_record(record))
+        with encoding_errors():
+            entry = section.from_record(record)
+        self._spool.add(len(self.sections) - 1, line, entry)
         section.count += 1
 
     def _check_entries(self) -> None:
@@ -138,7 +158,24 @@ class Import:
         """Compare the types of the file's values with those of the stored values."""
         for number, section in enumerate(self.sections):
             target = section.adapter(cluster, section.name, timeout_s)
-            await check_types(target, section.encoding, self._spool, number)
+            keeps_others = not self._replaces
+            await check_types(
+                target, section.encoding, self._spool, number, keeps_others=keeps_others
+            )
+
+    async def count_surplus(self, cluster: Cluster, timeout_s: float) -> None:
+        """Note how many entries `write` would delete."""
+        for number, section in enumerate(self.sections):
+            target = section.adapter(cluster, section.name, timeout_s, section.settings)
+            if replacement := self._replacement(target, number):
+                section.outcome["removed"] = 0
+                async for _ in replacement.surplus():
+                    section.outcome["removed"] += 1
+
+    def _replacement(self, target: Adapter, number: int) -> Replacement | None:
+        if self._replaces and isinstance(target, StoredAsMap):
+            return Replacement(target, self._spool, number)
+        return None
 
     async def write(
         self, cluster: Cluster, timeout_s: float, on_progress: Callable[[int], None]
@@ -148,10 +185,22 @@ class Import:
         for number, section in enumerate(self.sections):
             target = section.adapter(cluster, section.name, timeout_s, section.settings)
             target.write_as(section.codec)
+            if replacement := self._replacement(target, number):
+                if (removed := await replacement.apply_atomically()) is not None:
+                    section.outcome = {"removed": removed, "atomic": True}
+                    self.has_written = True
+                    on_progress(done := done + section.count)
+                    continue
+                self._notify(
+                    f"{target} cannot be replaced in one request: writing the file's entries "
+                    "first, then deleting the others"
+                )
             async for count in target.load(self._spool.entries(number)):
                 self.has_written = True
-                done += count
-                on_progress(done)
+                on_progress(done := done + count)
+            if replacement:
+                self.has_written = True
+                section.outcome = {"removed": await replacement.delete_surplus(), "atomic": False}
 
 
 async def _check_target(

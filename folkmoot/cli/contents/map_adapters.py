@@ -52,6 +52,10 @@ class StoredAsMap(Adapter):
     def _map(self) -> Map[bytes]:
         return Map(self.resource, codec=self._codec)
 
+    def as_map(self) -> Map[bytes]:
+        """Return the stored keys and bytes, bypassing the rules of the type."""
+        return self._map
+
     async def entries(self, prefix: str = "") -> AsyncIterator[RawEntry]:
         """Read page by page, so concurrent changes may or may not appear."""
         start: str | None = ""
@@ -99,6 +103,10 @@ class StoredAsMap(Adapter):
         if (revision := await self._map.delete(key, **given, timeout=self.timeout_s)) is None:
             raise KeyError(key)
         return revision
+
+    async def clear(self) -> int | None:
+        """Delete all keys, including those that sessions own."""
+        return await self._map.clear(timeout=self.timeout_s)
 
     async def load(self, entries: Iterator[RawEntry]) -> AsyncIterator[int]:
         """Set these keys and keep the others."""

@@ -111,6 +111,10 @@ class ListAdapter(Adapter):
         except OutOfBounds:
             raise KeyError(key) from None
 
+    async def clear(self) -> None:
+        """Remove all values."""
+        await self._list.clear(timeout=self.timeout_s)
+
     @classmethod
     def from_record(cls, record: Record, codec: CodecName, position: int) -> tuple[str, bytes]:
         """Keep the order of the file."""

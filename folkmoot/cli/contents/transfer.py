@@ -19,6 +19,9 @@ if TYPE_CHECKING:
     from folkmoot.cli.contents.export_format import Section
     from folkmoot.cli.contents.importing import Import
 
+FORMATS = ("json", "toml", "yaml", "env", "etcd", "consul")
+"""The readers of `import_formats.py`, repeated so that --help imports no parser."""
+
 
 @click.command(cls=CliCommand)
 @click.option(
@@ -82,36 +85,49 @@ def export(
     "--into",
     type=NAME,
     metavar="NAME",
-    help="The map for a plain object, or a new name for an export's only resource.",
+    help="The map for a plain file, or a new name for an export's only resource.",
 )
+@click.option(
+    "--format",
+    "format_",
+    type=click.Choice(FORMATS),
+    help="The format of a plain file.  [default: by name and content, unless ambiguous]",
+)
+@click.option("--replace", is_flag=True, help="Also delete the entries that the file lacks.")
 @kind_option
 @codec_option
-@click.option("--any-type", is_flag=True, help="Let a plain object change the types of values.")
+@click.option("--tagged", is_flag=True, help='Read tags such as {"$bytes": ...} in a plain file.')
+@click.option("--any-type", is_flag=True, help="Let a plain file change the types of values.")
 @click.option("--dry-run", is_flag=True, help="Validate and list the contents without writing.")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, allow_dash=True))
 @click.pass_obj
 def import_(
     options: Options,
     into: str | None,
+    format_: str | None,
+    replace: bool,
     kind: str | None,
     codec: str | None,
+    tagged: bool,
     any_type: bool,
     dry_run: bool,
     file: str,
 ) -> int:
-    """Load an export, or a plain JSON or TOML object. A FILE of "-" reads standard input.
+    """Load an export, or a plain file into a map. A FILE of "-" reads standard input.
 
     \b
-    folkmoot import config.jsonl --dry-run
-    folkmoot import flags.toml --into flags
+    folkmoot import config.jsonl.gz --dry-run
+    folkmoot import flags.yaml --into flags --replace
+    etcdctl get --prefix app/ -w json | folkmoot import - --into app --format etcd
 
-    The whole file is validated before anything is written. Keys in the file are overwritten and
-    other keys are kept. Lists, values and counters are replaced, and ID generators only move
-    forward. If an import is interrupted, run it again.
+    The whole file is validated before anything is written. Keys in the file are overwritten, and
+    other keys are kept unless you pass --replace. Lists, values and counters are replaced, and ID
+    generators only move forward. If an import is interrupted, run it again.
     """
     from folkmoot.cli.common.progress_bar import progress
     from folkmoot.cli.contents.export_format import HEADER
-    from folkmoot.cli.contents.import_source import Source, json_members, toml_members
+    from folkmoot.cli.contents.import_formats import read_members
+    from folkmoot.cli.contents.import_source import Source
     from folkmoot.cli.contents.import_spool import open_spool
     from folkmoot.cli.contents.importing import Import, plain_section
 
@@ -122,29 +138,30 @@ def import_(
 
     # The file is read with no session open, because a slow pipe would let one expire.
     with open_spool() as spool, click.open_file(file, "rb") as stream:
-        job = Import(spool)
+        job = Import(spool, options.notice, replaces=replace)
         with progress(options, "validating", 0 if file == "-" else os.path.getsize(file)) as bar:
             source = Source(stream, bar.update)
             if not (head := source.peek(256)):
                 raise UsageError("the input is empty: check the command that produced it")
             if HEADER.match(head):
-                if kind or codec:
+                if kind or codec or format_:
                     raise UsageError(
-                        "an export names its types and codecs: omit --kind and --codec"
+                        "an export names its format, types and codecs: omit --format, --kind and "
+                        "--codec"
                     )
                 job.read_export(source)
                 if into is not None:
                     job.rename(into)
             elif into is None:
                 raise UsageError(
-                    f"line {source.line}: this is not the start of an export: to load a JSON or "
-                    "TOML object into a map, pass --into NAME"
+                    f"line {source.line}: this is not the start of an export: to load a plain "
+                    "file into a map, pass --into NAME"
                 )
             elif code := with_adapter(options, into, kind, find_target):
                 return code
             else:
-                is_json = head[0] == "{" or file.lower().endswith((".json", ".jsonl"))
-                job.read_object(targets[0], (json_members if is_json else toml_members)(source))
+                members = read_members(source, file, format_, options.notice)
+                job.read_object(targets[0], members, splits_lists=bool(format_), is_tagged=tagged)
         return _apply(options, job, dry_run, checks_types=bool(targets) and not any_type)
 
 
@@ -157,6 +174,7 @@ def _apply(options: Options, job: Import, dry_run: bool, *, checks_types: bool) 
         if checks_types:
             await job.check_types(cluster, options.timeout)
         if dry_run:
+            await job.count_surplus(cluster, options.timeout)
             options.notice("dry run: the file is valid, and nothing was written")
         else:
             try:
@@ -179,4 +197,7 @@ def _summarize(options: Options, sections: list[Section], **more: object) -> Non
         options.out.show({"resources": rows, **more})
     else:
         columns = {"name": "name", "type": "type", "entries": "entries"}
-        options.out.table(rows, columns, right=["entries"], empty="There are no data primitives.")
+        if any("removed" in row for row in rows):
+            columns["removed"] = "removed"
+        right = [*columns][2:]
+        options.out.table(rows, columns, right=right, empty="There are no data primitives.")

@@ -87,14 +87,14 @@ def test_an_import_with_other_bounds_suggests_configure(shell):
 @pytest.mark.parametrize(
     ("line", "code", "advice"),
     [
-        ("import y.yaml --into m", 2, "JSON or TOML"),
+        ("import y.txt --into m", 2, "--format yaml"),
         ("configure t --type topic age=off", 2, "none"),
         ("configure r --type rate_limiter rate=100/m", 2, "per="),
         ("set --help", 0, "expiry"),
     ],
 )
 def test_advice(shell, line, code, advice):
-    Path("y.yaml").write_text("a: 1\n")
+    Path("y.txt").write_text("a: 1\n")
     assert advice in shell(line, code)
 
 

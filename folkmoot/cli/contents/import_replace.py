@@ -1,0 +1,98 @@
+"""`import --replace`: make a keyed resource hold exactly the entries of a file."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import aclosing
+
+from folkmoot.cli.contents.adapter_base import batches
+from folkmoot.cli.contents.import_spool import Spool
+from folkmoot.cli.contents.import_types import stored_entries
+from folkmoot.cli.contents.map_adapters import (
+    BATCH_ENTRIES,
+    StoredAsMap,
+    TreeAdapter,
+)
+from folkmoot.core.errors import BadCommand, LimitExceeded, NotDone, TooLarge
+from folkmoot.core.protocol.client_frames import TOGETHER_MAX
+from folkmoot.primitives.data.tree_machine import TreeMachine
+from folkmoot.primitives.maps.map_entries import RawEntry
+from folkmoot.primitives.maps.map_machine import MapMachine
+
+_ATTEMPTS_MAX = 3
+
+
+class Replacement:
+    """The replacement of one resource. Keys that sessions own stay, as an export omits them."""
+
+    def __init__(self, target: StoredAsMap, spool: Spool, section: int) -> None:
+        self._target, self._spool, self._section = target, spool, section
+        self._map = target.as_map()
+
+    async def surplus(self) -> AsyncGenerator[str]:
+        """Yield the stored keys that the file lacks."""
+        async with aclosing(stored_entries(self._target)) as stored:
+            async for entry in stored:
+                if not entry.owned and not self._spool.contains(self._section, entry.key):
+                    yield entry.key
+
+    async def apply_atomically(self) -> int | None:
+        """Write and delete in one transaction, and return the number of keys deleted.
+
+        Returns None, with nothing changed, if one transaction cannot do it.
+        """
+        size_bytes = self._target.cluster.client.limits.frame_bytes_max
+        parts = batches(self._spool.entries(self._section), size_bytes, size_bytes)
+        entries = next(parts, [])
+        if next(parts, None) is not None:
+            return None
+        for _ in range(_ATTEMPTS_MAX):
+            keys, left = [], size_bytes
+            async with aclosing(self.surplus()) as surplus:
+                async for key in surplus:
+                    keys.append(key)
+                    if (left := left - len(key) - 1) < 0:
+                        return None
+            try:
+                return len(keys) if await self._commit(entries, keys) else None
+            except NotDone:
+                continue  # one of the keys has just been deleted, or has expired
+            except (BadCommand, LimitExceeded, TooLarge):
+                break
+        return None
+
+    async def _commit(self, entries: Iterable[RawEntry], surplus: list[str]) -> bool:
+        by_expiry: dict[tuple[float | None, float | None], dict[str, bytes]] = {}
+        for entry in entries:
+            by_expiry.setdefault((entry.ttl, entry.expires_at), {})[entry.key] = entry.data
+        # Only `cut` cannot orphan a node's new child, and it must be alone in its transaction.
+        if len(by_expiry) >= TOGETHER_MAX or (surplus and isinstance(self._target, TreeAdapter)):
+            return False
+        async with self._target.cluster.transaction(timeout=self._target.timeout_s) as transaction:
+            for (ttl, expires_at), values in by_expiry.items():
+                transaction.do(self._map.set_many, values, ttl=ttl, expires_at=expires_at)
+            if len(by_expiry) + len(surplus) > TOGETHER_MAX:
+                transaction.do(self._map.delete_many, surplus)
+            else:  # every type and every release has this command
+                for key in surplus:
+                    transaction.do(self._map.delete, key)
+        return True
+
+    async def delete_surplus(self) -> int:
+        """Delete the keys that the file lacks in several steps, and return their number."""
+        count, keys = 0, []
+        async for key in self.surplus():
+            keys.append(key)
+            if len(keys) == BATCH_ENTRIES:
+                count, keys = count + await self._delete(keys), []
+        return count + await self._delete(keys)
+
+    async def _delete(self, keys: list[str]) -> int:
+        send, timeout_s = self._target.resource.send, self._target.timeout_s
+        if isinstance(self._target, TreeAdapter):
+            for cut in [send(TreeMachine.cut, key, True) for key in reversed(keys)]:
+                await cut.wait(timeout_s)
+        else:
+            for call in [send(MapMachine.delete, key) for key in keys]:
+                await call.wait(timeout_s)
+        return len(keys)

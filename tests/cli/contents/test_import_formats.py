@@ -1,0 +1,220 @@
+"""`import` reads a file in its own format, or refuses it."""
+
+import base64
+import gzip
+import json
+import lzma
+from pathlib import Path
+
+import pytest
+
+from folkmoot.cli.contents import import_formats, import_yaml, transfer
+
+
+def b64(data):
+    return base64.b64encode(data).decode()
+
+
+def etcd(*kvs, **more):
+    header = {"cluster_id": 2**64 - 1, "member_id": 2, "revision": 3, "raft_term": 2}
+    kvs = [{"key": b64(key), "mod_revision": 2, **fields} for key, fields in kvs]
+    return {"header": header, **({"kvs": kvs, "count": len(kvs)} if kvs else {}), **more}
+
+
+HOST = b"app/host", {"value": b64(b"db1")}
+ETCD = json.dumps(etcd(HOST, (b"empty", {}), (b"n", {"value": b64(b"1.10")})))
+CONSUL = json.dumps(
+    [
+        {"key": "app/host", "flags": 0, "value": b64(b"db1")},
+        {"key": "empty", "flags": 0, "value": ""},
+        {"key": "n", "flags": 0, "value": b64(b"1.10")},
+    ]
+)
+DUMPED = {"app/host": "db1", "empty": "", "n": "1.10"}
+ENV = "# note\nexport A=x y # note\n\nB='${A}'\nC=\"1\r\n2\"\nD=\nE=1.10\nF=a#b=c\n"
+YAML = """---
+base: &base {host: db1, port: 5432}
+on: {<<: *base, port: 0x10, 80: [~, True, -1.5, .inf, "no", 1.2.3]}
+day: 2030-01-31
+tags: [!!str 010, !!binary /w==, !!float 1]
+text: |
+  a
+"""
+FROM_YAML = {
+    "base": {"host": "db1", "port": 5432},
+    "day": "2030-01-31",
+    "on": {"host": "db1", "port": 16, "80": [None, True, -1.5, float("inf"), "no", "1.2.3"]},
+    "tags": ["010", b"\xff", 1.0],
+    "text": "a\n",
+}
+
+
+@pytest.fixture
+def load(shell):
+    def run(name, content, options="", code=0):
+        data = content.encode() if isinstance(content, str) else content
+        if name != "-":
+            Path(name).write_bytes(data)
+        return shell(f"import {name} --into m {options}", code, data)
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "options", "expected"),
+    [
+        (
+            ".env.local",
+            ENV,
+            "",
+            {"A": "x y", "B": "${A}", "C": "1\n2", "D": "", "E": "1.10", "F": "a#b=c"},
+        ),
+        ("-", "A=1.10\nb.c=true", "--format env", {"A": "1.10", "b.c": "true"}),
+        ("a.YML", YAML, "", FROM_YAML),
+        ("a.yaml", "{a: 1}", "", {"a": 1}),
+        ("-", "a: 1\n---\n", "--format yaml", {"a": 1}),
+        ("-", ETCD, "--format etcd", DUMPED),
+        ("-", CONSUL, "--format consul", DUMPED),
+        ("-", ETCD, "--format json", dict(sorted(json.loads(ETCD).items()))),
+        ("-", '{"a": {"$bytes": "/w=="}}', "--tagged", {"a": b"\xff"}),
+        # These keep the values that they had before there were other formats.
+        ("a.env", 'A="x"\nB="${A}"', "", {"A": "x", "B": "${A}"}),
+        ("a.env", '{"a": 1}', "", {"a": 1}),
+        ("a.yaml", '{"a": 1e3}', "", {"a": 1000.0}),
+        ("a.yaml", "a = 1", "", {"a": 1}),
+        ("a.ini", "[a]\nb = 1", "", {"a": {"b": 1}}),
+        ("a.toml", "A=1.10\nb.c=1", "", {"A": 1.1, "b": {"c": 1}}),
+        ("-", "A = 1.10\nb.c = 1", "", {"A": 1.1, "b": {"c": 1}}),
+        ("-", "PORT=80\nrate=0.50", "", {"PORT": 80, "rate": 0.5}),
+        ("-", '{"count": 1, "header": {}, "kvs": []}', "", {"count": 1, "header": {}, "kvs": []}),
+    ],
+    ids=lambda one: one[:12] if isinstance(one, str) else "",
+)
+def test_values(load, application, name, text, options, expected):
+    packed = name if name == "-" else name + ".gz", gzip.compress(text.encode("utf-16"))
+    for file in ((name, text), packed):
+        load(*file, options)
+        assert repr(dict(application.map("m").items())) == repr(expected)
+        application.map("m").clear()
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "options", "message"),
+    [
+        ("a.json", ETCD, "", "--format etcd"),
+        ("-", json.dumps(json.loads(ETCD), sort_keys=True), "--codec bytes", "--format etcd"),
+        ("-", json.dumps(etcd()), "", "--format etcd"),
+        ("-", CONSUL, "", "--format consul"),
+        ("a.json", "[1]", "", "array"),
+        ("a.env", "DEBUG=true", "", "--format env"),
+        ("-", "A=1\nVERSION=1.10", "", "line 2: 'VERSION'"),
+        ("-", "server.port=80", "", "--format env"),
+        ("-", "A=x", "", "--format env"),
+        ("-", "# note\na: 1", "", "--format yaml"),
+        ("a.properties", "server.port=80", "", "properties format"),
+        ("a.ini", "[a]\nversion = 1.10", "", "INI format"),
+        ("a.csv", "a,b", "", "CSV format"),
+        ("-", lzma.compress(b"{}"), "", "xz"),
+        ("-", gzip.compress(b'{"a": 1}')[:-3], "", "truncated"),
+        ("-", "A=x".encode("utf-16-le"), "--format env", "UTF-8"),
+        ("-", '{"a": 1,\n}', "", "line 1: invalid JSON: remove the comma"),
+        ("-", '{"a": [1,]}', "", "remove the comma"),
+        ("-", '{"a": 1 // note\n}', "", "remove the comment"),
+        ("-", f'{{"a": {10**30}}}', "", "write it as a string"),
+        ("a.env", "A=x\n\n\nA=y", "", "line 4: key 'A': this repeats the entry on line 1"),
+        ("a.env", "A=x\nB", "", "line 2: expected KEY=VALUE"),
+        ("a.env", 'A=x\nB="y', "", "line 2: expected KEY=VALUE"),
+        ("a.env", "A=x\nB=${A}", "", "single quotes"),
+        ("a.yaml", "a:\n  b: 1\n  b: 2", "", "line 3: the key 'b' is also on line 2"),
+        ("a.yaml", "a: 1\n---\nb: 1", "", "second YAML document"),
+        ("a.yaml", "- a", "", "not a mapping"),
+        ("a.yaml", "a: [1\nb: 2", "", "line 2: invalid YAML"),
+        ("a.yaml", "a: \x1b", "", "line 1: invalid YAML"),
+        ("a.yaml", "a: !!python/object/apply:os.getpid []", "", "!!python"),
+        ("a.yaml", "a:\xa01\nb: 2", "", "no-break space"),
+        ("a.yaml", "a:\n\xa0\xa0b: 2", "", "special space"),
+        ("a.yaml", "a:\n\tb: 2", "", "instead of tabs"),
+        ("a.yaml", "a: !Ref b", "", "!Ref"),
+        ("a.yaml", "a: &a [*a]", "", "contains itself"),
+        ("a.yaml", "a: {{ b }}", "", "quotes"),
+        ("-", json.dumps(etcd(HOST, more=True)), "--format etcd", "--limit"),
+        ("-", json.dumps(etcd((b"a", {}))), "--format etcd", "--keys-only"),
+        ("-", json.dumps(etcd((b"\xff", {}))), "--format etcd", "not UTF-8"),
+        ("-", '{"a": 1}', "--format etcd", "not a field"),
+        ("-", '[{"key": "a", "value": "db1!"}]', "--format consul", "Base64"),
+        ("-", '[{"key": "a"}]', "--format consul", '"value"'),
+    ],
+    ids=lambda one: one[:12] if isinstance(one, str) else "",
+)
+def test_refusals(load, application, name, text, options, message):
+    assert message in load(name, text, options, 2)
+    assert application.resources() == []
+
+
+def test_yaml_that_depends_on_the_version_is_refused():
+    for text in (
+        "no",
+        "On",
+        "y",
+        "010",
+        "08",
+        "0o7",
+        "0b1",
+        "1_000",
+        "22:22",
+        "1e3",
+        "-0x1",
+        "-.5",
+    ):
+        with pytest.raises(import_yaml.LineError, match=f'line 2: YAML 1.1 .* write "{text}"'):
+            list(import_yaml.yaml_members(f"a:\n- {text}"))
+
+
+def test_yaml_aliases_cannot_expand_without_limit(load, monkeypatch):
+    monkeypatch.setattr(import_yaml, "ALIASED_NODES_MAX", 1000)
+    levels = "".join(f"k{n + 1}: &k{n + 1} [*k{n}, *k{n}]\n" for n in range(12))
+    assert "too often" in load("a.yaml", "k0: &k0 x\n" + levels, code=2)
+
+
+def test_what_a_dump_loses_is_reported(load, shell, application):
+    load("-", json.dumps(etcd((b"a", {"value": b64(b"\xff"), "lease": 7}))), "--format etcd")
+    assert "will not expire" in shell.stderr
+    assert "as bytes" in shell.stderr
+    assert application.map("m").get("a") == b"\xff"
+
+
+def test_a_missing_parser_is_named(load, monkeypatch):
+    monkeypatch.setattr(import_formats, "find_spec", lambda _: None)
+    assert "pip install pyyaml" in load("a.yaml", "a: 1", code=2)
+    assert "pip install python-dotenv" in load("a.env", "A=x", code=2)
+    load("a.env", 'A="x"')
+
+
+def test_every_reader_is_offered():
+    assert tuple(import_formats._READERS) == transfer.FORMATS
+
+
+def test_lists_for_a_multimap_need_the_format(load, application):
+    text = '{"ada": ["admin", "editor"], "bob": [[1]], "eve": "viewer"}'
+    assert "--format json" in load("-", text, "--kind multi_map", 2)
+    load("-", text, "--kind multi_map --format json")
+    roles = application.multi_map("m")
+    found = [sorted(roles.get(key)) for key in ("ada", "bob", "eve")]
+    assert found == [["admin", "editor"], [[1]], ["viewer"]]
+
+
+def test_ordinary_edits_of_settings_pass_the_type_check(load):
+    load("-", "debug = true\nrate = 0.5\n[db]\nhost = 'a'\nport = 1")
+    for text in ("debug = 'false'", "debug = 0", "rate = 'half'", "db = 1", "new = 'off'"):
+        assert "--any-type" in load("-", text, code=2)
+    for text in ("[cache]\nsize = 1", "rate = 1", "rate = 0.5", "[db]\nhost = 'b'", "name = 'x'"):
+        load("-", text)
+
+
+def test_records_and_uniform_values_keep_their_shape(load, application):
+    application.map("m").set_many({key: {"name": key, "age": 1} for key in "abc"})
+    for key in "ad":
+        assert "missing 'age'" in load("-", f"[{key}]\nname = 'x'", code=2)
+    assert "different type" in load("-", "d = 1", code=2)
+    application.map("m").set_many(dict.fromkeys("abcdefgh", 1))
+    assert "different type" in load("-", "z = 'many'", code=2)

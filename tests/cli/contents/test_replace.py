@@ -1,0 +1,88 @@
+"""`import --replace` and `clear`."""
+
+import json
+
+import pytest
+
+from folkmoot.cli.contents.import_replace import Replacement
+
+
+def replace(shell, values, options=""):
+    line = f"import - --into m --replace --json {options}"
+    [row] = json.loads(shell(line, stdin=json.dumps(values)))["resources"]
+    return row["removed"], row.get("atomic")
+
+
+@pytest.mark.parametrize("count", [0, 2, 500])
+def test_replace_is_atomic_and_keeps_owned_keys(shell, application, count):
+    flags = application.map("m", codec="json")
+    flags.set_many({"a": 1} | {f"old{n}": n for n in range(count)})
+    flags.set("mine", 1, owned=True)
+    assert replace(shell, {"a": 2, "b": "x"}, "--dry-run") == (count, None)
+    assert flags.get("a") == 1
+    assert replace(shell, {"a": 2, "b": "x"}) == (count, True)
+    assert flags.items() == [("a", 2), ("b", "x"), ("mine", 1)]
+
+
+def test_replace_records_the_codec_and_checks_types(shell):
+    assert replace(shell, {"a": True}, "--codec json") == (0, True)
+    assert shell("codec m") == "json"
+    assert "--any-type" in shell("import - --into m --replace", 2, '{"a": "false"}')
+    assert replace(shell, {}) == (1, True)
+
+
+def test_replace_survives_a_concurrent_delete(shell, application, monkeypatch):
+    application.map("m").set_many({"a": 1, "b": 1})
+    commit = Replacement._commit
+
+    async def delete_first(self, *args):
+        await self._map.delete("a")
+        return await commit(self, *args)
+
+    monkeypatch.setattr(Replacement, "_commit", delete_first)
+    assert replace(shell, {"c": 1}) == (1, True)
+    assert application.map("m").keys() == ["c"]
+
+
+def test_a_file_larger_than_a_request_is_replaced_in_steps(shell, application):
+    application.map("m").set("old", "x")
+    assert replace(shell, dict.fromkeys("abc", "x" * 400_000)) == (1, False)
+    assert application.map("m").keys() == ["a", "b", "c"]
+
+
+def test_replace_restores_an_export_of_every_keyed_type(shell, application):
+    application.map("map").set("a", 1, expires_at=4e9)
+    application.counter_map("counts").add("a", 1)
+    application.multi_map("multi").put("a", 1)
+    application.set("set").add("a")
+    application.tree("tree").create("/a", 1)
+    application.value("value").set(1)
+    application.list("list").append(1)
+    before = shell("export --all")
+    application.map("map").set_many({"a": 2, "b": 2})
+    application.counter_map("counts").add("b", 1)
+    application.multi_map("multi").put("a", 2)
+    application.set("set").add_many(map(str, range(200)))
+    application.tree("tree").create("/a/b/c", 1, parents=True)
+    application.list("list").append(2)
+    shell("import - --replace", stdin=before)
+    assert shell("export --all") == before
+    for name in ("map", "counts", "multi", "set", "tree", "value", "list"):
+        assert shell(f"clear {name}").isdigit() or name == "list"
+        assert shell(f"items {name}") == ""
+
+
+def test_clear_keeps_watches(shell, application):
+    flags = application.map("m")
+    flags.set("a", 1)
+    with flags.watch() as changes:
+        shell("clear m")
+        flags.set("b", 1)
+        assert [next(changes).key, next(changes).key] == ["a", "b"]
+
+
+def test_clear_of_other_resources(shell):
+    shell("clear typo")
+    assert "no resource 'typo'" in shell.stderr
+    shell("counter c add")
+    assert "counter NAME set N" in shell("clear c", 1)
