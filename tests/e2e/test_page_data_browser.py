@@ -141,3 +141,21 @@ def test_the_tokens_permissions_decide(scene):
     press(page, "Save")
     expect(page.get_by_role("status")).to_contain_text("Saved")
     assert scene.run("get x k") == "new"
+
+
+def test_invisible_characters_in_keys_are_shown(scene, cluster):
+    shown = {
+        "a b é": "a b é",
+        "b\r": r"b\r",
+        "b ": r"b\u{20}",
+        "b  c": r"b \u{20}c",
+        "b\\r": r"b\\r",
+        "b\u200b": r"b\u{200b}",
+        "\ufeffb": r"\u{feff}b",
+    }
+    cluster.map("odd").set_many(dict.fromkeys(shown, 1))
+    scene.go("resource?name=odd")
+    cells = scene.part("Data").locator("td[data-label=Key]")
+    expect(cells).to_have_text([shown[key] for key in sorted(shown)])
+    press(cells.last.locator(".."), "Edit")
+    expect(scene.page.locator("#entry-title")).to_have_text(shown["\ufeffb"])

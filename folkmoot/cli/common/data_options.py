@@ -46,7 +46,6 @@ def _unix_time(
 
 
 name_argument = click.argument("map_name", metavar="NAME", type=NAME)
-raw_option = click.option("--raw", is_flag=True, help="Use the stored bytes, without a codec.")
 type_option = click.option(
     "--type",
     "type_",

@@ -35,6 +35,8 @@ class Options:
         self._timeout: float | None = None
         self.config: str | None = None
         self.debug = False
+        self.tagged = False
+        self.has_warned_of_form = False
         self.tls_directory: str | None = None
         """Stands in the place of FOLKMOOT_TLS_DIRECTORY; empty: as if that were not set."""
         self.past: Cluster | None = None

@@ -26,9 +26,18 @@ if TYPE_CHECKING:
 _BEYOND_ASCII = re.compile("[^\\x00-\\x7e]")
 
 
+class Tagged:
+    """A value in the form of `json_form.py`. It is printed as JSON even if it is a string."""
+
+    def __init__(self, form: object) -> None:
+        self.form = form
+
+
 def jsonable(value: object) -> object:
     """Plain data as JSON can carry it: bytes become {"base64": ...}, keys become text, NaN becomes
     null."""
+    if isinstance(value, Tagged):
+        return value.form
     if isinstance(value, bytes):
         return {"base64": base64.b64encode(value).decode()}
     if isinstance(value, float) and not math.isfinite(value):

@@ -18,15 +18,15 @@ from typing import Any, Literal, NamedTuple, NoReturn
 
 import attrs
 
-from folkmoot.api.stored_values import choose_codec
+from folkmoot.api.stored_values import StoredCodec, choose_codec
 from folkmoot.core.errors import UsageError
 from folkmoot.core.util.parsing import parse_boolean
-from folkmoot.primitives.values.json_form import to_form
+from folkmoot.primitives.values.json_form import loads, stored_from_form, to_form
 from folkmoot.primitives.values.plain_values import unpack_value
 
 Codec = Literal["msgpack", "json", "bytes"]
-Type = Literal["text", "int", "json", "bytes"]
-"""What VALUE is said to be with --type."""
+Type = Literal["text", "int", "json", "bytes", "tagged"]
+"""How to read VALUE, as given by --type or --tagged."""
 SAMPLES = 8
 """So many values are looked at."""
 JSON_DEPTH_MAX = 100
@@ -108,6 +108,35 @@ class TypedValues:
                 "--codec"
             )
         return _with_float_tags(value)
+
+    def encode(
+        self, typed: bytes, type_: Type | None, *, doubts_text: bool = True
+    ) -> tuple[bytes, str]:
+        """Return the bytes to store for VALUE, and a warning or ""."""
+        with encoding_errors():
+            if type_ == "tagged":
+                return stored_from_form(_tagged(typed), self.codec), ""
+            value = self.parse(typed, type_)
+            data = StoredCodec(self.where, self.codec).encode(value)
+        doubt = self.doubt(typed, value) if doubts_text and not type_ else ""
+        return data, doubt or _form_doubt(typed, value)
+
+    @property
+    def stored_codec(self) -> Any:
+        """The `codec=` with which a proxy writes the result of `encode` and records this codec."""
+        return "bytes" if self.codec == "bytes" else StoredCodec(self.where, self.codec).raw
+
+    def output_doubt(self, data: bytes) -> str:
+        """Return why `read` shows this value like a different one, or ""."""
+        value = _NONE if self.codec == "bytes" else _DECODERS[self.codec](data)
+        if value is None:
+            return "null is printed like an empty string"
+        for one in _objects(value):
+            if not all(isinstance(key, str) for key in one):
+                return "the keys of an object are printed as strings, although some are not"
+            if len(one) == 1 and not isinstance(_untagged(one), dict):
+                return f"an object with the key {next(iter(one))!r} is printed like a tag"
+        return ""
 
     def parse(self, data: bytes, type: Type | None) -> object:
         """Return what is meant by VALUE: what `type` says, or the like of what is there.
@@ -278,14 +307,53 @@ def _with_bytes(value: object) -> object:
         return [_with_bytes(one) for one in value]
     if not isinstance(value, dict):
         return value
+    if (found := _untagged(value)) is not value:
+        return found
+    return {key: _with_bytes(one) for key, one in value.items()}
+
+
+def _untagged(value: dict[Any, Any]) -> object:
+    """Return what a tag of the default form stands for, or else the object itself."""
     if len(value) == 1 and value.get("$float") in ("nan", "inf", "-inf"):
         return float(value["$float"])
     if value.keys() == {"base64"} and isinstance(value["base64"], str):
-        try:
+        with contextlib.suppress(ValueError):
             return base64.b64decode(value["base64"], validate=True)
-        except ValueError:
-            return value
-    return {key: _with_bytes(one) for key, one in value.items()}
+    return value
+
+
+def _objects(value: object) -> Iterator[dict[Any, Any]]:
+    """Yield every dict within a value."""
+    pending = [value]
+    while pending:
+        one = pending.pop()
+        if isinstance(one, dict):
+            yield one
+            pending += one.values()
+        elif isinstance(one, list):
+            pending += one
+
+
+def _form_doubt(typed: bytes, value: object) -> str:
+    """Return a warning if the two JSON forms read this input differently, or ""."""
+    if isinstance(value, str) or value == typed:
+        return ""
+    for one in _objects(value):
+        if len(one) == 1 and (tag := next(iter(one))) in ("$bytes", "$int", "$map", "$raw"):
+            return f'stored with {{"{tag}": ...}} as an object: pass --tagged to read it as a tag'
+    if (written := _from_json(typed)) != value and any(
+        isinstance(_untagged(one), bytes) for one in _objects(written)
+    ):
+        return 'stored with bytes for {"base64": ...}: pass --tagged to keep that as an object'
+    return ""
+
+
+def _tagged(data: bytes) -> object:
+    try:
+        return loads(data.decode("utf-8-sig"))
+    except ValueError as error:
+        quoted = "with --tagged, a string needs quotes: '\"like this\"'"
+        raise UsageError(f"the value is not valid JSON: {error}; {quoted}") from None
 
 
 class ValueKind(NamedTuple):

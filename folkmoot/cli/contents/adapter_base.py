@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
 import attrs
 
-from folkmoot.api.stored_values import StoredCodec
 from folkmoot.cli.common.encoding import check_write_codec, typed_values
 from folkmoot.cli.common.values import SAMPLES, Type, TypedValues
 from folkmoot.core.errors import ResourceTypeError, UsageError
@@ -120,10 +119,8 @@ class Adapter(ABC):
 
     def encode(self, values: TypedValues, typed: bytes, type_: Type | None) -> tuple[bytes, str]:
         """Prepare to write the user's input. Return its bytes, and a warning or ""."""
-        content = values.parse(typed, type_ or ("int" if self.holds_integers else None))
         self.write_as(None if values.codec == "bytes" else values.codec)
-        data = StoredCodec(str(self), values.codec).encode(content)
-        return data, "" if type_ else values.doubt(typed, content)
+        return values.encode(typed, type_ or ("int" if self.holds_integers else None))
 
     def write_as(self, codec: str | None) -> None:
         """Set the codec that a write to an empty resource records."""

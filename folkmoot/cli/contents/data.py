@@ -21,7 +21,6 @@ from folkmoot.cli.common.data_options import (
     kind_option,
     name_argument,
     prefix_option,
-    raw_option,
     ttl_option,
     type_option,
     value_of,
@@ -30,6 +29,7 @@ from folkmoot.cli.common.data_options import (
 )
 from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.options import DataCommand, Options
+from folkmoot.cli.common.value_forms import input_type, raw_option, reader, tagged_option
 from folkmoot.cli.contents.resources import look_up, tell_if_absent
 from folkmoot.core.errors import UsageError
 
@@ -45,6 +45,7 @@ _key = click.argument("key", type=NAME)
 @click.command(cls=DataCommand)
 @raw_option
 @codec_option
+@tagged_option
 @wait_option
 @equals_option
 @kind_option
@@ -76,14 +77,19 @@ def get(
 
     async def use(target: Adapter) -> None:
         if wait is None:
-            found = await target.get(key, bytes if raw else (await target.values(codec)).read)
+            read = bytes if raw else reader(options, await target.values(codec))
+            found = await target.get(key, read)
         else:
-            accepts = _equal_to(typed, target, key, "bytes" if raw else codec)
+            accepts = _equal_to(
+                typed, target, key, "bytes" if raw else codec, input_type(options, None)
+            )
             found = await target.wait_for(key, accepts, wait)
             if found is None and typed is not None:
                 raise Absent(f"{key or map_name!r} did not equal {equals!r} within {wait:g} s")
             if found is not None and isinstance(data := found.value, bytes) and not raw:
-                found = found._replace(value=(await target.values(codec, [data])).read(data))
+                found = found._replace(
+                    value=reader(options, await target.values(codec, [data]))(data)
+                )
         if found is None:
             raise await _absent(target, key)
         if options.json:
@@ -103,7 +109,7 @@ def _equal_to(
     from folkmoot.primitives.values.json_form import plain_values
 
     async def accepts(data: bytes) -> bool:
-        if typed is None or codec == "bytes":
+        if typed is None or (codec == "bytes" and type_ != "tagged"):
             return typed in (None, data)
         values = (await target.values(codec, [data])).instead_of(key, data)
         try:
@@ -134,6 +140,7 @@ def _show_change(options: Options, key: str, revision: int | None) -> None:
 @type_option
 @raw_option
 @codec_option
+@tagged_option
 @kind_option
 @ttl_option
 @expires_option
@@ -172,7 +179,7 @@ def set_(
     """
     from folkmoot.cli.contents.adapter_base import WriteFlags
 
-    typed = value_of(value)
+    typed, type_ = value_of(value), input_type(options, type_)
 
     async def use(target: Adapter) -> None:
         data, doubt = typed, ""
@@ -192,6 +199,7 @@ def set_(
 @click.command(cls=DataCommand)
 @type_option
 @codec_option
+@tagged_option
 @kind_option
 @ttl_option
 @expires_option
@@ -224,6 +232,7 @@ def add(
     from folkmoot.cli.common.argument_types import bytes_of
     from folkmoot.cli.contents.adapter_base import WriteFlags
 
+    type_ = input_type(options, type_)
     words = (value_of(first),) if second is None else (bytes_of(first), value_of(second))
 
     async def use(target: Adapter) -> None:
@@ -250,6 +259,7 @@ def add(
 @click.option("--value", metavar="VALUE", help="Delete only this value of a multimap's key.")
 @type_option
 @codec_option
+@tagged_option
 @name_argument
 @_key
 @click.argument("more", metavar="[KEY]...", type=NAME, nargs=-1)
@@ -275,7 +285,7 @@ def delete(
     from folkmoot.cli.contents.adapter_base import WriteFlags
 
     flags = WriteFlags(if_version=if_version, recursive=recursive or None)
-    typed = None if value is None else value_of(value)
+    typed, type_ = None if value is None else value_of(value), input_type(options, type_)
     if many:
         if flags != WriteFlags() or (value, if_value) != (None, None):
             raise click.UsageError(
@@ -343,6 +353,7 @@ def keys(options: Options, prefix: str, map_name: str) -> int:
 @prefix_option
 @raw_option
 @codec_option
+@tagged_option
 @click.option("--versions", is_flag=True, help="Also print the version and TTL of a map's keys.")
 @name_argument
 @click.pass_obj
@@ -366,7 +377,7 @@ def items(
         read = None
         async for key, data, details in rows(target):
             if read is None:
-                read = bytes if raw else (await target.values(codec, [data])).read
+                read = bytes if raw else reader(options, await target.values(codec, [data]))
             row = {"key": target.label(key), "value": read(data)}
             shown = {column: row[column] for column in target.columns()} | details
             options.out.event(shown, tuple(shown.values()))

@@ -14,13 +14,13 @@ from folkmoot.cli.common.data_options import (
     if_value_option,
     if_version_option,
     name_argument,
-    raw_option,
     ttl_option,
     type_option,
     wait_option,
 )
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import DataCommand, Options
+from folkmoot.cli.common.value_forms import raw_option, tagged_option
 from folkmoot.cli.contents import data
 from folkmoot.cli.contents.resources import tell_if_absent
 
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 @type_option
 @raw_option
 @codec_option
+@tagged_option
 @ttl_option
 @expires_option
 @if_version_option

@@ -12,6 +12,7 @@ from folkmoot.cli.common.argument_types import NAME, Whole
 from folkmoot.cli.common.data_options import codec_option, type_option, value_of
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import DataCommand, Options
+from folkmoot.cli.common.value_forms import input_type, raw_option, reader, tagged_option
 from folkmoot.cli.contents.resources import tell_if_absent
 from folkmoot.core.errors import OperationTimeout, PermissionDenied
 
@@ -23,8 +24,9 @@ if TYPE_CHECKING:
 
 @click.command(cls=DataCommand)
 @type_option
-@click.option("--raw", is_flag=True, help="Use raw bytes, without a codec.")
+@raw_option
 @codec_option
+@tagged_option
 @click.argument("topic", type=NAME)
 @click.argument("message")
 @click.pass_obj
@@ -39,19 +41,17 @@ def pub(
     from folkmoot.cli.common.connect import with_cluster
     from folkmoot.cli.common.encoding import check_write_codec
 
-    typed = value_of(message)
+    typed, type_ = value_of(message), input_type(options, type_)
 
     async def use(cluster: Cluster) -> int:
         target: Topic[Any] = cluster.topic(topic, codec="bytes")
-        content: object = typed
-        doubt = ""
+        data, doubt = typed, ""
         if not raw:
             await check_write_codec(cluster, topic, codec, options.timeout)
             values = await _values_of(cluster, target, options, codec)
-            content = values.parse(typed, type_)
-            doubt = "" if type_ or values.known else values.doubt(typed, content)
-            target = cluster.topic(topic, codec=values.codec)
-        revision = await target.publish(content, timeout=options.timeout)
+            data, doubt = values.encode(typed, type_, doubts_text=not values.known)
+            target = cluster.topic(topic, codec=values.stored_codec)
+        revision = await target.publish(data, timeout=options.timeout)
         options.applied = "yes"
         if doubt:
             options.notice(f"the message is {doubt}")
@@ -85,8 +85,9 @@ async def _values_of(
 
 
 @click.command(cls=DataCommand)
-@click.option("--raw", is_flag=True, help="Use raw bytes, without a codec.")
+@raw_option
 @codec_option
+@tagged_option
 @click.option(
     "--since",
     type=Whole(min=0),
@@ -124,7 +125,7 @@ def sub(
                 if not values.known and isinstance(message, Message):  # it recorded the codec
                     seen = [message.value]
                     values = await typed_values(cluster, "topic", topic, seen, explicit, None)
-                told += tell_message(options, message, values.read)
+                told += tell_message(options, message, reader(options, values))
                 if told == count:
                     break
         return ExitCode.OK

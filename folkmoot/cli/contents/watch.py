@@ -13,14 +13,13 @@ from folkmoot.cli.common.data_options import (
     kind_option,
     name_argument,
     prefix_option,
-    raw_option,
     with_adapter,
 )
 from folkmoot.cli.common.options import DataCommand, Options
+from folkmoot.cli.common.value_forms import raw_option, reader, tagged_option
 from folkmoot.cli.contents.resources import tell_if_absent
 
 if TYPE_CHECKING:
-    from folkmoot.cli.common.output import Output
     from folkmoot.cli.common.values import Codec
     from folkmoot.cli.contents.adapter_base import Adapter, Event
 
@@ -33,6 +32,7 @@ _Read = Callable[[bytes | None], object]
 @click.option("--count", type=Whole(min=1), metavar="N", help="Exit after this many events.")
 @raw_option
 @codec_option
+@tagged_option
 @kind_option
 @name_argument
 @click.pass_obj
@@ -70,10 +70,11 @@ def watch(
                 if not (raw or values.known):  # the first write records the codec
                     seen = [one.value or one.old or b"" for one in events[:SAMPLES]]
                     values = await target.values(codec, seen)
+                read = reader(options, values)
                 if isinstance(change, Resync):
-                    _show_state(options.out, target, change.revision, events, values.read)
+                    _show_state(options, target, change.revision, events, read)
                 else:
-                    _show_events(options.out, change.revision, events, values.read)
+                    _show_events(options, change.revision, events, read)
                 printed += 1
                 if printed == count:
                     break
@@ -81,19 +82,23 @@ def watch(
     return with_adapter(options, map_name, kind, use, is_stream=True)
 
 
-def _show_events(out: Output, revision: int, events: list[Event], read: _Read) -> None:
+def _show_events(options: Options, revision: int, events: list[Event], read: _Read) -> None:
     for name, key, value, old in events:
         shown = {} if value is None else {"value": read(value)}
         data = {"revision": revision, "event": name, "key": key, **shown, "old": read(old)}
-        out.event(data, (revision, name, key, data.get("value", data["old"])))
+        field = data.get("value", data["old"])
+        if old is None and options.tagged:
+            del data["old"]  # null would be a value
+        options.out.event(data, (revision, name, key, field))
 
 
 def _show_state(
-    out: Output, target: Adapter, revision: int, events: list[Event], read: _Read
+    options: Options, target: Adapter, revision: int, events: list[Event], read: _Read
 ) -> None:
+    out = options.out
     if out.as_json:
         items = target.collect((one.key, read(one.value)) for one in events)
         out.event({"revision": revision, "event": "resync", "items": items}, ())
     else:
         out.event({}, (revision, "resync", len(events)))
-        _show_events(out, revision, events, read)
+        _show_events(options, revision, events, read)

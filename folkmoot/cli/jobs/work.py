@@ -15,6 +15,7 @@ from folkmoot.cli.common.argument_types import NAME, SECONDS, Number, Whole
 from folkmoot.cli.common.data_options import codec_option, type_option, value_of
 from folkmoot.cli.common.exits import Absent, ExitCode, NotExecutable, TooLong
 from folkmoot.cli.common.options import CliCommand, CliGroup, DataCommand, GuardCommand, Options
+from folkmoot.cli.common.value_forms import input_type, reader, shown, tagged_option
 from folkmoot.cli.contents.resources import tell_if_absent
 from folkmoot.cli.jobs.lock_and_elect import (
     CONNECT_S,
@@ -51,6 +52,7 @@ def queue() -> None:
 @queue.command(cls=DataCommand)
 @type_option
 @codec_option
+@tagged_option
 @click.option(
     "--priority", type=int, default=0, metavar="N", help="Higher priorities are delivered first."
 )
@@ -91,17 +93,18 @@ def put(
     """
     from folkmoot.cli.common.connect import with_cluster
 
-    typed = value_of(value)
+    typed, type_ = value_of(value), input_type(options, type_)
 
     async def use(cluster: Cluster) -> int:
         values = await _values_of(cluster, options, name, codec, size, attempts)
-        content = values.parse(typed, type_)
-        target: Queue[Any] = cluster.queue(name, codec=values.codec, size=size, attempts=attempts)
+        data, doubt = values.encode(typed, type_)
+        target: Queue[Any] = cluster.queue(
+            name, codec=values.stored_codec, size=size, attempts=attempts
+        )
         item = await target.put(
-            content, priority=priority, delay=delay, key=key, timeout=options.timeout
+            data, priority=priority, delay=delay, key=key, timeout=options.timeout
         )
         options.applied = "yes"
-        doubt = "" if type_ else values.doubt(typed, content)
         if doubt:
             options.notice(f"the item is {doubt}")
         options.out.revision({"queue": name, "revision": item})
@@ -132,6 +135,7 @@ async def _values_of(
 
 @queue.command(cls=GuardCommand)
 @codec_option
+@tagged_option
 @click.option("--once", is_flag=True, help="Process one item and return the command's exit code.")
 @click.option(
     "--retry-delay",
@@ -254,7 +258,7 @@ async def _run_for(
 ) -> int:
     """Run the command for one item of the queue `name`; return its exit code."""
     try:
-        return await run({"FOLKMOOT_QUEUE": name, **_variables(task, codec)})
+        return await run({"FOLKMOOT_QUEUE": name, **_variables(task, codec, options.tagged)})
     except (TooLong, ValueError) as error:  # or unreadable, or with a 0 byte
         options.notice(f"item {task.id} cannot be passed to the command: {error}")
         return ExitCode.NOT_EXECUTABLE
@@ -263,14 +267,18 @@ async def _run_for(
         raise
 
 
-def _variables(task: Task[bytes], codec: Codec | None) -> dict[str, str]:
+def _variables(task: Task[bytes], codec: Codec | None, is_tagged: bool = False) -> dict[str, str]:
     from folkmoot.cli.common.output import to_json
     from folkmoot.cli.common.values import TypedValues
+    from folkmoot.primitives.values.json_form import stored_to_form
 
-    value = TypedValues("", codec or "msgpack").decode(task.value)
-    if codec == "bytes":
-        value = os.fsdecode(task.value)
-    text = value if isinstance(value, str) else to_json(value)
+    if is_tagged:
+        text = to_json(stored_to_form(task.value, codec or "msgpack"))
+    elif codec == "bytes":
+        text = os.fsdecode(task.value)
+    else:
+        value = TypedValues("", codec or "msgpack").decode(task.value)
+        text = value if isinstance(value, str) else to_json(value)
     return {
         "FOLKMOOT_VALUE": text,
         "FOLKMOOT_ATTEMPT": str(task.attempt),
@@ -280,6 +288,7 @@ def _variables(task: Task[bytes], codec: Codec | None) -> dict[str, str]:
 
 @queue.command("next", cls=CliCommand)
 @codec_option
+@tagged_option
 @click.option(
     "-n",
     "count",
@@ -296,6 +305,7 @@ def next_(options: Options, codec: Codec | None, count: int, name: str) -> int:
 
 @queue.command(cls=CliCommand)
 @codec_option
+@tagged_option
 @click.argument("name", type=NAME)
 @click.pass_obj
 def delayed(options: Options, codec: Codec | None, name: str) -> int:
@@ -307,6 +317,7 @@ def delayed(options: Options, codec: Codec | None, name: str) -> int:
 
 @queue.command(cls=CliCommand)
 @codec_option
+@tagged_option
 @click.option("--retry", is_flag=True, help="Return the items to the queue.")
 @click.option("--discard", is_flag=True, help="Delete the items.")
 @click.argument("name", type=NAME)
@@ -387,7 +398,8 @@ def _list(
                 raise
             options.notice(f"showing stored bytes: {error}")
             values = TypedValues(where, "bytes")
-        rows = [{**attrs.asdict(one), "value": values.read(one.value)} for one in found]
+        read = reader(options, values)
+        rows = [{**attrs.asdict(one), "value": read(one.value)} for one in found]
         columns = {"id": "id", "value": "value", "attempts": "attempts", detail: detail}
         options.out.table(rows, columns, right=["id", "attempts"], empty="There are none.")
         if not found:
@@ -466,6 +478,7 @@ def cron(
 
 
 @click.command(cls=CliCommand)
+@tagged_option
 @click.argument("name", type=NAME)
 @click.pass_obj
 def group(options: Options, name: str) -> int:
@@ -474,7 +487,7 @@ def group(options: Options, name: str) -> int:
 
     async def use(cluster: Cluster) -> int:
         members = await cluster.group(name).members(timeout=options.timeout)
-        rows = [{"name": one, "value": value} for one, value in members.items()]
+        rows = [{"name": one, "value": shown(options, value)} for one, value in members.items()]
         columns = {"name": "name", "value": "value"}
         options.out.table(rows, columns, empty="Nobody is there.")
         return ExitCode.OK
@@ -483,6 +496,7 @@ def group(options: Options, name: str) -> int:
 
 
 @click.command(cls=CliCommand)
+@tagged_option
 @click.argument("name", type=NAME)
 @click.argument("service", type=NAME, required=False)
 @click.pass_obj
@@ -500,7 +514,11 @@ def registry(options: Options, name: str, service: str | None) -> int:
         found, timeout = cluster.registry(name), options.timeout
         services = await found.services(timeout=timeout) if service is None else [service]
         rows = [
-            {"service": one, **attrs.asdict(instance)}
+            {
+                "service": one,
+                **attrs.asdict(instance),
+                "metadata": shown(options, instance.metadata),
+            }
             for one in services
             for instance in await found.instances(one, unhealthy=True, timeout=timeout)
         ]
