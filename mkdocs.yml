@@ -156,4 +156,5 @@ nav:
           - internals/faults.md
           - internals/fuzzing.md
           - internals/mutation-testing.md
+          - internals/glossary.md
       - decisions.md

@@ -1,7 +1,7 @@
 """`Raft`: one server's consensus, driven from outside. Inputs in, `Ready` out.
 
-Pure: no I/O, no clock, no randomness of its own, no logging. It is not a server: it does not listen
-to here and nothing is stored. The driver (the server's loop, or a simulation) does, once per turn:
+Pure: no I/O, no clock, no randomness of its own, no logging. It neither listens on a socket nor
+stores anything. The driver (the server's loop, or a simulation) does this once per turn:
 
     for every input:  step(sender, message) | propose(groups) | read_index(token) | tick | ...
     ready = raft.ready()
@@ -10,12 +10,12 @@ to here and nothing is stored. The driver (the server's loop, or a simulation) d
 
 This class dispatches and changes roles; the work is done by parts that share one `State`:
 
-    Election        timer, votes              always
+    Elections       timer, votes              always
     Follower        taking appends            while another leads
     ForwardedReads  asking the leader         while another leads
-    Leader          replicating, committing   exists exactly while this server leads
+    LeaderState     replicating, committing   exists exactly while this server leads
 
-What can be asked of it without changing anything is in its base, `RaftQueries` (status.py).
+What can be asked of it without changing anything is in its base, `RaftQueries` (queries.py).
 
 Terms come first (§3.3): who sees a higher term follows it, then handles the message; what comes
 from a lower term is refused with the present one, or dropped when it is only an answer (bugs A5,

@@ -9,7 +9,7 @@ faults.
 
 What a power cut does here (ALICE, OSDI'14, says which file systems do worse than one thinks):
 - synced bytes stay. Each unsynced write survives or is lost on its own, whatever its order; one
-  that survives may do so in part: any snapshot, to the byte, or any subset of its 512-byte blocks;
+  that survives may do so in part: any prefix, to the byte, or any subset of its 512-byte blocks;
 - synced names stay. Each unsynced create, rename or unlink survives or is lost on its own. A rename
   is atomic: both its names change or neither;
 - after a failed sync what it should have made durable is still seen, and taken for clean: later
