@@ -39,7 +39,7 @@ async def elect(talk: Conversation, given: Parameters) -> str:
 async def end_session(talk: Conversation, given: Parameters) -> str:
     """End a session."""
     await _do(talk, DIRECTORY, "end_session", given.number("id"))
-    return "The session has ended. What it held passes on when its timeout is over."
+    return "The session has ended. Its locks are released when its timeout expires."
 
 
 async def revoke_lease(talk: Conversation, given: Parameters) -> str:
@@ -72,4 +72,4 @@ async def _do(talk: Conversation, resource: int, command: str, which: int) -> No
     with suppress(NotHeld, ResourceDeleted):
         if await talk.command(resource, command, which):
             return
-    raise ConditionFailed("that has ended meanwhile: nothing was changed")
+    raise ConditionFailed("it has already ended: nothing was changed")

@@ -103,5 +103,5 @@ async def _apply(source: Source, operation: str, command: list[Any], codec: str 
             source.talk.audit(operation, source.name, outcome)
     if not result:
         is_new = command[0] in ("create", "grow")
-        problem = "already exists" if is_new else "has changed or is gone"
+        problem = "already exists" if is_new else "was changed or deleted"
         raise ConditionFailed(f"this entry of {source.name!r} {problem}: check its current state")

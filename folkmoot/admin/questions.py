@@ -106,7 +106,7 @@ class Conversation:
         try:
             answer = await self._exchange(encode_frame(FrameType.COMMANDS, body))
         except Unavailable as error:
-            raise OutcomeUnknown(f"{error}: look whether it was done") from None
+            raise OutcomeUnknown(f"{error}: check whether it was applied") from None
         with suppress(FolkmootError):  # else it expires
             await self._exchange(encode(FrameType.CLOSE_SESSION, session), FrameType.SESSION_ENDED)
         result = _value(answer)

@@ -125,8 +125,8 @@ class LostSession:
         connection = f"Its connection to server {last.server}"
         if last.what == "silent":
             return f"{connection} was still open: its process is paused, or the network is cut"
-        ended = f"{connection} had ended {last.duration:.1f} s before, and it did not come back"
-        return f"{ended}: most likely its process has ended"
+        ended = f"{connection} had ended {last.duration:.1f} s earlier, and it did not reconnect"
+        return f"{ended}: its process has probably exited"
 
 
 @attrs.frozen
@@ -260,10 +260,10 @@ def _sentence(what: str, who: str, token: int, waited_s: float, why: str, by: st
         "released": f"{who} released it{under}",
         "lost": f"{who} lost it{under}" + (f", {why}" if why else ""),
         "left": f"{who}, which used it, was lost",
-        "offered": f"{who} has ended its work, and left what it held to the next process",
+        "offered": f"{who} stopped its work and offered its locks to the next process",
         "handed over": f"{who} left it to the next process{under}",
         "took over": f"{who} took it over{under}",
-        "unclaimed": f"{who} did not ask for it in time after it had taken it over{under}",
+        "unclaimed": f"{who} did not request it in time after taking it over{under}",
         "asked": f"{who} was asked to release it{under}: {_ASKED.get(why, why)}",
         "gave up": f"{who} waited for {waited_s:.1f} s and timed out",
         "deadlock": f"{who} was rejected because waiting would deadlock",

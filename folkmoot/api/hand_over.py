@@ -88,7 +88,7 @@ class HandOver:
     ) -> None:
         """Close the client. Where the body has failed, all is given back."""
         if error is None:
-            self._end("what it held is left to another process")
+            self._end("its locks were handed over to another process")
         else:
             await self._give_up()
 

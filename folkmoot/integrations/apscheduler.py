@@ -201,7 +201,7 @@ class _Runs:
             try:
                 claimed = self._claim(jobs[start : start + CLAIMED_MAX], now, is_requested)
             except FolkmootError as error:
-                logger.warning("job %s is not begun now, and stays due: %s", jobs[start], error)
+                logger.warning("job %s was not started, and stays due: %s", jobs[start], error)
                 self.was_refused = True
                 return
             # The executor would take a job that has waited for a slow claim for one that is missed.

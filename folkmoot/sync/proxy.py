@@ -188,9 +188,9 @@ class ClusterBase:
         if session.cluster.is_embedded:
             raise UsageError(
                 f"{session.cluster!r} belongs to process {session.process.number}, and this is its "
-                f"fork {os.getpid()}: locks in one process keep no other out. Let them share "
-                "a directory (shared://./data) or servers (folkmoot://...), or open one in each "
-                "process, after the fork, if that is meant"
+                f"fork {os.getpid()}: locks in one process do not exclude other processes. Share "
+                "a directory (shared://./data) or servers (folkmoot://...), or open a cluster in "
+                "each process after the fork if they should be separate"
             )
         return session.cluster.again()
 
@@ -429,7 +429,7 @@ class Reader(Generic[A, T]):
             except TimeoutError:  # here, as in the thread it may come from a signal's handler
                 if not limit.expired():
                     raise
-                raise OperationTimeout(f"{self!r}: nothing came within the timeout") from None
+                raise OperationTimeout(f"{self!r}: nothing arrived within the timeout") from None
             finally:
                 timer.cancel()
 

@@ -140,7 +140,7 @@ def folkmoot_servers(
     is_for_another = {"folkmoot_cluster", "folkmoot_simulation"} & set(request.fixturenames)
     if not is_for_another and any("machines" in mark.kwargs for mark in own):
         text = (
-            "folkmoot_servers serves all tests, and has no machines of your own: write a fixture "
+            "folkmoot_servers serves all tests, and has no custom machines: write a fixture "
             'around folkmoot.testing.three_servers(machines=["module:Class"])'
         )
         warnings.warn(text, RuntimeWarning, stacklevel=2)

@@ -248,7 +248,7 @@ class Simulation:
                 await process.task
             for process in (*self.processes, *self._former, *self._servers):
                 if not process.task.done():
-                    raise TimeoutError(f"{process!r} goes on though it was cancelled")
+                    raise TimeoutError(f"{process!r} keeps running after it was cancelled")
 
     @property
     def _servers(self) -> list[Process[None]]:
@@ -368,7 +368,7 @@ class Simulation:
             seconds: The duration, in virtual seconds.
         """
         found = self._find(process)
-        self._fault(f"{found.name} stands still for {seconds:.1f} s")
+        self._fault(f"{found.name} is paused for {seconds:.1f} s")
         found.pauses += 1
         found.host.pause()
         self._network.pause(found.name)
@@ -566,7 +566,7 @@ class Simulation:
     def _resume(self, process: Process[Any]) -> None:
         process.pauses -= 1
         if not process.pauses and not process.is_killed:
-            self._tell(f"{process.name} goes on")
+            self._tell(f"{process.name} resumes")
             process.host.resume(partial(self._network.resume, process.name))
 
     def _reunite(self, names: set[str], inside: set[str]) -> None:

@@ -53,7 +53,9 @@ class Handshakes:
         finally:
             gave_way = not self._remove(origin, scope)
         if scope.cancelled_caught and gave_way:
-            self._log(remote, f"{HANDSHAKES_MAX} TLS handshakes are under way, the limit")
+            self._log(
+                remote, f"{HANDSHAKES_MAX} TLS handshakes are in progress, which is the limit"
+            )
         elif scope.cancelled_caught:
             self._log(remote, f"no TLS handshake within {HANDSHAKE_TIMEOUT_S:g} s")
 

@@ -52,7 +52,7 @@ def of_settings(settings: Mapping[str, Any]) -> Iterator[Finding]:
 def of_voters(count: int, down: int = 0) -> Finding:
     """Judge how many members vote. A minority that is `down` is a finding of its own."""
     if 2 * down >= count > 0:
-        text = f"{count}, of which {down} do not answer: the others are no majority"
+        text = f"{count}, of which {down} do not answer: the others are not a majority"
         return Finding(State.CRITICAL, "voters", text, "Start them, or check the network to them.")
     text = f"{count}, of which {(count - 1) // 2} may fail"
     if down:

@@ -37,7 +37,7 @@ MEASURES = {
         {State.WARNING: 100_000},
     ),
     "clients": Measure(
-        "has {}% of the clients it takes",
+        "has {}% of its maximum number of clients",
         "Raise limits.connections_max and `ulimit -n`.",
         {State.WARNING: 80, State.CRITICAL: 95},
     ),
@@ -90,7 +90,7 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
         text = f"the leader, member {said}, does not answer" if said else "no leader"
         yield State.CRITICAL, text, "Start a majority of the voters, and let them reach each other."
     elif all(one.is_drained or _is_cut_off(one, view) for one in up):
-        yield State.CRITICAL, "no member takes clients", "Run `folkmoot drain NODE --undo`."
+        yield State.CRITICAL, "no member accepts clients", "Run `folkmoot drain NODE --undo`."
     for one in up:
         if one.shortage:
             state = State.CRITICAL if one is view.leader else State.WARNING

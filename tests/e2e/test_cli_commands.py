@@ -672,7 +672,7 @@ def test_the_demo_in_a_pipe_ends_with_0_and_says_that_nothing_was_lost() -> None
     )
     assert done.returncode == 0, done.stdout + done.stderr
     assert "Nothing was lost." in done.stdout
-    assert "the leader, is gone" in done.stdout
+    assert "the leader, was killed" in done.stdout
     assert "is back and has caught up" in done.stdout
     assert "\x1b" not in done.stdout, "no colours in a pipe"
 

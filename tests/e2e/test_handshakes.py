@@ -210,7 +210,7 @@ async def test_a_thousand_half_handshakes(
             assert process.memory_info().rss - before_bytes < 32 << 20
         await anyio.to_thread.run_sync(lambda: [drain(one) for one in sockets])
     await until(lambda: "no TLS handshake within 1 s" in caplog.text)
-    assert "50 TLS handshakes are under way" in caplog.text
+    assert "50 TLS handshakes are in progress" in caplog.text
     assert "earlier refusals were not logged" in caplog.text
     assert len(caplog.messages) < 10
 

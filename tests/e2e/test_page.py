@@ -105,7 +105,7 @@ def test_who_holds_a_lock_and_why_the_last_one_lost_it(scene: Scene, rewrite: bo
     expect(scene.part("Recent losses")).to_contain_text("billing@web-1 lost it")
     expect(scene.part("Write latency").locator("path").first).not_to_have_attribute("d", "")
     scene.click("invoices/nightly")
-    expect(page.locator(".notice", has_text="Last loss")).to_contain_text("its process has ended")
+    expect(page.locator(".notice", has_text="Last loss")).to_contain_text("has probably exited")
     expect(scene.part("Waiters")).to_contain_text("billing@web-3")
     if rewrite:
         take_pictures(scene)
@@ -188,7 +188,7 @@ def test_servers_are_killed_while_one_looks(scene: Scene) -> None:
     scene.cluster.server(scene.here).kill()
     expect(page.get_by_role("alert")).to_contain_text("This server does not answer")
     scene.click(f"Go to member {scene.leader}")
-    expect(page.get_by_role("alert")).to_contain_text("as it last knew them")
+    expect(page.get_by_role("alert")).to_contain_text("may be out of date")
     expect(page.get_by_role("row", name="kept")).to_be_visible()
     scene.cluster.start()
     expect(page.get_by_role("banner")).to_contain_text("healthy")

@@ -457,7 +457,7 @@ def test_an_embedded_cluster_is_not_copied_by_a_fork(url: str) -> None:
         os.wait()
     """
     found = output_of(text, url)
-    assert "keep no other out" in found
+    assert "do not exclude other processes" in found
     assert "or servers (folkmoot://" in found
 
 

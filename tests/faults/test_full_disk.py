@@ -140,7 +140,7 @@ async def test_one_node_refuses_writes_in_time_and_goes_on_by_itself(
             await check_all_there(users, count + 1, deleted="user-0")
     said = [record.getMessage() for record in caplog.records]
     low, again = [text.partition(":")[0] for text in said]
-    assert (low, again) == ("the disk is low", "the disk has room again")
+    assert (low, again) == ("the disk is low", "the disk is no longer low")
     async with (
         Node(config, files=files) as node,
         folkmoot.open(f"folkmoot://{node.client_address}") as cluster,
@@ -293,7 +293,7 @@ async def test_a_large_record_does_not_take_the_space_of_the_log(caplog):
         await items.append(bytes(430 << 10))
         await items.append(bytes(1000))  # seals the segment
         with anyio.fail_after(10):
-            while "compaction was given up" not in caplog.text:
+            while "compaction was abandoned" not in caplog.text:
                 assert min(free_after_writes) >= storage.log_room_bytes
                 await anyio.sleep(0.02)
     assert min(free_after_writes) >= storage.log_room_bytes

@@ -267,7 +267,7 @@ def test_a_reader_in_one_thread_is_closed_by_another(cluster: folkmoot.sync.Clus
         revision = cluster.topic("t").publish("hello")
         with cluster.topic("t").subscribe(since=0) as again:
             assert again.get(timeout=10) == folkmoot.Message("hello", revision, mock.ANY)
-            with pytest.raises(folkmoot.OperationTimeout, match="nothing came"):
+            with pytest.raises(folkmoot.OperationTimeout, match="nothing arrived"):
                 again.get(timeout=0.01)
             cluster.topic("t").publish("more")
             assert again.get(timeout=10).revision > revision

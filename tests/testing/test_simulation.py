@@ -38,7 +38,7 @@ def test_nothing_is_counted_twice_or_lost_whatever_happens() -> None:
     assert [simulate(test, seed=seed) for seed in range(4)] == runs[:4]
     assert len({str(run) for run in runs}) == len(runs)
     told = str(runs)
-    for fault in ("stands still", "cut off from the rest", "the leader, is killed"):
+    for fault in ("is paused", "cut off from the rest", "the leader, is killed"):
         assert fault in told, "`disturb` has all of these"
 
 
@@ -66,8 +66,8 @@ def test_a_pause_costs_the_lock_and_not_the_counting() -> None:
         assert (await first, await second) == ("expired", "held")
         assert simulation.time == pytest.approx(31, abs=1)
         assert simulation.story == [
-            "   1.000 s  hold-1 stands still for 30.0 s",
-            "  31.000 s  hold-1 goes on",
+            "   1.000 s  hold-1 is paused for 30.0 s",
+            "  31.000 s  hold-1 resumes",
         ]
 
     simulate(test)
@@ -117,7 +117,7 @@ def test_faults_that_overlap_last_as_long_as_was_said() -> None:
         await simulation.finish()
         assert simulation.story[5:] == [
             "  21.000 s  cut: no longer cut off",
-            "  31.000 s  paused goes on",
+            "  31.000 s  paused resumes",
         ]
 
     simulate(test)
@@ -206,7 +206,7 @@ def test_a_failure_tells_the_story() -> None:
         simulate(test, seed=7)
     (note,) = caught.value.__notes__
     assert "under seed 7" in note
-    assert "count-1 stands still for 2.0 s" in note
+    assert "count-1 is paused for 2.0 s" in note
 
 
 def test_what_a_process_raises_comes_out() -> None:
@@ -309,7 +309,7 @@ def test_a_process_that_ignores_its_cancellation_does_not_keep_the_test() -> Non
 
     with pytest.raises(RuntimeError, match="go on though they were cancelled") as caught:
         simulate(test)
-    assert "'stubborn-1': running> goes on" in str(caught.value.__context__)
+    assert "'stubborn-1': running> keeps running" in str(caught.value.__context__)
 
 
 def test_a_session_with_a_timeout_of_its_own_expires_as_well() -> None:

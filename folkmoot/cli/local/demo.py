@@ -76,12 +76,12 @@ async def play(scene: Scene, cluster: LocalCluster, pace: float) -> None:
 
     from folkmoot.cli.local.demo_work import Crew, all_workloads
 
-    scene.say("starting 3 servers, each a process of its own")
+    scene.say("starting 3 servers, each in a separate process")
     cluster.add_pages()
     cluster.start()
     leader = await cluster.wait_ready(READY_TIMEOUT_S)
     scene.say(f"ready: node {leader} leads", "green")
-    scene.say(f"look at it in a browser: {cluster.page(leader % 3 + 1)}")
+    scene.say(f"web console: {cluster.page(leader % 3 + 1)}")
     workloads = all_workloads()
     scene.tallies = {workload.tally.title: workload.tally for workload in workloads}
     async with contextlib.AsyncExitStack() as stack:
@@ -125,7 +125,7 @@ async def _kill_leader(scene: Scene, cluster: LocalCluster) -> None:
     server = cluster.server(node_id)
     scene.phase = "the leader is killed"
     scene.killed_node = node_id
-    scene.say(f"kill -9 {server.pid}: node {node_id}, the leader, is gone", "bold red")
+    scene.say(f"kill -9 {server.pid}: node {node_id}, the leader, was killed", "bold red")
     scene.killed_at_s = scene.now_s
     server.kill()
     with anyio.move_on_after(RECOVERY_TIMEOUT_S):
@@ -141,8 +141,8 @@ async def _restart(scene: Scene, cluster: LocalCluster) -> None:
     import anyio
 
     server = cluster.server(scene.killed_node)
-    scene.phase = "the killed server comes back"
-    scene.say(f"starting node {server.node_id} again, with the data it had")
+    scene.phase = "the killed server restarts"
+    scene.say(f"starting node {server.node_id} again with its existing data")
     server.start()
     with anyio.move_on_after(RECOVERY_TIMEOUT_S):
         while not _has_caught_up(scene, server.node_id):  # noqa: ASYNC110 - set by _look
@@ -181,7 +181,7 @@ async def _look(scene: Scene, cluster: LocalCluster) -> None:
 
 async def _check(scene: Scene, workloads: Sequence[Workload], cluster: Cluster) -> None:
     """Compare all that was acknowledged with what is there."""
-    scene.phase = "checking what was acknowledged against what is there"
+    scene.phase = "comparing acknowledged writes with the stored data"
     scene.say("clients stopped; checking")
     for workload in workloads:
         faults = len(scene.faults)

@@ -99,7 +99,9 @@ class Scene:
             and issued_at_s > self.killed_at_s
         ):
             self.recovered_at_s = now
-            self.say(f"writes again, {(now - self.killed_at_s) * 1000:,.0f} ms after", "bold green")
+            self.say(
+                f"writes resumed {(now - self.killed_at_s) * 1000:,.0f} ms after", "bold green"
+            )
 
     def rate(self, window_s: float = 1.0) -> float:
         """Acknowledged writes per second, lately."""

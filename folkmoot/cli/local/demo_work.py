@@ -140,7 +140,9 @@ class Writes:
             found = await values.get(key)
             if found != expected and found not in self._doubt.get(key, ()):
                 scene.fault(f"map: {key} is {found}; {expected} was acknowledged")
-        return f"{self.tally.done:,} writes acknowledged, {len(self._last)} keys as last written"
+        return (
+            f"{self.tally.done:,} writes acknowledged, {len(self._last)} keys hold their last value"
+        )
 
 
 class Holders:
@@ -185,7 +187,7 @@ class Holders:
             if since < until:
                 scene.fault(f"lock: token {next_token} was held before {token} had left")
         lost = f", {self._lost} lost" if self._lost else ""
-        return f"{len(stays):,} grants{lost}, tokens only rising, never two holders at once"
+        return f"{len(stays):,} grants{lost}, increasing tokens, never two holders at once"
 
 
 class Reigns:
@@ -230,8 +232,8 @@ class Reigns:
             if next_token <= token:
                 scene.fault(f"election: token {next_token} came after token {token}")
             if since < until:
-                scene.fault(f"election: reign {next_token} began before {token} had ended")
-        return f"{len(reigns)} reigns, tokens only rising, never two leaders at once"
+                scene.fault(f"election: term {next_token} began before {token} had ended")
+        return f"{len(reigns)} terms, increasing tokens, never two leaders at once"
 
 
 class DemoMessages:

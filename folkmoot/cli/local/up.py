@@ -148,7 +148,7 @@ async def serve(
         async with gateway as address:
             teller.ready(leader, address)
             await teller.follow()
-        teller.say("all servers are gone")
+        teller.say("all servers have exited")
     finally:
         with contextlib.suppress(BrokenPipeError):  # that may be why we end
             teller.say("stopping")
@@ -246,7 +246,7 @@ class Teller:
             f"  node {one.member_id}  pid {one.pid:<7} clients at {one.member.client_address}"
             for one in cluster.servers
         ]
-        lines += ["", f"Look at it in a browser:  {_bold(page, self.out.use_colour)}"]
+        lines += ["", f"Web console:  {_bold(page, self.out.use_colour)}"]
         exports = [f"export FOLKMOOT_URL={cluster.url}"]
         if cluster.certificate is not None:
             lines.append(f"It asks for a token: {typed('folkmoot token issue me')}")
@@ -317,7 +317,7 @@ class Teller:
         if now != self._leader:
             self._leader = now
             if now is None:
-                self.say("no leader: the cluster takes no writes", style="yellow")
+                self.say("no leader: writes wait until one is elected", style="yellow")
             else:
                 self.say(f"node {now[0]} leads in term {now[1]}", style="green", leader=now[0])
 

@@ -54,7 +54,7 @@ class NoRoomToCompact(TraceEvent):
     def __str__(self) -> str:
         return (
             f"{self.free_bytes} bytes are free on the disk, and a compaction needs "
-            f"{self.needed_bytes} to begin: deleting keys frees nothing now. Make room on the disk"
+            f"{self.needed_bytes} to begin: deleting keys frees nothing now. Free some disk space"
         )
 
 

@@ -35,7 +35,7 @@ class ReserveChanged(TraceEvent):
         found = f"{self.free_bytes} bytes are free, the reserve is {self.reserve_bytes}"
         if self.low:
             return f"the {name} is low: {found}; commands are refused while this server leads"
-        return f"the {name} has room again: {found}"
+        return f"the {name} is no longer low: {found}"
 
 
 def margin(configured_bytes: int) -> float:

@@ -428,7 +428,7 @@ class SessionDriver(ABC, Generic[Handle]):
         self._check()
         if self.collector is not None:
             raise UsageError(
-                f"{call.target!r}: a read cannot be done together with commands. Read before, and "
+                f"{call.target!r}: a read cannot be part of a transaction. Read before, and "
                 "let a condition such as if_version= guard the write"
             )
         if len(core.reads.queued) >= self.config.outbox_max:

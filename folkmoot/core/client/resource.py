@@ -325,7 +325,7 @@ class _Shedding:
         if pipeline.is_overloaded and pipeline.withdraw(call):
             text = (
                 f"{call.describe()}: not sent within {OVERLOAD_SHARE:.0%} of its timeout, as this "
-                f"client asks for more than the cluster does and {len(pipeline.outbox)} commands "
+                f"client sends faster than the cluster applies and {len(pipeline.outbox)} commands "
                 "wait: do less at once, or try again later"
             )
             call.waiter.set_exception(Overloaded(text))
@@ -379,7 +379,7 @@ class AdminCall(Awaited, AdminRequest):
         where = self._client.describe_connection()
         if self._client.core.admin.withdraw(self):
             error: Exception = OperationTimeout(
-                f"{self.operation!r} was not asked within the timeout; {where}"
+                f"{self.operation!r} was not sent within the timeout; {where}"
             )
         else:
             error = OutcomeUnknown(
@@ -694,7 +694,7 @@ class ResourceHandle:
 
     def _deleted(self) -> ResourceDeleted:
         return ResourceDeleted(
-            f"{self.type_name} {self.name!r} was deleted: ask the cluster for it again, "
+            f"{self.type_name} {self.name!r} was deleted: get it from the cluster again, "
             "which opens or creates a new one"
         )
 

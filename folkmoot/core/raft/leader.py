@@ -157,7 +157,7 @@ class LeaderState:
             text = f"entry {present.index} has changed the members, after entry {expected_index}"
             raise ConditionFailed(f"{text}: look at them, and decide again")
         if present.is_joint or state.commit_index < present.index:  # bug D2
-            raise Unavailable(f"the change of members of entry {present.index} is under way")
+            raise Unavailable(f"the membership change at entry {present.index} is in progress")
         if state.commit_index < self.initialize_index:  # bug D1
             raise Unavailable("this leader is new, and has not committed anything yet: try again")
         return self._take_effect(present.towards(target))

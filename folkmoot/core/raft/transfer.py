@@ -77,7 +77,7 @@ class Transfer:
             if state.configuration.may_lead(peer) and progress.contact_at > silent_since
         ]
         if not able:
-            raise Unavailable("no other voter was heard of within an election timeout")
+            raise Unavailable("no other voter responded within an election timeout")
         return max(able, key=lambda progress: progress.match_index).peer
 
     def advance(self, progress: FollowerProgress) -> None:

@@ -281,7 +281,7 @@ class Replica:
     def _replace_state(self, state: Multiplexer) -> None:
         """Serve from an installed snapshot. Clients have missed entries, so they must resume."""
         for connection in list(self.table.connections):
-            connection.link.close("this server has fallen behind and went over to a newer state")
+            connection.link.close("this server fell behind and installed a snapshot")
             self.table.closed(connection)
         self.local.multiplexer = self.router.multiplexer = state
 

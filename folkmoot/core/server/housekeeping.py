@@ -213,7 +213,7 @@ class Housekeeping:
         except StorageFull as error:
             if not self._has_lacked_room:  # it is tried again and again
                 log.warning(
-                    "a compaction was given up, so the log grows: %s. It is retried "
+                    "a compaction was abandoned, so the log grows: %s. It is retried "
                     "automatically; free disk space if `folkmoot status` keeps showing a low disk",
                     error,
                 )
@@ -226,7 +226,7 @@ class Housekeeping:
             self._store.install(self._compaction)
         if self._compaction.unfounded:
             log.warning(
-                "machines have superseded %d items that did not live: one of your own supersedes "
+                "machines have superseded %d items that were not live: a custom machine supersedes "
                 "an item twice, or one that it never retained",
                 self._compaction.unfounded,
             )

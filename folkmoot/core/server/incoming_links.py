@@ -223,7 +223,7 @@ class IncomingLinks:
             link.close("this address is for members, and the certificate is a client's")
         if len(self.strangers) > STRANGERS_MAX:
             oldest, _ = self.strangers.popitem(last=False)
-            oldest.link.abort("it said nothing, and others came")
+            oldest.link.abort("it was idle while other connections arrived")
         return member
 
     def look(self, now: float) -> None:
@@ -270,7 +270,7 @@ class IncomingLinks:
                 clients.table.refuse(connection, Overloaded(text))
             else:
                 clients.table.closed(connection)
-                client.link.abort("it said nothing, and others came")
+                client.link.abort("it was idle while other connections arrived")
             self.client_links.pop(client, None)
             return True
         if greatest is not None:

@@ -74,14 +74,14 @@ class Absence:
         if self._reminder.is_due(now):
             self._is_told = True
             log.warning(
-                "%s has not been reached for %.0f s: %s",
+                "%s has been unreachable for %.0f s: %s",
                 *(self.who, now - self._since, why),
             )
 
     def ends(self, now: float) -> None:
         """It is there."""
         if self._is_told:
-            log.info("%s is reached again, after %.0f s", self.who, now - self._since)
+            log.info("%s is reachable again after %.0f s", self.who, now - self._since)
         self._is_told, self._reminder = False, None
 
 

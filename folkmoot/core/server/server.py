@@ -555,9 +555,9 @@ class Server:
         now, raft = self.clock(), self.replica.raft
         if raft.role is not Role.LEADER or now >= self._stop_by:
             if 0 < self._handing_over_term < raft.term:
-                log.info("leadership is handed over: term %d has begun", raft.term)
+                log.info("leadership was transferred: the new term is %d", raft.term)
             elif self._handing_over_term:
-                log.info("stopping without handing leadership over: nobody has taken it")
+                log.info("stopping without handing leadership over: no other member took over")
             return True
         try:
             raft.transfer_leadership(None, now)

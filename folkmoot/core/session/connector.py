@@ -386,7 +386,7 @@ class Connector:
                 self.effects.send.append((self.number, _QUESTION_FRAME))
             return
         leaderless = self.is_greeted and present.leader_id == 0
-        reason = "it knows no leader" if leaderless else "it does not answer"
+        reason = "it has no leader" if leaderless else "it does not answer"
         self.addresses.note(present, reason)
         self._session.suspend(f"{present.address}: {reason}")
         self.addresses.unsettled(present, now, self._session.leisure(now))

@@ -291,7 +291,7 @@ class AdminRequests:
             request.answered = True
             request.error = OutcomeUnknown(
                 f"the connection was lost before {request.operation!r} was answered: "
-                "it may have been done"
+                "it may have been applied"
             )
         return asked
 

@@ -31,7 +31,7 @@ _CLAIM_BYTES_MAX = 64
 def check_name(name: object, bytes_max: int) -> None:
     """Raise UsageError unless it is text, TooLarge where it is too long."""
     if not isinstance(name, str) or not name:
-        raise UsageError(f"a resource's name is {name!r}: it must be text, and not empty")
+        raise UsageError(f"a resource's name is {name!r}: it must be a non-empty string")
     size_bytes = len(name.encode(errors="replace"))
     if size_bytes > bytes_max:
         text = f"the name {name[:40]!r}... has {size_bytes} bytes"

@@ -290,10 +290,10 @@ class SessionClient:
         if self._hurried and not self.bound and self.state is not ConnectionState.CONNECTED:
             self.abandon("closed by the client without a connection", now)
         if self.state is ConnectionState.CONNECTED and now >= self.signs.doubtful_at:
-            self.suspend("signs of life are not acknowledged")
+            self.suspend("heartbeats are not acknowledged")
         why = self.connector.addresses.why_to_end()
         if why:
-            self._effects.warnings.append(f"this client ends: {why}")
+            self._effects.warnings.append(f"this client is closing: {why}")
             self.abandon(str(why), now)
         if self._running:
             self.connector.tick(now, is_bound=self.bound, may_move=self._may_move)
@@ -301,7 +301,7 @@ class SessionClient:
     def deadline_passed(self, now: float) -> None:
         """End the session for the application, unless it is over already."""
         if self._running and self.session.owns:
-            self._doom("no sign of life was acknowledged until the local deadline", now)
+            self._doom("no heartbeat was acknowledged before the local deadline", now)
 
     @property
     def _may_move(self) -> bool:
@@ -409,7 +409,7 @@ class SessionClient:
         elif self.bound and self.traffic.end_reads(error, self._effects):
             self._refusals = _REFUSALS_MAX if self.pipeline.in_flight else 0
         elif self.session.id and (self.pipeline.in_flight or not self.bound):
-            self._doom(f"it is refused everywhere: {error}", now)
+            self._doom(f"every server refused it: {error}", now)
 
     def _on_admin_result(self, now: float, fields: list[Any]) -> None:
         request = self.admin.answer(*fields)

@@ -192,13 +192,13 @@ class Claim(Request):
         where = f" at index {ending.index}" if ending.index else ""
         text = f"{self.title} with token {self.token} was lost{where}: {ending.cause}"
         if ending.cause == EXPIRED:
-            text += f" (cluster.explain({self.resource.name!r}) tells why)"
+            text += f" (cluster.explain({self.resource.name!r}) shows why)"
         return self.kind.lost(text, cause=ending.cause, index=ending.index)
 
     def timeout_error(self, why: str = "") -> OperationTimeout:
         """Return the error that reports a timeout."""
         if not why and self.client.state is not ConnectionState.CONNECTED:
-            why = f"; the cluster is out of reach: {self.client.describe_connection()}"
+            why = f"; the cluster is unreachable: {self.client.describe_connection()}"
         if self.timed is not None:
             return self.timed.error(self.kind.timeout, self.title, why)
         text = f"{self.title} was not granted in time, and the request was withdrawn{why}"

@@ -203,7 +203,7 @@ class Schedule(Held):
         except Exception as error:
             job = f"the job of {self!r} due at {firing.due:.0f}"
             if not was_called:
-                self._client.warn(f"{job} has fired, and was not begun: {error}")
+                self._client.warn(f"{job} has fired, but did not start: {error}")
             elif not firing.is_over_by(error):
                 if ends_on_error or isinstance(error, WrongFunction):
                     raise

@@ -438,7 +438,7 @@ def _functions(kind: object, codec: Any) -> Functions:
         name, encode, decode = "json", _to_json, _from_json
     elif callable(getattr(codec, "encode", None)) and callable(getattr(codec, "decode", None)):
         if kind is not None:
-            raise UsageError("give either type= or a codec of your own, not both")
+            raise UsageError("give either type= or a custom codec, not both")
         name, encode, decode = type(codec).__name__, codec.encode, codec.decode
         return Functions(name, encode, decode, lambda data: encode(decode(data)), _cannot_merge)
     else:

@@ -119,13 +119,13 @@ def test_bug_d2_one_change_at_a_time() -> None:
     server.lead_in_office()
     index = server.raft.change_members(voters(1, 2, 3, 4), 0, server.now).last_index
     server.turn()
-    with pytest.raises(Unavailable, match=f"the change of members of entry {index} is under way"):
+    with pytest.raises(Unavailable, match=f"the membership change at entry {index} is in progress"):
         server.raft.change_members(voters(1, 2), index, server.now)
     for peer in (2, 3):
         server.acknowledge(peer)
     settled = server.raft.configuration
     assert not settled.is_joint
-    with pytest.raises(Unavailable, match="is under way"):
+    with pytest.raises(Unavailable, match="is in progress"):
         server.raft.change_members(voters(1, 2), settled.index, server.now)
 
 

@@ -140,7 +140,7 @@ def test_a_change_says_what_it_is_in_words_for_the_log() -> None:
         "commands are refused while this server leads",
     ]
     assert [str(change) for change in measure(here, 2000, 1.0, 20)] == [
-        "the disk has room again: 2000 bytes are free, the reserve is 1000"
+        "the disk is no longer low: 2000 bytes are free, the reserve is 1000"
     ]
 
 

@@ -248,7 +248,7 @@ def test_compactions_that_lack_room_are_logged_once_until_one_succeeds(
     for number, (is_full, logged) in enumerate([(True, 1), (True, 1), (False, 1), (True, 2)], 1):
         bench.compact(30, failing=("create", StorageFull("no room")) if is_full else None)
         bench.until(number)
-        assert caplog.text.count("a compaction was given up, so the log grows: no room") == logged
+        assert caplog.text.count("a compaction was abandoned, so the log grows: no room") == logged
 
 
 def test_the_last_of_a_disk_is_left_to_the_log(bench: Bench) -> None:

@@ -25,11 +25,11 @@ def test_a_member_that_is_not_reached_is_told_of_ever_more_seldom(
     for second in range(100, 3700):
         absence.goes_on("refused", float(second))
     assert caplog.messages[:3] == [
-        f"member 2 has not been reached for {seconds} s: refused" for seconds in (2, 6, 14)
+        f"member 2 has been unreachable for {seconds} s: refused" for seconds in (2, 6, 14)
     ]
     assert len(caplog.messages) == 13
     absence.ends(3700.0)
-    assert caplog.messages[-1] == "member 2 is reached again, after 3600 s"
+    assert caplog.messages[-1] == "member 2 is reachable again after 3600 s"
 
 
 class Refusing:

@@ -29,7 +29,7 @@ def named(target: Target) -> Any:
 
 @pytest.mark.parametrize("name", ["", b"bytes", 7])
 def test_a_name_is_text_and_not_empty(name: object) -> None:
-    with pytest.raises(UsageError, match="must be text"):
+    with pytest.raises(UsageError, match="must be a non-empty string"):
         check_name(name, 10)
 
 

@@ -612,7 +612,7 @@ def test_a_client_that_cannot_go_on_says_why_once() -> None:
     client.receive(FrameType.REFUSED, "permission_denied", "unknown token")
     client.lose()
     assert (client.warnings, client.state_names) == (
-        ["this client ends: unknown token"],
+        ["this client is closing: unknown token"],
         ["closed"],
     )
 

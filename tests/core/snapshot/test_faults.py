@@ -574,7 +574,7 @@ def test_clients_of_the_follower_are_sent_away_and_resume() -> None:
     churn_beyond(world, follower)
     world.pass_on = lambda one: [one]
     world.until(lambda: follower.events(SnapshotTaken))
-    assert "newer state" in client.link.reason
+    assert "installed a snapshot" in client.link.reason
     assert not follower.replica.table.connections
     assert follower.replica.outstanding.size_bytes == 0
     world.settle()

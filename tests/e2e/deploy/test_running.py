@@ -35,7 +35,7 @@ def roll(servers: list[Host], admin: Host, *, moves: bool) -> None:
             if moves:
                 server.address = next(server.network.addresses)
             start(server)
-            if count >= len(servers) and any("is handed over" in one.log for one in servers):
+            if count >= len(servers) and any("was transferred" in one.log for one in servers):
                 return
     pytest.fail("no leader has handed over")
 

@@ -187,7 +187,7 @@ def test_a_grant_that_is_lost_as_the_job_is_to_begin_is_no_error_of_the_job(
     simulate(main)
     assert ran == [120]
     (record,) = (one for one in caplog.records if "due at 60" in one.message)
-    assert (record.levelname, "was not begun" in record.message) == ("WARNING", True)
+    assert (record.levelname, "did not start" in record.message) == ("WARNING", True)
 
 
 def test_a_first_occurrence_that_comes_while_the_cluster_is_out_of_reach_runs_late() -> None:

@@ -65,7 +65,7 @@ class MemberRequests:
         """
         if cluster not in (NodeConfig().cluster, self._local.config.cluster):
             raise BadCommand(
-                f"this is cluster {self._local.config.cluster!r}, and the newcomer is "
+                f"this is cluster {self._local.config.cluster!r}, and the new server is "
                 f"configured for {cluster!r}"
             )
         info = MemberInfo(
@@ -117,7 +117,7 @@ class MemberRequests:
         self._peer_handshake.check_leader()
         voters = self._local.raft.configuration.voters
         if node_id and node_id not in voters:
-            raise BadCommand(f"member {node_id} is no voter; voters are {sorted(voters)}")
+            raise BadCommand(f"member {node_id} is not a voter; voters are {sorted(voters)}")
         rest_s = TRANSFER_REST * self._local.config.raft.election_timeout_s
         wait_s = self._local.raft.transferred_at + rest_s - now
         if wait_s > 0:

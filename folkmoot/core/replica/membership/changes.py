@@ -153,7 +153,7 @@ class MemberChanges:
             raft.transfer_leadership(target, now)
         except FolkmootError:
             return False
-        self._tell(f"member {target} is to lead", target)
+        self._tell(f"member {target} will become the leader", target)
         return True
 
     def _follow_told(self, now: float) -> bool:
@@ -189,7 +189,7 @@ class MemberChanges:
         if changed:
             kind = "machine" if len(changed) == 1 else "the machines"
             raised.append(f"other commands of {kind} {', '.join(changed)}")
-        text = f"all members know {', '.join(raised)}: in force from now on" if raised else ""
+        text = f"all members support {', '.join(raised)}: it is now enabled" if raised else ""
         return self._begin(attrs.evolve(present, levels=levels, calls=calls), text, now)
 
     def _replace_lost(self, now: float) -> bool:
@@ -216,7 +216,7 @@ class MemberChanges:
         other = min(standing_by, key=lambda i: (members[i].zone != members[one].zone, i))
         info = attrs.evolve(members[other], will_vote=True, replaces=one)
         text = (
-            f"member {one} was not heard of for {patience_s:g} s (replace_after_s): learner {other}"
+            f"member {one} was unreachable for {patience_s:g} s (replace_after_s): learner {other}"
             f" of zone {members[other].zone!r} takes its place"
         )
         target = attrs.evolve(present, members={**members, other: info})
@@ -242,8 +242,8 @@ class MemberChanges:
             if self._is_stuck(node_id, known, now):
                 silent_s = known.get("silent_s", 0.0)
                 behind = raft.last_index - known.get("match_index", 0)
-                why = f"it is {behind} entries behind, and was heard {silent_s:.0f} s ago"
-                text = f"member {node_id} was given up, as it did not catch up: {why}"
+                why = f"it is {behind} entries behind, and last responded {silent_s:.0f} s ago"
+                text = f"member {node_id} was abandoned because it did not catch up: {why}"
                 if info.is_new:
                     return self._begin(without(present, [node_id]), text, now, node_id)
                 stays = attrs.evolve(info, will_vote=False, replaces=0)
@@ -295,7 +295,7 @@ class MemberChanges:
         present = self._local.raft.configuration
         lacks = self.lacking(levels, calls)
         if lacks:
-            raise BadCommand(f"{lacks}: start the newcomer with what the members have")
+            raise BadCommand(f"{lacks}: start the joining server like the existing members")
         if present.is_retired(info.certificate):
             raise BadCommand(
                 f"the certificate of {info.certificate} is that of a member that was removed: "
@@ -323,7 +323,7 @@ class MemberChanges:
             raise BadCommand(str(error)) from error
         newcomers = [i for i in present.learners if present.members[i].is_new]
         if len(newcomers) >= NEWCOMERS_MAX:
-            raise Overloaded(f"{len(newcomers)} newcomers are joining already, the limit")
+            raise Overloaded(f"{len(newcomers)} servers are already joining, which is the limit")
         # At its address there was one that lost its disk, or that never got its answer.
         there = self._answering(same)
         if there:
@@ -391,7 +391,7 @@ class MemberChanges:
             raise BadCommand(f"member {node_id} votes already")
         info = attrs.evolve(present.members[NodeId(node_id)], will_vote=True, replaces=replaces)
         target = attrs.evolve(present, members={**present.members, NodeId(node_id): info})
-        return self._change(target, after, now, (node_id, f"member {node_id} is to vote"))
+        return self._change(target, after, now, (node_id, f"member {node_id} will become a voter"))
 
     def demote(self, now: float, node_id: int, after: int, *, is_forced: bool) -> int | None:
         """Have a voter become a learner; return the entry that begins the change, or None: ask
@@ -407,7 +407,7 @@ class MemberChanges:
             learners=present.learners | one,
             witnesses=present.witnesses - one,
         )
-        text = f"member {node_id} votes no more"
+        text = f"member {node_id} no longer votes"
         return self._change(target, after, now, (node_id, text), is_forced=is_forced)
 
     def _change(
@@ -434,7 +434,7 @@ class MemberChanges:
         if node_id not in present.members:
             raise BadCommand(f"there is no member {node_id}: members are {sorted(present.members)}")
         if present.is_joint:
-            raise Unavailable(f"the change of members of entry {present.index} is under way")
+            raise Unavailable(f"the membership change at entry {present.index} is in progress")
         return present
 
     def _check_place(self, node_id: int, leaving: Sequence[int] = ()) -> None:
@@ -449,12 +449,12 @@ class MemberChanges:
         """Refuse a set of voters of which no majority answers."""
         ids = sorted(voters)
         if not ids:
-            raise BadCommand("it is the only voter: have another one vote first")
+            raise BadCommand("it is the only voter: promote another member first")
         there = self._answering(ids)
         if 2 * len(there) <= len(ids):
             raise Unavailable(
-                f"the voters would be {ids}, and only {there} answer, which is no majority: the "
-                f"cluster could not go on. Replace or remove {sorted({*ids} - {*there})} first"
+                f"the voters would be {ids}, and only {there} answer, which is not a majority: the "
+                f"cluster would be unavailable. Replace or remove {sorted({*ids} - {*there})} first"
             )
 
     def _have_answered(self, voters: frozenset[NodeId], now: float) -> bool:

@@ -46,8 +46,8 @@ _OF_SERVERS = ("status", "history", "join")
 _CERTIFICATE = 8
 """Where that stands among the arguments of `join`."""
 _UNPROVED = (
-    "this client has no certificate, and its token is missing, unknown, revoked or has ended: an "
-    "administrator makes one by `folkmoot token issue NAME`"
+    "this client has no certificate, and its token is missing, unknown, revoked or expired: an "
+    "administrator can issue one with `folkmoot token issue NAME`"
 )
 EXCESS_PER_S = 2000
 """Commands and KiB that an identity may send beyond its rate. They take room in the log though they
@@ -162,7 +162,7 @@ class AccessControl:
         if connection.identity.startswith(NODE):
             self.audit(DENIED, connection, operation="connect")
             raise PermissionDenied(
-                f"{connection.identity} is a server's certificate: a program needs one of its own, "
+                f"{connection.identity} is a server's certificate: a program needs a client one, "
                 "`folkmoot certs issue client NAME`"
             )
 

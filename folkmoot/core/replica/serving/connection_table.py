@@ -64,7 +64,7 @@ class ConnectionTable:
         """Make clients reconnect, so that they learn the ID of the newly founded cluster."""
         for connection in list(self.connections):
             if connection.greeted:
-                self.refuse(connection, Unavailable("the cluster has just begun: connect again"))
+                self.refuse(connection, Unavailable("the cluster has just formed: connect again"))
 
     def status(self) -> dict[str, object]:
         """Return this part of the server's status."""

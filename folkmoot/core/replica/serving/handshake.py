@@ -64,7 +64,7 @@ class ClientHandshake:
         succeeds = self._lifecycle.succeeds  # their clients go on here, with a new session
         if cluster_id not in (b"", self._lifecycle.cluster_id, *succeeds):
             if not self._lifecycle.cluster_id:  # it may yet turn out to be the client's
-                raise Unavailable("this server's cluster has not begun yet")
+                raise Unavailable("this server's cluster has not formed yet")
             raise OtherCluster(
                 f"the client belongs to cluster {cluster_id.hex()}, "
                 f"this server to {self._lifecycle.cluster_id.hex()}"

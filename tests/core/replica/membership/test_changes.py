@@ -129,7 +129,7 @@ def test_a_newcomer_that_does_not_come_closer_is_given_up_with_the_reason() -> N
     assert present(world).learners == {4}
     world.run(GIVE_UP_S)
     assert present(world).members.keys() == {1, 2, 3}
-    assert "member 4 was given up, as it did not catch up" in news(world)[-1]
+    assert "member 4 was abandoned because it did not catch up" in news(world)[-1]
 
 
 @pytest.mark.parametrize("leads", [True, False])
@@ -177,7 +177,7 @@ def test_who_has_died_a_moment_ago_counts_for_no_majority() -> None:
     dying, up = [n for n in (1, 2, 3) if n != world.leader_id]
     index = present(world).index
     world[dying].kill()
-    with pytest.raises(Unavailable, match="no majority"):
+    with pytest.raises(Unavailable, match="not a majority"):
         begin(world, lambda: changes(world).remove(world.now, up, index, is_forced=False))
     world.put("after", 1)
 
@@ -348,7 +348,7 @@ def test_a_lost_voter_is_replaced_by_a_learner_of_its_zone_if_that_is_wanted() -
     world.run(4)
     assert votes(world, 1, 2, 3)
     world.until(lambda: votes(world, 1, 2, readers[1].node_id))
-    assert any("member 3 was not heard of for 5 s" in text for text in news(world))
+    assert any("member 3 was unreachable for 5 s" in text for text in news(world))
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "h:99999", "h:0", ":1", " h:1", "nonsense"])
@@ -369,7 +369,7 @@ def test_a_new_leader_does_not_take_the_others_for_present_before_it_has_heard_t
     (third,) = (one for one in world.up if one is not second)
     third.kill()
     found, index = changes(world), present(world).index
-    with pytest.raises(Unavailable, match="no majority"):
+    with pytest.raises(Unavailable, match="not a majority"):
         found.remove(world.now, third.node_id, index, is_forced=False)
 
 
@@ -379,7 +379,7 @@ def test_two_changes_at_once_are_one_too_many() -> None:
     one, other = [n for n in range(1, 6) if n != world.leader_id][:2]
     index = present(world).index
     begin(world, lambda: changes(world).demote(world.now, one, index, is_forced=False))
-    with pytest.raises(Unavailable, match="is under way"):
+    with pytest.raises(Unavailable, match="is in progress"):
         changes(world).demote(world.now, other, index, is_forced=False)
 
 
