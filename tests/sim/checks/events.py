@@ -100,7 +100,8 @@ class EventsOnceInOrder(Checker):
         """The position of the next event to be delivered, if not past one that is `got`."""
         at, cut_index = self.delivered.get(session, 0), self.cut_index.get(session, 0)
         overheard = self.overheard.get(session, {})
-        while at < len(stream) and (stream[at] != got or overheard.get(at, of) != of):
+        # A target has no ID, so `of` is 0, if its session has ended in the same turn.
+        while at < len(stream) and (stream[at] != got or of not in (0, overheard.get(at, of))):
             index, kind, _ = stream[at]
             may_be_gone = index < cut_index or at in self.droppable.get(session, ())
             is_owed = not may_be_gone or kind in KEPT or kind == "resync"
