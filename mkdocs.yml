@@ -156,5 +156,6 @@ nav:
           - internals/faults.md
           - internals/fuzzing.md
           - internals/mutation-testing.md
+          - internals/results.md
           - internals/glossary.md
       - decisions.md

@@ -1,4 +1,4 @@
-"""A lock in this process, to check an installation.
+"""A lock and a counter that processes share. Run it in two terminals at once.
 
 python examples/first.py
 """
@@ -9,11 +9,11 @@ import folkmoot
 
 
 async def main() -> None:
-    async with (
-        folkmoot.open("memory://") as cluster,  # in this process: nothing to start
-        cluster.lock("nightly").hold(timeout=5) as held,
-    ):
-        print("only I run this; fencing token", held.token)
+    async with folkmoot.open("shared://./data") as cluster:  # no server to set up
+        print("waiting for the lock")
+        async with cluster.lock("nightly").hold():
+            print("run", await cluster.counter("runs").add(1), "has the lock")
+            await anyio.sleep(5)
 
 
 anyio.run(main)

@@ -1,7 +1,8 @@
-"""`python -m tests.evidence [NAME ...]`: run the long checks, and update docs/evidence.md.
+"""`python -m tests.evidence [NAME ...]`: run the long checks, and update their two pages.
 
-The page itself says what to run. Each result stands between `<!-- NAME: COMMAND -->` and
+docs/internals/results.md says what to run. Each result stands between `<!-- NAME: COMMAND -->` and
 `<!-- end -->`, and is replaced by the tables that the command prints, whether it passes or fails.
+The row of docs/evidence.md that is marked `<!-- NAME -->` is then derived from that result.
 """
 
 from __future__ import annotations
@@ -12,16 +13,71 @@ import re
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 
+from folkmoot import __version__
 from tests import thorough
 
 ROOT = Path(__file__).parent.parent
-PAGE = ROOT / "docs" / "evidence.md"
+PAGE = ROOT / "docs" / "internals" / "results.md"
+SUMMARY = ROOT / "docs" / "evidence.md"
 BLOCK = re.compile(
     r"<!-- (?P<name>[\w-]+): python (?P<args>[^\n]+) -->\n(?P<result>.*?)<!-- end", re.S
 )
 TABLE = re.compile(r"(?:^\|.*\n)+", re.M)
+HEADING = re.compile(r"version (?P<version>\S+), commit .*\*\*(?P<verdict>passed|FAILED)\*\*")
+SUMMARY_ROW = re.compile(r"^(?P<method>\|.*<!-- (?P<name>[\w-]+) --> \|).*$", re.M)
+
+
+class Table:
+    """The first table of a result. A missing row or column raises `LookupError`."""
+
+    def __init__(self, result: str) -> None:
+        lines = TABLE.findall(result)[0].splitlines()
+        header, _, *self.rows = ([cell.strip() for cell in one.split("|")[1:-1]] for one in lines)
+        self._columns = {title: number for number, title in enumerate(header)}
+
+    def __getitem__(self, label: str) -> str:
+        """Return the value in the row with this label, up to any remark after a comma."""
+        return {row[0]: row[1] for row in self.rows}[label].split(", ")[0]
+
+    def column(self, title: str) -> list[str]:
+        return [row[self._columns[title]] for row in self.rows]
+
+    def total(self, title: str) -> str:
+        return f"{sum(int(cell.replace(',', '')) for cell in self.column(title)):,}"
+
+
+def _simulated(table: Table) -> str:
+    return f"{table['seeds']} seeds, {table['crashes']} crashes, {table['partitions']} partitions"
+
+
+AMOUNTS: dict[str, Callable[[Table], str]] = {
+    "sim": _simulated,
+    "disks": _simulated,
+    "leases": _simulated,
+    "programs": lambda table: f"{table['seeds']} programs, {table['faults']} faults",
+    "faults": lambda table: f"{table.total('faults')} faults, {table.total('calls checked')} calls",
+    "load": lambda table: f"{sum(map(bool, table.column('trial')))} scenarios",
+    "bugs": lambda table: (
+        f"{table['injected bugs in total']} bugs; random runs found "
+        f"{table['others found by a random run (goal 80%)']} of those that they can reach"
+    ),
+    "inputs": lambda table: f"{table.column('inputs')[-1]} inputs, {len(table.rows) - 1} targets",
+    "mutants": lambda table: (
+        f"{table.total('mutants')} mutants: {table.total('killed')} killed, "
+        f"{table.total('explained')} explained"
+    ),
+    "thorough": lambda table: f"{table['tests']} tests",
+    "branches": lambda table: f"{table.rows[-1][3]} of {table.rows[-1][1]} branches",
+    "recording": lambda table: f"{table.rows[-1][0].split()[3]} writes",
+    "dist": lambda table: (
+        f"{len(set(table.column('package')))} packages on Python "
+        + ", ".join(dict.fromkeys(table.column("Python")))
+    ),
+}
+"""For each check: how much it covered, from its table."""
 
 
 def renew(page: Path, name: str, commit: str) -> bool:
@@ -32,8 +88,8 @@ def renew(page: Path, name: str, commit: str) -> bool:
     done = subprocess.run(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True)
     print(done.stdout, flush=True)
     heading = (
-        f"{time.strftime('%Y-%m-%d')}, commit {commit}, `python {args}`, "
-        f"{time.monotonic() - began:,.0f} s on {os.cpu_count()} cores: "
+        f"{time.strftime('%Y-%m-%d')}, version {__version__}, commit {commit}, "
+        f"`python {args}`, {time.monotonic() - began:,.0f} s on {os.cpu_count()} cores: "
         f"**{'FAILED' if done.returncode else 'passed'}**.\n"
     )
     block = _blocks(page)[name]  # again: the page may have been edited meanwhile
@@ -41,6 +97,28 @@ def renew(page: Path, name: str, commit: str) -> bool:
     begin, end = block.span("result")
     page.write_text(block.string[:begin] + result + block.string[end:], encoding="utf-8")
     return not done.returncode
+
+
+def summarize(summary: str, page: Path) -> str:
+    """Return the summary with each marked row derived from the latest result on the page."""
+    blocks = _blocks(page)
+
+    def row(match: re.Match[str]) -> str:
+        result = blocks[match["name"]]["result"]
+        heading = HEADING.search(result)
+        if heading is None:
+            return f"{match['method']} | No result yet | |"
+        has_passed = heading["verdict"] == "passed"
+        try:
+            amount = AMOUNTS[match["name"]](Table(result))
+        except (LookupError, ValueError):
+            if has_passed:
+                raise
+            amount = "Incomplete"
+        verdict = "Passed" if has_passed else "**FAILED**"
+        return f"{match['method']} {amount} | {verdict} | {heading['version']} |"
+
+    return SUMMARY_ROW.sub(row, summary)
 
 
 def _blocks(page: Path) -> dict[str, re.Match[str]]:
@@ -56,7 +134,8 @@ def main() -> int:
         parser.error(f"there is no check {min(unknown)!r}: take one of {', '.join(known)}")
     commit = subprocess.check_output(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, text=True)
     failed = [name for name in names if not renew(PAGE, name, commit.strip())]
-    print(f"{PAGE.relative_to(ROOT)} is written. Failed: {', '.join(failed) or 'none'}.")
+    SUMMARY.write_text(summarize(SUMMARY.read_text(encoding="utf-8"), PAGE), encoding="utf-8")
+    print(f"{SUMMARY.relative_to(ROOT)} is written. Failed: {', '.join(failed) or 'none'}.")
     return bool(failed)
 
 

@@ -2,7 +2,8 @@
 
 from pathlib import Path
 
-from tests.evidence import renew
+from folkmoot import __version__
+from tests.evidence import AMOUNTS, BLOCK, PAGE, SUMMARY, SUMMARY_ROW, renew, summarize
 
 
 def test_a_failure_replaces_an_earlier_pass(tmp_path: Path) -> None:
@@ -11,3 +12,18 @@ def test_a_failure_replaces_an_earlier_pass(tmp_path: Path) -> None:
     assert not renew(page, "a", "abc")
     assert "passed" not in page.read_text()
     assert page.read_text().endswith(f"**FAILED**.\n\n| 42\n\n<!-- end -->\n{other}")
+
+
+def test_the_summary_shows_a_failure_that_printed_no_table(tmp_path):
+    page = tmp_path / "page.md"
+    page.write_text("<!-- sim: python -c exit(1) -->\n<!-- end -->\n")
+    renew(page, "sim", "abc")
+    row = summarize("| Simulation <!-- sim --> | 600 seeds | Passed | 0.1.0 |", page)
+    assert row == f"| Simulation <!-- sim --> | Incomplete | **FAILED** | {__version__} |"
+
+
+def test_the_summary_has_the_latest_result_of_every_check():
+    summary = SUMMARY.read_text(encoding="utf-8")
+    checks = {one["name"] for one in BLOCK.finditer(PAGE.read_text(encoding="utf-8"))}
+    assert {one["name"] for one in SUMMARY_ROW.finditer(summary)} == checks == AMOUNTS.keys()
+    assert summarize(summary, PAGE) == summary

@@ -3,6 +3,7 @@
 They are run as a reader runs them, as `__main__`, and judged by what they print.
 """
 
+import ast
 import functools
 import os
 import re
@@ -21,7 +22,6 @@ from folkmoot.cli.local.processes import local_cluster, plan
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 PRINTS = {
-    "first": [r"only I run this; fencing token \d+"],
     "charge_once": [
         r"worker-\d charged 2025-001",
         r"worker-\d charged 2025-002",
@@ -90,6 +90,7 @@ def check_one_at_a_time(lines: list[str]) -> None:
 
 def test_no_example_goes_untested() -> None:
     elsewhere = {
+        "first",  # the README's program: see tests/shared/test_workers.py
         "lock_for_task",
         "primary",
         "restart",
@@ -101,6 +102,13 @@ def test_no_example_goes_untested() -> None:
         "test_withdrawals",
     }
     assert {path.stem for path in EXAMPLES.glob("*.py")} == PRINTS.keys() | elsewhere
+
+
+def test_the_readme_shows_the_example_that_it_runs() -> None:
+    shown = re.findall(r"```python\n(.*?)```", (EXAMPLES.parent / "README.md").read_text(), re.S)[0]
+    (_, _, _, main, run) = ast.parse((EXAMPLES / "first.py").read_text()).body
+    expected = ast.unparse([main, run]).replace(" -> None", "")
+    assert ast.unparse(ast.parse(shown).body[1:]) == expected
 
 
 @pytest.mark.e2e
