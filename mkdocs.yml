@@ -79,8 +79,10 @@ nav:
       - leases.md
       - restarts.md
       - recipes.md
+      - shell-jobs.md
       - testing.md
       - machines.md
+      - machines-advanced.md
       - Migration:
           - comparison.md
           - moving/filelock.md
@@ -127,15 +129,18 @@ nav:
       - encryption.md
       - Threat model: threat-model.md
       - monitoring.md
+      - console.md
       - capacity.md
       - troubleshooting.md
   - Reference:
       - guarantees.md
       - limits.md
+      - errors.md
       - configuration.md
       - command-line.md
       - Export and import: export.md
       - evidence.md
+      - History checker: history.md
       - changelog.md
       - API: reference/index.md
   - Contributors:

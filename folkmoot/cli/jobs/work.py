@@ -489,7 +489,7 @@ def group(options: Options, name: str) -> int:
         members = await cluster.group(name).members(timeout=options.timeout)
         rows = [{"name": one, "value": shown(options, value)} for one, value in members.items()]
         columns = {"name": "name", "value": "value"}
-        options.out.table(rows, columns, empty="Nobody is there.")
+        options.out.table(rows, columns, empty="There are no members.")
         return ExitCode.OK
 
     return with_cluster(options, use)
