@@ -24,7 +24,7 @@ from typing import Any
 from benchmarks import connections, operations, publish, report, sessions
 from benchmarks.processes import busy_percent, processor_name
 from benchmarks.report import Results
-from benchmarks.systems import SYSTEMS, Folkmoot, FolkmootSingle, System, client_run
+from benchmarks.systems import SYSTEMS, Folkmoot, FolkmootSingle, System, ZooKeeper, client_run
 from benchmarks.workloads import WARM_UP_S
 from folkmoot.transport.descriptors import raise_limit
 
@@ -38,7 +38,9 @@ TRIALS = {
 
 def supports(system: System, workload: str) -> bool:
     if isinstance(system, FolkmootSingle):
-        return workload not in {"W3", "E1a", "E1b", *connections.WORKLOADS, *TRIALS}
+        return workload not in {"W3", "E1a", "E1b", "E2", "E3", *connections.WORKLOADS, *TRIALS}
+    if isinstance(system, ZooKeeper) and workload in {"E2", "E3"}:
+        return False  # its watches fire once, and can skip changes
     return workload != "sessions" or isinstance(system, Folkmoot)
 
 
@@ -54,7 +56,7 @@ def measure(system: System, workload: str, seconds: float) -> dict[str, Any]:
     used = {role: now - before[role] for role, now in system.cpu_by_role(leader).items()}
     used["client"] = result.pop("cpu_s")
     # These CPU times include the warm-up, so estimate its operations too.
-    count = result["count"] * (1 if workload == "E1b" else 1 + WARM_UP_S / seconds)
+    count = result["count"] * (1 if workload in {"E1b", "E2"} else 1 + WARM_UP_S / seconds)
     return result | {f"{role}_us": round(spent / count * 1e6, 1) for role, spent in used.items()}
 
 

@@ -36,6 +36,9 @@ class FolkmootAdapter:
     async def create(self, keys: list[str], value: bytes) -> None:
         await asyncio.gather(*(self.put(key, value) for key in keys))
 
+    async def put_many(self, keys: list[str], value: bytes) -> None:
+        await self.map.set_many(dict.fromkeys(keys, value))
+
     async def get(self, key: str) -> None:
         await self.map.get(key)
 
@@ -49,8 +52,13 @@ class FolkmootAdapter:
         await held.release()
 
     async def watch(self, key: str, seen: Callable[[bytes], None]) -> None:
-        changes = await self.map.watch(key=key).__aenter__()
-        self.watches.append(changes)
+        await self._follow(self.map.watch(key=key), seen)
+
+    async def watch_prefix(self, prefix: str, seen: Callable[[bytes], None]) -> None:
+        await self._follow(self.map.watch(prefix=prefix), seen)
+
+    async def _follow(self, changes: Any, seen: Callable[[bytes], None]) -> None:
+        self.watches.append(await changes.__aenter__())
 
         async def follow() -> None:
             async for change in changes:
@@ -90,6 +98,8 @@ class EtcdAdapter:
         puts = [self.client.transactions.put(key.encode(), value) for key in keys]
         await self.client.transaction(compare=[], success=puts, failure=[])
 
+    put_many = create
+
     async def get(self, key: str) -> None:
         await self.client.get(key.encode())
 
@@ -111,6 +121,13 @@ class EtcdAdapter:
             seen(b"")
 
         await self.client._watcher.add_callback(key.encode(), on_event)
+
+    async def watch_prefix(self, prefix: str, seen: Callable[[bytes], None]) -> None:
+        async def on_event(event: Any) -> None:
+            seen(b"")
+
+        end = prefix[:-1] + chr(ord(prefix[-1]) + 1)
+        await self.client._watcher.add_callback(prefix.encode(), on_event, range_end=end.encode())
 
     async def close(self) -> None:
         await self.client.close()

@@ -26,6 +26,8 @@ WORKLOADS = {
     "R2l": "64 tasks, one client: lease read",
     "L2": "32 tasks, one lock: hand-off",
     "E1b": "Events to 100 watchers",
+    "E2": "Burst of events to one watcher",
+    "E3": "Write to the last of 1,000 watchers",
 }
 TRIALS = {
     "memory": "Server memory and idle CPU",

@@ -5,6 +5,7 @@ W2 64 writers in one process                   R2 64 readers in one process
 W3 256 writers in two processes (128 in each)  R1l, R2l the same reads with the consistency "lease",
 where a system has it L1 uncontended acquire and release pairs       L2 32 contenders on one lock,
 hand-offs E1a one write to its watcher, latency          E1b fan-out of writes to 100 watchers
+E2 a burst of writes to one watcher            E3 one write to the last of 1,000 watchers
 
 Values have 100 bytes, keys are taken from 10,000. A rate is counted over `seconds` after a warm-up;
 a latency is that of one operation as its caller sees it.
@@ -21,6 +22,8 @@ VALUE = b"v" * 100
 KEYS = 10_000
 WARM_UP_S = 0.5
 WATCHERS = 100
+MANY_WATCHERS = 1000
+BURST_WRITERS = 8
 PRELOAD_BATCH = 100
 STALL_S = 15
 CONCURRENCY = {"W1": 1, "W2": 64, "W3": 128, "R1": 1, "R2": 64, "R1l": 1, "R2l": 64, "L1": 1}
@@ -31,11 +34,13 @@ class Adapter(Protocol):
 
     async def put(self, key: str, value: bytes) -> None: ...
     async def create(self, keys: list[str], value: bytes) -> None: ...
+    async def put_many(self, keys: list[str], value: bytes) -> None: ...
     async def get(self, key: str) -> None: ...
     async def get_lease(self, key: str) -> None: ...
     async def acquire(self, name: str) -> Any: ...
     async def release(self, held: Any) -> None: ...
     async def watch(self, key: str, seen: Callable[[bytes], None]) -> None: ...
+    async def watch_prefix(self, prefix: str, seen: Callable[[bytes], None]) -> None: ...
     async def close(self) -> None: ...
 
 
@@ -122,11 +127,20 @@ async def hand_offs(connect: Connect, seconds: float, contenders: int = 32) -> d
         await adapter.close()
 
 
-async def watch_latency(connect: Connect, seconds: float) -> dict[str, float]:
-    """E1a: from the start of a write to the event at a watcher on another connection."""
+async def watch_latency(connect: Connect, seconds: float, watchers: int) -> dict[str, float]:
+    """E1a and E3: from the start of a write to its last watcher, on another connection."""
     writer, reader = await connect(), await connect()
     seen = asyncio.Event()
-    await reader.watch("bench-watched", lambda value: seen.set())
+    events = 0
+
+    def count(value: bytes) -> None:
+        nonlocal events
+        events += 1
+        if events % watchers == 0:
+            seen.set()
+
+    for _ in range(watchers):
+        await reader.watch("bench-watched", count)
     latencies: list[float] = []
     clock = time.perf_counter
     begin = clock() + WARM_UP_S
@@ -184,6 +198,37 @@ async def fan_out(connect: Connect, seconds: float, writers: int = 8) -> dict[st
     }
 
 
+async def burst(connect: Connect, seconds: float) -> dict[str, float]:
+    """E2: events per second that reach one watcher, from concurrent writes of 100 keys each."""
+    writer, reader = await connect(), await connect()
+    clock = time.perf_counter
+    events = written = 0
+    begin = last_event = clock()
+
+    def seen(value: bytes) -> None:
+        nonlocal events, last_event
+        events, last_event = events + 1, clock()
+
+    async def write(worker: int) -> None:
+        nonlocal written
+        keys = [f"burst/{worker}/{number:03d}" for number in range(PRELOAD_BATCH)]
+        while clock() < begin + seconds:
+            await writer.put_many(keys, VALUE)
+            written += len(keys)
+
+    await reader.watch_prefix("burst/", seen)
+    begin = clock()
+    await asyncio.gather(*(write(worker) for worker in range(BURST_WRITERS)))
+    while events < written and clock() < last_event + STALL_S:  # noqa: ASYNC110
+        await asyncio.sleep(0.01)
+    received, took_s = events, last_event - begin  # aetcd reports its closing as an event
+    await reader.close()
+    await writer.close()
+    if received != written:
+        raise RuntimeError(f"the watcher received {received} of {written} events")
+    return {"rate": round(received / took_s, 1), "count": received}
+
+
 async def preload(connect: Connect, keys: int = KEYS) -> None:
     """Create every key, so that reads find a value. Fail as soon as progress stops."""
     adapter = await connect()
@@ -199,8 +244,10 @@ async def run(connect: Connect, workload: str, seconds: float) -> dict[str, floa
     """One run of one workload in this process."""
     if workload == "L2":
         return await hand_offs(connect, seconds)
-    if workload == "E1a":
-        return await watch_latency(connect, seconds)
+    if workload in ("E1a", "E3"):
+        return await watch_latency(connect, seconds, MANY_WATCHERS if workload == "E3" else 1)
+    if workload == "E2":
+        return await burst(connect, seconds)
     if workload == "E1b":
         return await fan_out(connect, seconds)
     return await rates(connect, workload, seconds)
