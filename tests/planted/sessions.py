@@ -292,3 +292,4 @@ _catch_up = Subscription._catch_up
 )
 async def dropped_messages_skipped_in_silence(self: Subscription[Any]) -> None:
     await _catch_up(self)
+    self._position = max(self.position, self._lost_upto)
