@@ -28,7 +28,10 @@ SLIPS = [
     ("c.resource('counter', 'n')", "must be a Machine class"),
     ("await c.delete(c.map('m'))", "a resource's name is <Map 'm'"),
     ("folkmoot.open(timeout=5)", "`await cluster.wait_ready(timeout=5)`"),
-    ("folkmoot.open('memory://', config={})", "write config=folkmoot.ClientConfig(...)"),
+    (
+        "folkmoot.open('memory://', config={})",
+        "write config=folkmoot.ClientConfig.from_environment(...)",
+    ),
     ("folkmoot.open('memory://', machines=[5])", "give their classes, machines=[MyMachine]"),
     ("async with c: pass", "was already started: call folkmoot.open()"),
     ("for change in c.states(): pass", "`async for item in items:`"),

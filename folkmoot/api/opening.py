@@ -80,7 +80,9 @@ def open(
             malformed or given without `tls`.
     """
     if not isinstance(config, ClientConfig | None):
-        raise UsageError(f"config={config!r:.80}: write config=folkmoot.ClientConfig(...)")
+        raise UsageError(
+            f"config={config!r:.80}: write config=folkmoot.ClientConfig.from_environment(...)"
+        )
     classes: tuple[Any, ...] = (machines,) if isinstance(machines, type) else tuple(machines)
     if not all(isinstance(machine, type) for machine in classes):
         raise UsageError(f"machines={classes}: give their classes, machines=[MyMachine]")

@@ -659,7 +659,9 @@ def exclusive(
 
     def decorate(function: Callable[P, Any]) -> Callable[P, Any]:
         if iscoroutinefunction(function):
-            raise UsageError(f"{function!r} is `async def`: decorate it with folkmoot.open()'s")
+            raise UsageError(
+                f"{function!r} is `async def`: use exclusive() of a cluster from folkmoot.open()"
+            )
         if isgeneratorfunction(function) or isasyncgenfunction(function):
             raise UsageError(
                 f"{function!r} is a generator, whose body would run without the lock: write "

@@ -301,7 +301,9 @@ class ClusterWithMutexes(ClusterBase):
         lock = Proxy(self._client_for_mutexes(), lambda cluster: cluster.lock(name))
         mutex = Mutex(self, lock, is_reentrant=bool(reentrant))
         with this_process().lock:
-            return self._mutexes.setdefault((lock.name, bool(reentrant)), mutex)
+            mutex = self._mutexes.setdefault((lock.name, bool(reentrant)), mutex)
+            _representative(mutex)
+            return mutex
 
     def close(self) -> None:
         """Close the session, release its grants and stop any embedded server. Idempotent.
@@ -331,7 +333,27 @@ class ClusterWithMutexes(ClusterBase):
 
 
 def _unpickled(cluster: ClusterWithMutexes, name: str, reentrant: bool) -> Mutex:
-    return cluster.mutex(name, reentrant)
+    mutex = cluster.mutex(name, reentrant)
+    with this_process().lock:
+        return _representative(mutex)
+
+
+_BY_DESCRIPTION: WeakValueDictionary[object, Mutex] = WeakValueDictionary()
+
+
+def _representative(mutex: Mutex) -> Mutex:
+    """Return the object that stands for all copies of a mutex in this process.
+
+    A pool unpickles its arguments for each job, and one job may release what another acquired.
+    """
+    cluster = mutex._cluster._session.cluster  # noqa: SLF001 - of this module
+    if cluster.is_embedded:
+        return mutex
+    key = cluster._description(), mutex.name, mutex._is_reentrant  # noqa: SLF001
+    found = _BY_DESCRIPTION.get(key)
+    if found is None or found._cluster._session.is_closed:  # noqa: SLF001
+        found = _BY_DESCRIPTION[key] = mutex
+    return found
 
 
 def _timeout_s(timeout: Duration | None, *, is_blocking: bool) -> float | None:

@@ -719,5 +719,5 @@ def fence_pair(fence: object) -> tuple[int, int]:
         raise UsageError(f"fence={fence!r}: give the grant itself, not its token: fence=held")
     raise UsageError(
         f"fence={fence!r} is not a grant: pass what acquire() returns, or `held` from "
-        "`with ... as held`"
+        "`with ... as held`, or mutex.grant"
     )

@@ -9,9 +9,10 @@ import pytest
 from folkmoot.cli.jobs import lock_and_elect, work
 from folkmoot.core import errors
 
+NO_LEASE = {"lease_id": None, "renew": False}
 COMMANDS = {
-    "lock": (lock_and_elect.lock, {"side": None}),
-    "elect": (lock_and_elect.elect, {"value": "", "once": True}),
+    "lock": (lock_and_elect.lock, {"side": None, **NO_LEASE}),
+    "elect": (lock_and_elect.elect, {"value": "", "once": True, **NO_LEASE}),
     "work": (work.work, {"codec": "bytes", "once": True, "retry_delay": 1}),
 }
 
