@@ -52,7 +52,7 @@ from folkmoot.core.state.deadlines import _BUCKET_MAX, Deadlines
 from folkmoot.core.state.deadlock import BlockedTasks
 from folkmoot.core.state.events import KEPT, PendingEvents
 from folkmoot.core.state.fault_votes import Findings
-from folkmoot.core.state.leases import _SMALL, Lease, LeaseTable
+from folkmoot.core.state.leases.table import _SMALL, Lease, LeaseTable
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.owned_items import OwnedItems
 from folkmoot.core.state.resource import UNTRACKED, Resource

@@ -64,7 +64,7 @@ PORTIONS: Bounds = {
 """Beyond these the work is done in several parts, or in another way. No call fails for that."""
 
 LIMITS: Bounds = {
-    "core.state.leases": {"LEASES_MAX": (2, 4), "FOLLOWERS_MAX": FEW},
+    "core.state.leases.table": {"LEASES_MAX": (2, 4), "FOLLOWERS_MAX": FEW},
     "core.state.resource_directory": {"OPENED_MAX": (3, 8)},
     "core.state.transactions": {"EVENTS_MAX": (3, 8)},
     "primitives.base.grant_queue": {"HOLDERS_MAX": FEW, "WAITING_BYTES_MAX": (500, 1000)},

@@ -20,10 +20,11 @@ from folkmoot.primitives.watching.callbacks import (
     next_item,
 )
 from folkmoot.primitives.watching.watch import Asking
-from folkmoot.sync import inheritance, thread
+from folkmoot.sync import thread
 from folkmoot.sync.host_detection import detect_host
 from folkmoot.sync.lost import Lost
 from folkmoot.sync.proxy import Reader
+from folkmoot.sync.workers import inheritance
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -19,13 +19,14 @@ from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.coordination import election
 from folkmoot.primitives.coordination._candidacy import Candidacy
 from folkmoot.primitives.watching.callbacks import check_callback
-from folkmoot.sync import inheritance, thread
+from folkmoot.sync import thread
 from folkmoot.sync.grant import Term, finished_answer
 from folkmoot.sync.host_detection import detect_host
 from folkmoot.sync.lease import Lease, async_lease
-from folkmoot.sync.preloading import after_uwsgi_fork, is_server_master
 from folkmoot.sync.proxy import ClusterBase, Proxy
 from folkmoot.sync.statement import unless_left, watched
+from folkmoot.sync.workers import inheritance
+from folkmoot.sync.workers.preloading import after_uwsgi_fork, is_server_master
 
 V = TypeVar("V")
 Function = Callable[[Term[Any]], object]

@@ -24,9 +24,9 @@ from folkmoot.sync.custom import blocking_proxy
 from folkmoot.sync.grant import Grant, obtain
 from folkmoot.sync.process import Process
 from folkmoot.sync.proxy import ClusterBase, Proxy, Session
-from folkmoot.sync.sharing import copy_of
 from folkmoot.sync.statement import unless_left, watched
 from folkmoot.sync.thread import this_caller, this_process
+from folkmoot.sync.workers.sharing import copy_of
 
 
 class _Hold:

@@ -10,7 +10,7 @@ import pytest
 
 from folkmoot.core.state import multiplexer
 from folkmoot.core.state.context import MachineContext
-from folkmoot.core.state.leases import LeaseClock, LeaseTable
+from folkmoot.core.state.leases.table import LeaseClock, LeaseTable
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import SessionTable
 from tests.sim.options import Options

@@ -9,7 +9,7 @@ import pytest
 
 import folkmoot.sync
 from folkmoot import ClosedError, NotHeld, UsageError
-from folkmoot.sync import inheritance
+from folkmoot.sync.workers import inheritance
 
 forks = pytest.mark.skipif(sys.platform != "linux", reason="forks, and uses shared://")
 

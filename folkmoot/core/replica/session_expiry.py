@@ -19,7 +19,7 @@ from collections import deque
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.raft import Raft
-from folkmoot.core.state.leases import BOOT_TICK
+from folkmoot.core.state.leases.table import BOOT_TICK
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_expire
 

@@ -46,7 +46,7 @@ from folkmoot.core.state.apply_results import Results, Untaken
 from folkmoot.core.state.context import TOLD_MAX, EntryContext
 from folkmoot.core.state.entry_frame import EntryFrame
 from folkmoot.core.state.fencing import check_scope
-from folkmoot.core.state.leases import Lease
+from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine_faults import (
     FailingName,
     KnownFault,

@@ -30,7 +30,7 @@ from folkmoot.core.state.answers import INT_MAX
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.events import KEPT, OF_SERVERS, PendingEvents, wrong_kind
 from folkmoot.core.state.journal import NOTE_MAX, Journal
-from folkmoot.core.state.leases import Lease
+from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine_faults import (
     KnownFault,
     ResourceFailed,

@@ -13,7 +13,7 @@ from folkmoot.core.errors import Fenced
 from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.protocol.lease_scope import SCOPE_FIELDS
 from folkmoot.core.state.context import EntryContext
-from folkmoot.core.state.leases import Lease
+from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.resource_directory import Directory
 
 

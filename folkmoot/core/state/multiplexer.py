@@ -53,7 +53,7 @@ from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.entry_frame import DUE_MAX, EntryFrame
 from folkmoot.core.state.fault_votes import decode_findings
 from folkmoot.core.state.journal import Journal, decode_loss_report
-from folkmoot.core.state.leases import BOOT_TICK
+from folkmoot.core.state.leases.table import BOOT_TICK
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.resource import Resource

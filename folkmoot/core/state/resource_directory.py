@@ -47,8 +47,8 @@ from folkmoot.core.state.codecs import CodecRecords
 from folkmoot.core.state.context import LOSS, TOLD_MAX, EntryContext, ReadContext
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.deadlock import NAMED_MAX, BlockedTask, Claim, Place, deadlock
-from folkmoot.core.state.lease_commands import LeaseCommands
-from folkmoot.core.state.leases import Lease
+from folkmoot.core.state.leases.commands import LeaseCommands
+from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine import (
     Machine,
     Registry,

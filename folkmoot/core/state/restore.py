@@ -32,7 +32,7 @@ from folkmoot.core.protocol.levels import Levels, check_known
 from folkmoot.core.protocol.snapshot_data import ONE, Items, RecordKind, SnapshotSource
 from folkmoot.core.state.access.policy import Policy
 from folkmoot.core.state.deadlines import Deadlines
-from folkmoot.core.state.leases import Lease, LeaseClock
+from folkmoot.core.state.leases.table import Lease, LeaseClock
 from folkmoot.core.state.machine_faults import BrokenMachine, MachineFault, MachineMissing, Unserved
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_directory import Directory

@@ -15,7 +15,7 @@ from folkmoot.core.protocol.lease_scope import LEASE_ENDED
 from folkmoot.core.state.apply_results import Applied, Ended
 from folkmoot.core.state.context import LOSS, EntryContext
 from folkmoot.core.state.journal import CLOSED, EXITED, OFFERED, UNREAD, EndedSession
-from folkmoot.core.state.leases import Lease
+from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes

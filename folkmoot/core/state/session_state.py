@@ -20,7 +20,7 @@ from folkmoot.core.state.resource import Resource
 from folkmoot.transport.codec import pack_checked, unpack
 
 LEASE_RECORD = "lease"
-"""The first field of a lease's record (`leases.py`). That of any other session is its ID."""
+"""The first field of a lease's record (`leases/table.py`). That of any other session is its ID."""
 
 
 @attrs.define(eq=False)

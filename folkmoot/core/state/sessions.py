@@ -18,7 +18,7 @@ assignment and does not touch it.
 A session with the PROCESS LIFETIME has a `witness`, and is not in the heap. It ends by a
 PROCESS_EXIT entry instead (core/replica/process_watch.py).
 
-LEASES are sessions without a connection (`leases.py`). `get` and `holder` find them too. They are
+LEASES are sessions without a connection (`leases/table.py`). `get` and `holder` find them too. They are
 not counted or iterated with the others, and expire by their own rule.
 """
 
@@ -34,7 +34,7 @@ from folkmoot.core.protocol.unacknowledged_bytes import KeptTotal
 from folkmoot.core.state.access.policy import Policy
 from folkmoot.core.state.apply_results import Ended, Kept, Opened, Results
 from folkmoot.core.state.deadlock import BlockedTasks
-from folkmoot.core.state.leases import Lease, LeaseTable
+from folkmoot.core.state.leases.table import Lease, LeaseTable
 from folkmoot.core.state.session_limit import Places
 from folkmoot.core.state.session_state import Session
 from folkmoot.transport.codec import pack, unpack

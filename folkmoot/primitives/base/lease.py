@@ -1,7 +1,7 @@
 """Leases as applications use them: owners of grants and keys that outlive a connection.
 
 `lease_state.py` keeps the deadline, `lease_claim.py` acquires for a lease, and
-`core/state/leases.py` is the replicated half.
+`core/state/leases/table.py` is the replicated half.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from folkmoot.core.protocol.lease_scope import (
 )
 from folkmoot.core.session.claim_states import Input
 from folkmoot.core.session.requests import Ending
-from folkmoot.core.state.lease_commands import LISTED_MAX
+from folkmoot.core.state.leases.commands import LISTED_MAX
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import Duration, check_text, integer, seconds
 from folkmoot.primitives.base.claim import Claim, ClaimKind, Outcome

@@ -5,7 +5,7 @@ import pytest
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.levels import PROGRAM
-from folkmoot.core.state import leases
+from folkmoot.core.state.leases import table as leases
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import encode_restored, hash_secret
 from folkmoot.primitives import BUILTIN_MACHINES

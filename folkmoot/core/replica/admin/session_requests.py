@@ -13,7 +13,7 @@ from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.serving.backlog import WorkMeter
 from folkmoot.core.state.journal import BY_CLIENTS, LossReport
-from folkmoot.core.state.leases import Lease
+from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine import for_anybody, needs, operates
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session, hash_secret

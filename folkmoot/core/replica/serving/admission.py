@@ -37,7 +37,7 @@ from folkmoot.core.protocol.lease_scope import (
 )
 from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL, level_of
 from folkmoot.core.state.access.rule_validation import check_rule
-from folkmoot.core.state.lease_commands import LEASE_COMMANDS
+from folkmoot.core.state.leases.commands import LEASE_COMMANDS
 from folkmoot.core.state.resource_directory import TOGETHER
 from folkmoot.core.state.sessions import hash_secret
 from folkmoot.transport.codec import pack

@@ -32,7 +32,7 @@ from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.base.lease_state import LeaseState
 from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
-from folkmoot.primitives.watching.watch import Feed
+from folkmoot.primitives.watching.feed import Feed
 from folkmoot.sync import thread
 from folkmoot.sync.proxy import ClusterBase, Session
 

@@ -5,7 +5,7 @@ Pure: no I/O, no clock, no randomness. Part of the session table (`sessions.py`)
 State machines see a lease as a session, and it ends as one (`session_end.py`). It differs in three
 ways:
 
-- Sessions send its commands (`lease_commands.py`) and receive its events, as its *followers*.
+- Sessions send its commands (`commands.py`) and receive its events, as its *followers*.
 - Only a renewal extends it. An election does not, so it expires while a batch is applied, like a
   state machine's deadline, and needs no entry from the leader.
 - It expires on the *lease clock*: log time, plus the downtime that a sole member could prove.
