@@ -18,8 +18,8 @@ assignment and does not touch it.
 A session with the PROCESS LIFETIME has a `witness`, and is not in the heap. It ends by a
 PROCESS_EXIT entry instead (core/replica/process_watch.py).
 
-LEASES are sessions without a connection (`leases/table.py`). `get` and `holder` find them too. They are
-not counted or iterated with the others, and expire by their own rule.
+LEASES are sessions without a connection (`leases/table.py`). `get` and `holder` find them too.
+They are not counted or iterated with the others, and expire by their own rule.
 """
 
 from __future__ import annotations
