@@ -47,6 +47,8 @@ PREFIX_LENGTH_MAX = 128
 """Characters of a prefix."""
 LENGTHS_MAX = 64
 """Lengths of the prefixes of one subscriber: so many of them can fit one key at most."""
+_LENGTHS_TRIED_MAX = 4
+"""Up to this many prefix lengths, a lookup for each is faster than a search."""
 
 Filter = tuple[str, str]
 EVERYTHING: Filter = (PREFIX, "")
@@ -219,6 +221,11 @@ class Subscriptions:
         """Return the subscribers of each filter that fits."""
         exact = self._keys.get(key)
         found = [] if exact is None else [exact]
+        if len(self._lengths) <= _LENGTHS_TRIED_MAX:
+            for length in self._lengths:
+                if length <= len(key) and (subscribers := self._prefixes.get(key[:length])):
+                    found.append(subscribers)
+            return found
         # In order, all that lies between a prefix and a key that begins with it does so, too. So
         # the last prefix up to the key begins like it as far as any that fits.
         nearest = self._order.last_up_to(key) if self._order else None
