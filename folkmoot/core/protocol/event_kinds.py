@@ -17,7 +17,7 @@ class ServerKinds(frozenset[str]):
     """A set of the server's event kinds. It never contains a `MachineKind`."""
 
     def __contains__(self, kind: object) -> bool:
-        return type(kind) is not MachineKind and super().__contains__(kind)
+        return frozenset.__contains__(self, kind) and type(kind) is not MachineKind
 
 
 ESCAPED = {kind: f"\0{kind}" for kind in ("resync", "deleted", "broken")}

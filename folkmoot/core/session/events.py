@@ -37,7 +37,7 @@ BROKEN = "broken"
 LAST_EVENTS = ServerKinds({DELETED, BROKEN})
 
 
-@attrs.frozen
+@attrs.define  # not frozen, which would double the cost of creating one
 class Event:
     """An event that a machine has published to this session."""
 
@@ -118,6 +118,6 @@ def end_of_resource(kind: str, payload: object, index: int, subject: str) -> Com
 
 def _decode(data: object) -> list[Any]:
     event = unpack(data) if type(data) is bytes else None
-    if type(event) is not list or tuple(map(type, event))[:2] != (int, str) or len(event) != 3:
-        raise RemoteProtocolError("an event is [resource id, kind, payload]")
-    return event
+    if type(event) is list and len(event) == 3 and type(event[0]) is int and type(event[1]) is str:
+        return event
+    raise RemoteProtocolError("an event is [resource id, kind, payload]")
