@@ -334,13 +334,20 @@ def _objects(value: object) -> Iterator[dict[Any, Any]]:
             pending += one
 
 
+def tag_doubt(value: object) -> str:
+    """Return a warning if the value contains an object that --tagged reads as a tag, or ""."""
+    for one in _objects(value):
+        if len(one) == 1 and (tag := next(iter(one))) in ("$bytes", "$int", "$map", "$raw"):
+            return f'stored with {{"{tag}": ...}} as an object: pass --tagged to read it as a tag'
+    return ""
+
+
 def _form_doubt(typed: bytes, value: object) -> str:
     """Return a warning if the two JSON forms read this input differently, or ""."""
     if isinstance(value, str) or value == typed:
         return ""
-    for one in _objects(value):
-        if len(one) == 1 and (tag := next(iter(one))) in ("$bytes", "$int", "$map", "$raw"):
-            return f'stored with {{"{tag}": ...}} as an object: pass --tagged to read it as a tag'
+    if doubt := tag_doubt(value):
+        return doubt
     if (written := _from_json(typed)) != value and any(
         isinstance(_untagged(one), bytes) for one in _objects(written)
     ):

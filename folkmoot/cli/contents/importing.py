@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING
 
 from folkmoot.api.stored_values import AmbiguousCodec, describe_stored
-from folkmoot.cli.common.values import encoding_errors
+from folkmoot.cli.common.values import encoding_errors, tag_doubt
 from folkmoot.cli.contents.adapter_base import Adapter, Record
 from folkmoot.cli.contents.export_format import MARK, VERSION, Section, check_fields
 from folkmoot.cli.contents.import_replace import Replacement
@@ -53,8 +53,11 @@ class Import:
         A list for a multimap is several values if `splits_lists`, and is otherwise refused.
         """
         self.sections.append(section)
+        doubt = ""
         for line, key, found in members:
             try:
+                if not is_tagged and not doubt and (doubt := tag_doubt(found)):
+                    self._notify(f"key {key!r:.60} is {doubt}")
                 is_several = section.adapter is MultiMapAdapter and isinstance(found, list)
                 if is_several and not splits_lists:
                     raise UsageError(
@@ -72,6 +75,11 @@ class Import:
                 raise LineError(line, f"key {key!r:.60}: {error}") from None
             except RecursionError:
                 raise LineError(line, "the value is nested too deeply") from None
+        if self._replaces and not section.count:
+            raise UsageError(
+                f"the file has no entries, so --replace would empty {section.name!r}: check the "
+                f"command that produced it, or run `folkmoot clear {shlex.quote(section.name)}`"
+            )
         self._check_entries()
 
     def read_export(self, source: Source) -> None:

@@ -218,3 +218,12 @@ def test_records_and_uniform_values_keep_their_shape(load, application):
     assert "different type" in load("-", "d = 1", code=2)
     application.map("m").set_many(dict.fromkeys("abcdefgh", 1))
     assert "different type" in load("-", "z = 'many'", code=2)
+
+
+def test_tags_in_a_plain_file_are_reported_once(load, shell, application):
+    text = '{"a": [{"$bytes": "AP8="}], "b": {"$int": "1"}}'
+    load("-", text)
+    assert shell.stderr.count("pass --tagged") == 1
+    assert application.map("m").get("b") == {"$int": "1"}
+    load("-", text, "--tagged --any-type")
+    assert "pass --tagged" not in shell.stderr

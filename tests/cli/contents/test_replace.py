@@ -28,7 +28,17 @@ def test_replace_records_the_codec_and_checks_types(shell):
     assert replace(shell, {"a": True}, "--codec json") == (0, True)
     assert shell("codec m") == "json"
     assert "--any-type" in shell("import - --into m --replace", 2, '{"a": "false"}')
-    assert replace(shell, {}) == (1, True)
+    assert replace(shell, {"b": 1}) == (1, True)
+
+
+@pytest.mark.parametrize(
+    ("text", "format_"),
+    [("{}", "json"), ("[]", "consul"), ("# none", "toml"), ('{"header": {"revision": 9}}', "etcd")],
+)
+def test_a_plain_file_without_entries_does_not_empty_the_map(shell, application, text, format_):
+    application.map("m").set("a", 1)
+    assert "folkmoot clear m" in shell(f"import - --into m --replace --format {format_}", 2, text)
+    assert application.map("m").keys() == ["a"]
 
 
 def test_replace_survives_a_concurrent_delete(shell, application, monkeypatch):
