@@ -223,7 +223,9 @@ class Subscriptions:
         found = [] if exact is None else [exact]
         if len(self._lengths) <= _LENGTHS_TRIED_MAX:
             for length in self._lengths:
-                if length <= len(key) and (subscribers := self._prefixes.get(key[:length])):
+                if length > len(key):
+                    break
+                if subscribers := self._prefixes.get(key[:length]):
                     found.append(subscribers)
             return found
         # In order, all that lies between a prefix and a key that begins with it does so, too. So
