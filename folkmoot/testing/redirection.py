@@ -19,7 +19,8 @@ from folkmoot.api.surroundings import REDIRECTION
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.state.machine import Machine
 from folkmoot.node import Node
-from folkmoot.sync import proxy, sharing, thread, views
+from folkmoot.sync import proxy, thread, views
+from folkmoot.sync.workers import sharing
 from folkmoot.transport.tcp import TcpTransport
 
 
