@@ -15,7 +15,7 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.sync import sharing
+from folkmoot.sync.workers import sharing
 
 URL = "folkmoot://127.0.0.1:1"
 """The fixture redirects it to a server in this process."""
