@@ -174,10 +174,11 @@ async def _wait(
 
 async def _end(process: subprocess.Popen[bytes], descendants: Descendants, grace_s: float) -> None:
     """SIGTERM (and SIGCONT, for a stopped one cannot obey), wait, SIGKILL: to all of them."""
+    kill_at = anyio.current_time() + grace_s  # first: finding processes is slow on a busy host
     if _any_alive(process, descendants):
         _signal_all(process, descendants, signal.SIGTERM)
         _signal_all(process, descendants, signal.SIGCONT)
-        if not await _all_end(process, descendants, grace_s):
+        if not await _all_end(process, descendants, kill_at - anyio.current_time()):
             await _kill(process, descendants)
     process.wait()
 

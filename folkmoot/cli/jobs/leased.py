@@ -28,6 +28,8 @@ REQUEST_KEY = "command line"
 """Makes a repeated command continue with the lease's permit or read lock, and not take another."""
 GRACE_SHARE_MAX = 0.4
 """The largest part of a lease's TTL that the grace may take."""
+_KILL_S, _KILL_SHARE_MAX = 0.5, 0.15
+"""The time reserved to kill a command after its grace, and its largest share of the TTL."""
 _PAUSE_S = 0.2
 """The least time between two requests about a lease, unless its TTL is very short."""
 
@@ -84,27 +86,34 @@ class LeasedJob:
 
         options = self.options
         lease = await cluster.find_lease(self.lease_id, timeout=options.timeout)
-        grace_s = min(self.grace_s, lease.ttl * GRACE_SHARE_MAX) if self.command else 0.0
         if self.renews:
             await lease.renew(timeout=options.timeout)
         async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._refresh, cluster, lease, grace_s)
+            tasks.start_soon(self._refresh, cluster, lease)
             grant = await acquire(cluster, lease)
             if self.command:
-                code = await self._run_command(lease, grant, {variable: name}, signals, grace_s)
+                code = await self._run_command(lease, grant, {variable: name}, signals)
             else:
                 code = self._print(name, lease, grant)
             tasks.cancel_scope.cancel()
         return code
 
-    async def _refresh(self, cluster: Cluster, lease: Lease, grace_s: float) -> None:
+    def _grace_s(self, lease: Lease) -> float:
+        return min(self.grace_s, lease.ttl * GRACE_SHARE_MAX)
+
+    def _time_left_s(self, lease: Lease) -> float:
+        """Return the time until the command must be told to stop."""
+        stopping_s = self._grace_s(lease) + min(_KILL_S, lease.ttl * _KILL_SHARE_MAX)
+        return lease.remaining - (stopping_s if self.command else 0.0)
+
+    async def _refresh(self, cluster: Cluster, lease: Lease) -> None:
         """Renew the lease, or learn of renewals by others, before the command would be stopped."""
         import anyio
 
         pause_s = min(_PAUSE_S, lease.ttl / 10)
         with suppress(LeaseLost):  # the wait or the grant reports it
             while True:
-                await anyio.sleep(max(pause_s, (lease.remaining - grace_s) / 2))
+                await anyio.sleep(max(pause_s, self._time_left_s(lease) / 2))
                 with suppress(Unavailable, OperationTimeout, OutcomeUnknown):
                     await (lease.renew() if self.renews else cluster.find_lease(lease.id))
 
@@ -121,7 +130,6 @@ class LeasedJob:
         grant: Grant,
         variables: Mapping[str, str],
         signals: Signals,
-        grace_s: float,
     ) -> int:
         """Run the command as `async with grant` would, but keep the grant at the end."""
         import anyio
@@ -130,11 +138,11 @@ class LeasedJob:
         from folkmoot.primitives.base.guarded_grant import claim_of
         from folkmoot.transport.backend import running_task
 
-        claim, code, is_late = claim_of(grant), None, lease.remaining <= grace_s
+        claim, code, is_late = claim_of(grant), None, self._time_left_s(lease) <= 0
 
         async def stop_before_deadline() -> None:
             nonlocal is_late
-            while (left_s := lease.remaining - grace_s) > 0:  # noqa: ASYNC110 - renewals move it
+            while (left_s := self._time_left_s(lease)) > 0:  # noqa: ASYNC110 - renewals move it
                 await anyio.sleep(min(left_s, 1.0))  # timers do not count a host's sleep
             is_late = True
             tasks.cancel_scope.cancel()
@@ -151,7 +159,7 @@ class LeasedJob:
                         self.command,
                         {**variables, URL_VARIABLE: self.options.url},
                         signals,
-                        grace_s=grace_s,
+                        grace_s=self._grace_s(lease),
                         stop_timeout_s=self.stop_timeout_s,
                     )
                     tasks.cancel_scope.cancel()
