@@ -29,12 +29,13 @@ from typing import Any, ClassVar, Literal, cast
 Applied = Literal["no", "maybe", "yes"]
 
 # Also matches an ID that was cut short or mistyped, but not a name such as "lease-7-production".
-_LEASE_ID = r"(?i)(lease-\d+-)(?:[0-9a-f]{8}\w*|\w{30,})"
+_LEASE_ID = re.compile(r"(?i)(lease-\d+-)(?:[0-9a-f]{8}\w*|\w{30,})")
 
 
 def without_secrets(text: str) -> str:
     """Return the text with the secret part of each lease ID hidden."""
-    return re.sub(_LEASE_ID, r"\1(hidden)", text)
+    # A template string would import a module, which fails while the interpreter exits.
+    return _LEASE_ID.sub(lambda found: f"{found[1]}(hidden)", text)
 
 
 class FolkmootError(Exception):
