@@ -108,6 +108,7 @@ HELD_BY = {
     # What never happens, or happens once: seen over time, not in one moment.
     "BackgroundTask": "tests/api/test_cluster.py",
     "Call": "tests/sync/test_threads.py",
+    "Candidacy": "tests/primitives/coordination/test_campaign.py",
     "SessionDriver": "tests/core/client/test_client.py",
     "Client": "tests/core/client/test_client.py",
     "Simulation": "tests/testing/test_simulation.py",
@@ -178,7 +179,6 @@ HELD_BY = {
     "Claim": "tests/primitives/base/test_guarded_grant.py",
     "LeaseState": "tests/primitives/base/test_leases.py",
     "Watch": _WATCHES,
-    "Subscription": "tests/primitives/messaging/test_topic.py",
     "_Race": "tests/testing/test_wait_any.py",
 }
 """The tests that hold the invariants of the other classes."""

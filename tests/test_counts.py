@@ -203,9 +203,10 @@ def test_what_one_operation_does_does_not_grow_with_the_state(row: str) -> None:
 
 
 @pytest.mark.parametrize(("operation", "most"), [("set", 225), ("get", 180), ("lock", 525)])
-async def test_calls_of_one_operation(operation: str, most: int) -> None:
+async def test_calls_of_one_operation(operation, most, monkeypatch) -> None:
     """All calls of this package's functions, by the client and its only server: 550 for a `set`
     once. So what does not belong to it, and would make it slower by little, is seen."""
+    monkeypatch.delitem(sys.modules, "opentelemetry.sdk", raising=False)  # it turns telemetry on
     async with folkmoot.open("memory://") as cluster:
         users, lock = cluster.map("users"), cluster.lock("job")
 

@@ -26,6 +26,7 @@ LINES = [
     "lock x -- true; explain x; locks; semaphore s -n 1 -- true; elect e --once -- true",
     "queue put q job; queue work q --once -- true; bench --seconds 0.1 --tasks 1",
     "access ls; token ls",
+    "set emptied k v; clear emptied; lease create --ttl 1; lease ls",
     "add tags red --kind set; codec tags; export tags; ids i next; value v set 1",
     "counter bounded add 1; configure bounded bounds=0,9",
     "status --sessions; leader show; leader transfer; member ls; drain 3; drain 3 --undo",

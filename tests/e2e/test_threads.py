@@ -466,12 +466,10 @@ def test_a_process_that_is_spawned_gets_the_cluster(url: str) -> None:
         import concurrent.futures, multiprocessing, operator
         context = multiprocessing.get_context("spawn")
         with concurrent.futures.ProcessPoolExecutor(1, context) as pool:
-            print(pool.submit(operator.methodcaller("counter", "c"), cluster).exception())
+            print(pool.submit(operator.methodcaller("counter", "sent"), cluster).result().add(2))
             print(pool.submit(folkmoot.sync.Cluster.delete, cluster, "nothing").result())
     """
-    found = output_of(text, url)
-    assert "cannot be sent" in found
-    assert found.endswith("False\n")
+    assert output_of(text, url) == "2\nFalse\n"
 
 
 def test_a_daemon_thread_holds_what_it_has_acquired_while_it_runs(url: str) -> None:

@@ -64,7 +64,7 @@ async def _time_out(*_: object, **options: object) -> None:
     ("owner", "name", "planted", "step", "mishap", "noticed"),
     [
         (Claim, "undo", _nothing, "lock", "cancel", "hang|left"),
-        (Claim, "_stop_block", _nothing, "lock", "close", "too many hold"),
+        (Claim, "_stop_block", _nothing, "lock", "partition", "too many hold"),
         (Claim, "_unregister", _nothing, "semaphore", "cancel scope", "left over"),
         (Targets, "leave_all_but", _nothing, "barrier", "hand over", "ResourceDeleted"),
         (
