@@ -38,13 +38,13 @@ def test_the_ban_bites(source: str) -> None:
     assert banned("--stdin-filename=folkmoot/transport/new.py", source=source)
 
 
-def test_the_package_has_one_exception_besides_clocks() -> None:
+def test_the_package_has_two_exceptions_besides_clocks() -> None:
     found = {
         (Path(one["filename"]).name, one["message"].split("`")[1])
         for one in banned("--ignore-noqa", "folkmoot")
         if "wall clock" not in one["message"]
     }
-    assert found == {("credentials.py", "ssl.SSLContext")}
+    assert found == {("credentials.py", "ssl.SSLContext"), ("import_yaml.py", "yaml")}
 
 
 def test_the_audit_covers_what_users_install() -> None:

@@ -50,6 +50,7 @@ NO_ENTRIES = {
         "_BUCKET_MAX",
         "_FITTING_MAX",
         "_LATE_MAX",
+        "_LENGTHS_TRIED_MAX",
         "_MANY",
         "_ROUGH_MAX",
     ),

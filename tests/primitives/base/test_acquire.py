@@ -79,7 +79,7 @@ async def test_a_timeout_is_one_deadline_for_answer_and_grant() -> None:
             standalone.hold()
             tasks.start_soon(late, standalone, network)
             begun = anyio.current_time()
-            with pytest.raises(LockTimeout, match=r"out of reach: addresses: 127\.0"):
+            with pytest.raises(LockTimeout, match=r"unreachable: addresses: 127\.0"):
                 await mine.hold(timeout=2).__aenter__()
             assert anyio.current_time() - begun == pytest.approx(2.25, abs=0.01)
 
