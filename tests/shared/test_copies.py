@@ -19,7 +19,7 @@ def test_copies_share_the_session_of_their_mutexes(shared):
     with shared.open() as cluster:
         sessions = set()
         for _ in range(3):
-            with copy.deepcopy(cluster.mutex("job")):
+            with copy.deepcopy(cluster).mutex("job"):
                 sessions.add(holder(cluster, "job"))
             gc.collect()
         first, second = copy.deepcopy(cluster), copy.deepcopy(cluster)
@@ -35,6 +35,8 @@ def test_copies_share_the_session_of_their_mutexes(shared):
             first.mutex("a").release()
         second.mutex("b").release()
         second.close()
+        original = cluster.mutex("job")
+        assert copy.deepcopy(original) is original
     assert not shared.layout.has_server()
 
 
