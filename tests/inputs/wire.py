@@ -77,7 +77,7 @@ def member_messages(data: bytes) -> None:
             member_frames.decode_shortage(SENDER, body)
         elif frame_type == member_frames.TRANSFER:
             member_frames.decode_transfer(body)
-        elif frame_type == member_frames.DIGESTS:
+        elif frame_type in (member_frames.DIGESTS, member_frames.VERSION_DIGESTS):
             member_frames.decode_digests(body)
         elif is_snapshot(frame_type):
             found = decode_snapshot(frame_type, body)

@@ -20,6 +20,7 @@ from folkmoot.core.replica.member_frames import (
     INFO,
     SHORTAGE,
     TRANSFER,
+    VERSION_DIGESTS,
     decode_consensus,
     decode_forward,
 )
@@ -32,7 +33,13 @@ from tests.sim.scheduler import Scheduler
 from tests.tables import TABLES
 
 _CHUNK = 1024
-_OF_MEMBERS = {SHORTAGE: "shortage", INFO: "info", TRANSFER: "transfer", DIGESTS: "digests"}
+_OF_MEMBERS = {
+    SHORTAGE: "shortage",
+    INFO: "info",
+    TRANSFER: "transfer",
+    DIGESTS: "digests",
+    VERSION_DIGESTS: "version digests",
+}
 _IN_WORDS = {
     "start": "starts: life {}, term {}, log from {}, compacted to {}, last entry {}",
     "synced": "synced: write {}, up to entry {}",

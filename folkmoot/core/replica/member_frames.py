@@ -12,6 +12,7 @@ Pure: no I/O, no clock, no randomness.
     INFO       what a member says of itself has changed (core/replica/membership/handshake.py)
     TRANSFER   an operator has asked a follower that leadership be handed over: term, and to whom
     DIGESTS    of some resources at an entry, to compare (maintenance/state_comparison.py)
+    VERSION_DIGESTS   the same, for a member with a newer machine (maintenance/version_check.py)
 
 Frame types 32 to 63 are the messages of consensus (core/raft/messages.py), 32 above their own
 numbers.
@@ -43,6 +44,7 @@ SHORTAGE = 65
 INFO = 80
 TRANSFER = 81
 DIGESTS = 82
+VERSION_DIGESTS = 83
 DIGESTS_MAX = 64
 """Resources in one frame."""
 DIGEST_BYTES = 8
@@ -162,11 +164,11 @@ def decode_transfer(body: bytes) -> tuple[int, int]:
     return _TRANSFER.unpack(body)
 
 
-def encode_digests(index: int, digests: Digests) -> bytes:
+def encode_digests(index: int, digests: Digests, frame_type: int = DIGESTS) -> bytes:
     """One frame with the digests that resources had at an entry."""
     assert len(digests) <= DIGESTS_MAX, "no member would take it"
     rows = [_DIGEST.pack(*one) for one in digests.items()]
-    return encode_frame(DIGESTS, b"".join([_INDEX.pack(index), *rows]))
+    return encode_frame(frame_type, b"".join([_INDEX.pack(index), *rows]))
 
 
 def decode_digests(body: bytes) -> tuple[int, Digests]:

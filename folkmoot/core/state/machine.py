@@ -806,10 +806,15 @@ def _default_action(kind: type[Machine]) -> str:
     return next(one for one in declared if one in ACTIONS)
 
 
+def is_built_in(kind: type[Machine]) -> bool:
+    """Return whether a class is one of Folkmoot's own primitives."""
+    return kind.__module__.startswith("folkmoot.primitives.")
+
+
 def _may_replace(kind: type[Machine], other: type[Machine]) -> bool:
     """Return whether `kind` may have had its type name before the built-in `other` existed."""
     return (
-        other.__module__.startswith("folkmoot.primitives.")
+        is_built_in(other)
         and not issubclass(kind, other)
         and other.type_name not in _ORIGINAL_TYPES
         and not other.type_name.startswith("folkmoot.")

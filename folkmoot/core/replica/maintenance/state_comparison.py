@@ -1,7 +1,8 @@
 """Members compare their states, so that one that has come to differ is noticed (known bug J8).
 
 Pure: no I/O, no clock, no randomness. Driven by `core/replica/replica.py`. Nothing here goes into
-the log, and nothing that is found changes what a server does: it is told to operators.
+the log, and a difference is only reported to operators. The exception is a new version of a custom
+machine, which `version_check.py` compares with the older one.
 
 Log time is divided into ROUNDS. Behind the first batch of a round, which is the same batch for all,
 each member takes the digests of a WINDOW of resources, in the order of their ids, and sends them to
@@ -22,7 +23,9 @@ from typing import ClassVar
 import attrs
 
 from folkmoot.core.diagnostics.trace import TraceEvent
+from folkmoot.core.protocol.levels import Levels
 from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.maintenance.version_check import VersionCheck
 from folkmoot.core.replica.member_frames import DIGEST_BYTES, DIGESTS_MAX, Digests, encode_digests
 from folkmoot.core.replica.ports import Post
 from folkmoot.core.state.resource import Resource
@@ -72,7 +75,8 @@ class StateComparison:
     def __init__(self, local: LocalMember, post: Post) -> None:
         self._local = local
         self._post = post
-        self.due_at = _next(self._local.multiplexer.time, ROUND_MS)
+        self.versions = VersionCheck(local, post)
+        self.due_at = self._round_at = _next(self._local.multiplexer.time, ROUND_MS)
         """The log time from which on `take` is to be called behind a batch."""
         self._own: dict[int, Digests] = {}
         """Of the last rounds, by entry."""
@@ -94,17 +98,38 @@ class StateComparison:
         resources, found = self._local.multiplexer.directory.resources, self.differing()
         return {"differing": len(found), "differing_resources": _named(resources, found)}
 
+    def peer_up(self, node_id: NodeId, versions: Levels) -> None:
+        """Note the machine versions of a member that has connected."""
+        self.versions.peer_up(node_id, versions, self.differing())
+
+    def heard_older(self, sender: NodeId, index: int, theirs: Digests) -> None:
+        """Take the digests of a member with an older machine. Raises ConfigError."""
+        self.versions.heard(sender, index, theirs)
+        self._schedule()
+
     def take(self) -> None:
+        """Do what is due after the last batch. Raises ConfigError: see `VersionCheck`."""
+        self.versions.applied()
+        if self._local.multiplexer.time >= self._round_at:
+            self._take_round()
+        self._schedule()
+
+    def _schedule(self) -> None:
+        self.due_at = 0 if self.versions.is_pending else self._round_at
+
+    def _take_round(self) -> None:
         """Take and send the digests of the round that the last batch has begun."""
         state, members = self._local.multiplexer, self._local.raft.configuration.members
-        self.due_at = _next(state.time, ROUND_MS)
+        self._round_at = _next(state.time, ROUND_MS)
         others = sorted(members.keys() - {self._local.node_id})
         if not others or self._local.raft.log_time - state.time > ROUNDS_KEPT * ROUND_MS:
             return  # an old log is applied as fast as can be
         self._differing = {i: {*ids} for i, ids in self.differing().items()}
         self._resting = {i: until for i, until in self._resting.items() if until > state.time}
         self._heard = {i: one for i, one in self._heard.items() if i in members}
-        digests = self._own[state.index] = self._digests()
+        window = _window(state.directory.resources, state.time // ROUND_MS)
+        self.versions.take_round(window, self._differing)
+        digests = self._own[state.index] = self._digests(window)
         if len(self._own) > ROUNDS_KEPT:
             del self._own[next(iter(self._own))]
         frame = encode_digests(state.index, digests)
@@ -121,9 +146,8 @@ class StateComparison:
         elif sender in self._local.raft.configuration.members:
             self._heard[sender] = index, theirs
 
-    def _digests(self) -> Digests:
+    def _digests(self, window: list[Resource]) -> Digests:
         state, clock = self._local.multiplexer, self._local.clock
-        window = _window(state.directory.resources, state.time // ROUND_MS)
         found = {resource.id: UNREAD for resource in window}
         began = now = clock()
         for resource in window:
