@@ -1,174 +1,281 @@
-"""Many clients at little cost: the client's own decisions, on plain sockets, without an event loop.
+"""Thousands of clients in one thread: the real session core on plain sockets (Linux only).
 
-What a real client decides (where to connect, how long to wait, when to give up) is in
-`core/session/session.py`, which is pure. This drives hundreds of those, each with its own
-connections, from one thread. Nothing runs but in `until`.
+`core/session/session.py` makes every decision of a real client: when to send a keep-alive, which
+server to try, and when a session is lost. This module replaces only the tasks and the event loop
+around it. The clients run only inside `Herd.until`.
 """
 
 from __future__ import annotations
 
-import contextlib
-import errno
+import gc
 import heapq
 import itertools
+import math
 import os
 import random
-import selectors
+import select
 import socket
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 
-import attrs
-
+from folkmoot.core.client.resource import OVERLOAD_SHARE
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.session.effects import StateChange
+from folkmoot.core.session.pipeline import Command
+from folkmoot.core.session.resources import Target
 from folkmoot.core.session.session import SessionClient
 from folkmoot.core.types import ConnectionState
+from folkmoot.transport.address import parse_address
+from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.frame import FrameReader
+from folkmoot.transport.tls import Tls
 
-LOOK_S = 0.05
+CHECK_S = 0.05
+"""How often `Herd.until` evaluates its condition."""
+BATCH_MAX = 256
+"""Timers and sockets take turns in batches of this size, so that neither starves the other."""
 
 
-@attrs.define(eq=False)
+class Call(Command):
+    """A command that reports its outcome once: "answered", or whether it may have been applied."""
+
+    __slots__ = ("on_done",)
+
+    def __init__(self, target: Target, encoded: Command, on_done: Callable[[str], None]) -> None:
+        super().__init__(target, "", ())
+        self.body, self.parts, self.surplus = encoded.body, encoded.parts, encoded.surplus
+        self.on_done: Callable[[str], None] | None = on_done
+
+    def finished(self) -> None:
+        self.report("answered" if self.error is None else self.error.applied)
+
+    def report(self, outcome: str) -> None:
+        if self.on_done is not None:
+            on_done, self.on_done = self.on_done, None
+            on_done(outcome)
+
+
+class Client:
+    """One session, with its own connections."""
+
+    def __init__(self, herd: Herd, core: SessionClient) -> None:
+        self.core = core
+        self.connections: dict[int, Connection] = {}
+        self._herd = herd
+        self._timer_at = math.inf
+        self._is_served = False
+
+    def issue(self, call: Call, timeout_s: float | None = None) -> None:
+        """Send a command. A timeout follows the rules of `Call` in `core/client/resource.py`."""
+        now = time.monotonic()
+        self.core.issue(call)
+        if timeout_s is not None:
+            self._herd.call_at(now + timeout_s, lambda: self._time_out(call))
+            if self.core.pipeline.is_overloaded:
+                self._herd.call_at(now + OVERLOAD_SHARE * timeout_s, lambda: self._shed(call))
+        self.turn(now)
+
+    def _time_out(self, call: Call) -> None:
+        if call.on_done is None:
+            return
+        if self.core.pipeline.withdraw(call):
+            call.report("no")
+        else:
+            self.core.cancel(call)
+            self.turn(time.monotonic())
+            call.report("maybe")
+
+    def _shed(self, call: Call) -> None:
+        if self.core.pipeline.is_overloaded and self.core.pipeline.withdraw(call):
+            call.report("no")
+
+    def turn(self, now: float) -> None:
+        """Advance the core's timers, and perform its effects."""
+        core, herd, connections = self.core, self._herd, self.connections
+        core.tick(now)
+        effects = core.effects(now)
+        output: dict[int, bytes] = {}
+        for number, data in effects.send:
+            output[number] = output.get(number, b"") + data
+        for number, data in output.items():
+            if number in connections:
+                connections[number].send(data)
+        for number, _ in effects.disconnect:
+            if number in connections:
+                connections[number].close()
+        for number, address in effects.connect:
+            connections[number] = Connection(herd, self, number, address)
+        for notice in effects.notices:
+            if isinstance(notice, StateChange):
+                self._record(notice)
+        if core.due_at < self._timer_at:
+            self._timer_at = at = core.due_at
+            herd.call_at(at, lambda: self._on_timer(at))
+        for operation in effects.answers:
+            operation.finished()
+
+    def _on_timer(self, at: float) -> None:
+        if at == self._timer_at:
+            self._timer_at = math.inf
+            self.turn(time.monotonic())
+
+    def _record(self, change: StateChange) -> None:
+        is_served = change.state is ConnectionState.CONNECTED
+        self._herd.connected += is_served - self._is_served
+        self._is_served = is_served
+        if change.state is ConnectionState.EXPIRED:
+            self._herd.lost[change.cause] += 1
+
+
 class Connection:
     """One socket of one client."""
 
-    client: OneOfMany
-    number: int
-    sock: socket.socket
-    reader: FrameReader = attrs.field(factory=lambda: FrameReader(1 << 20))
-    is_up: bool = False
+    def __init__(self, herd: Herd, client: Client, number: int, address: str) -> None:
+        self._herd, self._client, self._number = herd, client, number
+        self._reader = FrameReader(1 << 24)
+        self._tls: Tls | None = None
+        self._unsent = b""
+        self._is_connected = False
+        self._socket = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._socket.connect_ex(parse_address(address))  # epoll reports a failure
+        herd.poll.register(self._socket, select.EPOLLIN | select.EPOLLOUT)
+        herd.sockets[self._socket.fileno()] = self
+        herd.attempts += 1
 
+    def send(self, data: bytes) -> None:
+        self._write(data if self._tls is None else self._tls.encrypt(data))
 
-class OneOfMany:
-    """One client of the herd."""
+    def close(self) -> None:
+        del self._client.connections[self._number], self._herd.sockets[self._socket.fileno()]
+        self._socket.close()
 
-    def __init__(self, herd: Herd, addresses: Sequence[str], config: ClientConfig) -> None:
-        self.core = SessionClient(
-            addresses, config, herd.rng, lambda: os.urandom(16), "one of many"
-        )
-        self.connections: dict[int, Connection] = {}
-        self.changes: list[StateChange] = []
-        self.due_at = float("inf")
-        self._herd = herd
-        self.core.start()
+    def on_events(self, events: int) -> None:
+        now = time.monotonic()
+        if events != select.EPOLLOUT:
+            self._receive(now)
+        else:
+            self._herd.poll.modify(self._socket, select.EPOLLIN)
+            unsent, self._unsent = self._unsent, b""
+            self._write(unsent)
+            if not self._is_connected:
+                self._begin(now)
+        self._client.turn(now)
 
-    def turn(self, now: float) -> None:
-        """Do what is due, and what follows from what has come."""
-        self.core.tick(now)
-        effects = self.core.effects(now)
-        for number, data in effects.send:
-            connection = self.connections.get(number)
-            if connection is not None and connection.is_up:
-                self._herd.send(connection, data)
-        for number, _ in effects.disconnect:
-            self._herd.drop(self.connections.pop(number, None))
-        for number, address in effects.connect:
-            self.connections[number] = self._herd.connect(self, number, address)
-        self.changes += [one for one in effects.notices if isinstance(one, StateChange)]
-        self._herd.remind(self)
+    def _begin(self, now: float) -> None:
+        self._is_connected = True
+        if self._herd.credentials is None:
+            self._client.core.connected(self._number, now)
+        else:
+            self._tls = Tls(self._herd.credentials, accepts=False)
+            self._write(self._tls.shake(b""))
+
+    def _write(self, data: bytes) -> None:
+        if self._unsent or not data:
+            self._unsent += data
+            return
+        sent = 0
+        with suppress(OSError):  # the buffer is full, or epoll will report the error
+            sent = self._socket.send(data)
+        if sent < len(data):
+            self._unsent = data[sent:]
+            self._herd.poll.modify(self._socket, select.EPOLLIN | select.EPOLLOUT)
+
+    def _receive(self, now: float) -> None:
+        core, tls = self._client.core, self._tls
+        try:
+            data = self._socket.recv(1 << 16)
+        except BlockingIOError:
+            return
+        except OSError:
+            data = b""
+        if not data or (tls is not None and tls.failure):
+            self.close()
+            core.disconnected(self._number, "closed", now)
+        elif tls is not None and tls.proof is None:
+            self._write(tls.shake(data))
+            if tls.proof is not None:
+                core.connected(self._number, now)
+        else:
+            if core.session.owns:
+                self._herd.silence_s = max(self._herd.silence_s, now - core.signs.alive_at)
+            frames = self._reader.feed(data if tls is None else tls.decrypt(data))
+            core.received(self._number, frames, now)
 
 
 class Herd:
-    """Clients that hold a session each."""
+    """Clients that share a thread and nothing else."""
 
-    def __init__(self, addresses: Sequence[str], count: int, config: ClientConfig) -> None:
-        self.rng = random.Random(1)
-        self._selector = selectors.DefaultSelector()
-        self._due: list[tuple[float, int, OneOfMany]] = []
+    def __init__(self, addresses: Sequence[str], config: ClientConfig) -> None:
+        self.clients: list[Client] = []
+        self.connected = 0
+        """How many clients are in the state CONNECTED."""
+        self.lost = Counter[str]()
+        """Lost sessions, by cause."""
+        self.attempts = 0
+        """Connection attempts."""
+        self.silence_s = 0.0
+        """The greatest age that a session's last acknowledged keep-alive has reached."""
+        self.credentials = Credentials(config.tls.directory) if config.tls.directory else None
+        self.poll = select.epoll()
+        self.sockets: dict[int, Connection] = {}
+        self._addresses, self._config = addresses, config
+        self._random = random.Random()
+        self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._numbers = itertools.count()
-        self.clients = [OneOfMany(self, addresses, config) for _ in range(count)]
 
     def __enter__(self) -> Herd:
-        for client in self.clients:
-            client.turn(time.monotonic())
+        gc.disable()  # a collection would pause all clients at once, unlike separate workers
         return self
 
     def __exit__(self, *_: object) -> None:
-        for client in self.clients:
-            for connection in client.connections.values():
-                self.drop(connection)
-        self._selector.close()
+        for connection in list(self.sockets.values()):
+            connection.close()
+        self.poll.close()
+        gc.enable()
 
-    @property
-    def connected(self) -> int:
-        """How many have a session that is served."""
-        return sum(one.core.state is ConnectionState.CONNECTED for one in self.clients)
-
-    @property
-    def lost(self) -> list[str]:
-        """Why sessions were lost."""
-        changes = itertools.chain.from_iterable(one.changes for one in self.clients)
-        return [one.cause for one in changes if one.state is ConnectionState.EXPIRED]
-
-    def until(self, condition: Callable[[], bool], timeout_s: float) -> None:
-        """Let the clients live until then."""
-        look_at, end = 0.0, time.monotonic() + timeout_s
-        while (now := time.monotonic()) < end:
-            if now >= look_at:
-                if condition():
-                    return
-                look_at = now + LOOK_S
-            while self._due and self._due[0][0] <= now:
-                at, _, client = heapq.heappop(self._due)
-                if at == client.due_at:
-                    client.turn(now)
-            for key, _ in self._selector.select(LOOK_S / 5):
-                self._take(key.data)
-        raise TimeoutError(f"{self.connected} of {len(self.clients)} are connected")
-
-    # what the clients ask for
-
-    def connect(self, client: OneOfMany, number: int, address: str) -> Connection:
-        """Begin to connect."""
-        host, port = address.rsplit(":", 1)
-        connection = Connection(client, number, socket.socket())
-        connection.sock.setblocking(False)
-        error = connection.sock.connect_ex((host, int(port)))
-        assert error in (0, errno.EINPROGRESS), os.strerror(error)
-        events = selectors.EVENT_READ | selectors.EVENT_WRITE
-        self._selector.register(connection.sock, events, connection)
-        return connection
-
-    def send(self, connection: Connection, data: bytes) -> None:
-        """Send a few bytes, for which there is always room; a lost connection is told of later."""
-        with contextlib.suppress(ConnectionError):
-            connection.sock.send(data)
-
-    def drop(self, connection: Connection | None) -> None:
-        """Close."""
-        if connection is not None and connection.sock.fileno() >= 0:
-            self._selector.unregister(connection.sock)
-            connection.sock.close()
-
-    def remind(self, client: OneOfMany) -> None:
-        """Give a client its next turn when it wants one."""
-        client.due_at = client.core.due_at
-        heapq.heappush(self._due, (client.due_at, next(self._numbers), client))
-
-    # what the network brings
-
-    def _take(self, connection: Connection) -> None:
-        client, number, sock, now = (
-            connection.client,
-            connection.number,
-            connection.sock,
-            time.monotonic(),
+    def add(self) -> Client:
+        """Start a client."""
+        core = SessionClient(
+            self._addresses, self._config, self._random, lambda: os.urandom(16), "herd"
         )
-        if client.connections.get(number) is not connection:
-            return  # given up a moment ago
-        if not connection.is_up and not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-            connection.is_up = True
-            self._selector.modify(sock, selectors.EVENT_READ, connection)
-            client.core.connected(number, now)
-        else:
-            try:
-                data = sock.recv(1 << 16)
-            except OSError:
-                data = b""
-            if data:
-                client.core.received(number, connection.reader.feed(data), now)
-            else:
-                self.drop(client.connections.pop(number))
-                client.core.disconnected(number, "closed", now)
-        client.turn(now)
+        self.clients.append(client := Client(self, core))
+        core.start()
+        client.turn(time.monotonic())
+        return client
+
+    def servers(self) -> Counter[str]:
+        """Count the clients by the address that they use or are trying."""
+        return Counter(client.core.connector.address for client in self.clients)
+
+    def call_at(self, at: float, function: Callable[[], None]) -> None:
+        heapq.heappush(self._timers, (at, next(self._numbers), function))
+
+    def run(self, seconds: float) -> None:
+        end = time.monotonic() + seconds
+        self.until(lambda: time.monotonic() >= end)
+
+    def until(self, condition: Callable[[], object], timeout_s: float = math.inf) -> None:
+        """Run the clients until the condition holds. Raises TimeoutError."""
+        end = time.monotonic() + timeout_s
+        while not condition():
+            now = time.monotonic()
+            if now >= end:
+                raise TimeoutError(f"{self.connected} of {len(self.clients)} clients are connected")
+            self._run_until(now + CHECK_S)
+
+    def _run_until(self, end: float) -> None:
+        timers = self._timers
+        while (now := time.monotonic()) < end:
+            wait_s = max(min(timers[0][0] if timers else end, end) - now, 0.0)
+            # Look them all up first: a new socket may reuse the descriptor of a closed one.
+            ready = [(fd, self.sockets[fd], mask) for fd, mask in self.poll.poll(wait_s, BATCH_MAX)]
+            for descriptor, connection, mask in ready:
+                if self.sockets.get(descriptor) is connection:
+                    connection.on_events(mask)
+            for _ in range(BATCH_MAX):
+                if not timers or timers[0][0] > now:
+                    break
+                heapq.heappop(timers)[2]()

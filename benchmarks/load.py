@@ -7,37 +7,33 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import gc
 import os
 import signal
 import socket
 import subprocess
 import sys
 import time
-from collections import Counter
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager, suppress
 from statistics import median
 from typing import Any, NamedTuple
-from unittest import mock
 
 import psutil
 
 import folkmoot
+from benchmarks.fleet_client import hold_locks
 from benchmarks.herd import Herd
+from benchmarks.herd_writers import Writers
 from benchmarks.processes import rss_mib
-from benchmarks.vitals import ClientVitals, server_figures
-from benchmarks.workloads import VALUE, drive
+from benchmarks.vitals import ClientVitals, HerdVitals, server_figures
+from benchmarks.workloads import VALUE
 from folkmoot.api.url import addresses_of
 from folkmoot.cli.common.members import ask, look
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
-from folkmoot.core.protocol.client_frames import weigh_operation
-from folkmoot.core.server.garbage_collector import collect_rarely
+from folkmoot.core.config import ClientConfig, TlsConfig
 from folkmoot.transport.descriptors import raise_limit
 
 MEMORY_MIB_MAX = 256
-CATCH_UP_MAX = 200
-"""Overdue writes to start per loop iteration. Without a limit, each delay causes a longer one."""
 BUSY_LOOP = """
 import os, sys
 while os.getppid() == int(sys.argv[1]):
@@ -71,7 +67,7 @@ class Bench:
         self.clients: list[folkmoot.Cluster] = []
         self.memory_mib = 0.0
         self._tasks, self._finished = asyncio.TaskGroup(), asyncio.Event()
-        self.vitals = ClientVitals(self.clients)
+        self.vitals: ClientVitals | HerdVitals = ClientVitals(self.clients)
         stack.enter_context(self.vitals.recording())
 
     async def start(self) -> None:
@@ -84,14 +80,6 @@ class Bench:
             opened.set_result(client)
             await self._finished.wait()
 
-    def begin_measuring(self) -> None:
-        # A full collection of hundreds of clients would pause them all for up to a second.
-        gc.freeze()
-        self.stack.callback(gc.unfreeze)
-        self.stack.callback(gc.set_threshold, *gc.get_threshold())
-        collect_rarely()
-        self.vitals.reset()
-
     def scaled(self, count: int) -> int:
         return max(1, round(count * self.scale))
 
@@ -102,6 +90,13 @@ class Bench:
         self.clients.append(await opened)
         await self.clients[-1].wait_ready(timeout=30)
         return self.clients[-1].map("data")
+
+    def herd(self) -> Herd:
+        """Return light clients, which replace those of `map` in the figures."""
+        tls = TlsConfig(directory=str(self.cluster.certificate or ""))
+        herd = self.stack.enter_context(Herd(self.cluster.addresses, ClientConfig(tls=tls)))
+        self.vitals = HerdVitals(herd)
+        return herd
 
     async def term(self) -> int:
         view = await look(addresses_of(self.cluster.url), timeout_s=5)
@@ -120,81 +115,30 @@ class Bench:
         clients, servers = self.vitals.figures(), server_figures(await self.server_metrics())
         return [
             Figure("elections", await self.term() - first_term, elections_max),
-            Figure("sessions lost", sum(one.stats().sessions_lost for one in self.clients), 0),
+            Figure("sessions lost", self.vitals.sessions_lost(), 0),
             Figure("most memory of a server, MiB", self.memory_mib, MEMORY_MIB_MAX),
             *(Figure(f"clients: {name}", value) for name, value in clients.items()),
             *(Figure(f"servers: {name}", value) for name, value in servers.items()),
         ]
 
 
-async def offer(
-    write: Callable[[int], Coroutine[Any, Any, None]], rate: float, seconds: float
-) -> None:
-    """Begin writes at a fixed rate, however slowly they are answered."""
-    began = time.monotonic()
-    async with asyncio.TaskGroup() as tasks:
-        for number in range(round(rate * seconds)):
-            if (early_s := began + number / rate - time.monotonic()) > 0:
-                await asyncio.sleep(early_s)
-            elif number % CATCH_UP_MAX == 0:
-                await asyncio.sleep(0)
-            tasks.create_task(write(number))
-
-
-@contextmanager
-def encoded_once(name: str, *args: object) -> Iterator[None]:
-    """Reuse one encoding for every call of an operation.
-
-    Encoding twice the cluster's capacity can saturate this process, which delays the keep-alives
-    of all its clients. Real clients have a process each.
-    """
-    encoded = weigh_operation(name, args)
-
-    def weigh(operation: str, *rest: Any) -> tuple[bytes, int]:
-        return encoded if operation == name else weigh_operation(operation, *rest)
-
-    with mock.patch("folkmoot.core.session.pipeline.weigh_operation", weigh):
-        yield
-
-
 async def overload(bench: Bench, clients: int = 8) -> list[Figure]:
     """Twice the capacity for a minute, then half of it"""
-    # Many keys in each write, or the client would be at its limit before the servers are.
-    values = {f"k{number}": b"v" * 20 for number in range(200)}
-    bench.stack.enter_context(encoded_once("set_many", values))
-    maps = [await bench.map() for _ in range(clients)]
-    handles = [one._resource for one in maps]
-    term, seconds, outcomes = await bench.term(), bench.scaled(60), Counter[str]()
-    last_slow = 0.0
-
-    async def write(number: int, _: int = 0) -> None:
-        nonlocal last_slow
-        began = time.monotonic()
-        outcomes["offered"] += 1
-        try:
-            await handles[number % len(handles)].command("set_many", values, timeout=10)
-            outcomes["answered"] += 1
-        except folkmoot.FolkmootError as error:
-            outcomes[error.applied] += 1
-        if time.monotonic() - began > 0.5:
-            last_slow = max(last_slow, began)
-        if number % 500 == 0:
-            bench.note_memory()
-
-    capacity = len(await drive(write, 64, bench.scaled(8))) / bench.scaled(8)
-    outcomes.clear()
-    bench.begin_measuring()
-    flood = asyncio.create_task(offer(write, 2 * capacity, seconds))
-    await asyncio.sleep(seconds)
-    relieved, during = time.monotonic(), outcomes.copy()
-    await asyncio.gather(flood, offer(write, capacity / 2, bench.scaled(25)))
+    herd, term, seconds = bench.herd(), await bench.term(), bench.scaled(60)
+    writers = Writers(herd, clients)
+    capacity = writers.capacity(bench.scaled(8))
+    bench.vitals.reset()
+    writers.offer(2 * capacity, seconds, bench.note_memory)
+    relieved, during = time.monotonic(), writers.outcomes.copy()
+    writers.offer(capacity / 2, bench.scaled(25), bench.note_memory)
+    writers.finish()
     return [
         Figure("capacity, writes of 200 keys a second", capacity),
         Figure("offered under overload, a second", during["offered"] / seconds),
         Figure("answered in time under overload, a second", during["answered"] / seconds),
         Figure("refused or not sent, a second", during["no"] / seconds),
         Figure("of unknown outcome, a second", during["maybe"] / seconds),
-        Figure("seconds until no write takes over 0.5 s", max(0, last_slow - relieved), 10),
+        Figure("seconds until no write takes over 0.5 s", max(0, writers.last_slow - relieved), 10),
         *await bench.health(term),
     ]
 
@@ -204,40 +148,22 @@ async def crowd(bench: Bench) -> list[Figure]:
     return await overload(bench, 500)
 
 
-async def herd(bench: Bench) -> list[Figure]:
-    """The leader of 2,000 clients is killed"""
-    addresses, count = addresses_of(bench.cluster.url), bench.scaled(2000)
-    with Herd(addresses, count, folkmoot.ClientConfig()) as many:
-        many.until(lambda: many.connected == count, 60)
-        settled = time.monotonic() + bench.scaled(5)
-        many.until(lambda: time.monotonic() > settled, 60)
-        leader, lost_before = await bench.cluster.wait_ready(30), len(many.lost)
-        bench.cluster.server(leader).kill()
-        killed, dead = time.monotonic(), addresses[leader - 1]
-        many.until(lambda: all(one.core.connector.address != dead for one in many.clients), 60)
-        many.until(lambda: many.connected == count, 60)
-        return [
-            Figure("seconds until all are served again", time.monotonic() - killed, 30),
-            Figure("sessions lost", len(many.lost) - lost_before),
-        ]
-
-
 async def tls_herd(bench: Bench) -> list[Figure]:
-    """The leader of 600 TLS clients is killed"""
-    maps = [await bench.map() for _ in range(bench.scaled(600))]
-    await asyncio.sleep(bench.scaled(20))  # clients move to the leader, and open standbys
+    """The leaders of 600 new TLS clients are killed, twice in a row"""
     leader, term = await bench.cluster.wait_ready(30), await bench.term()
-    dead = bench.cluster.addresses[leader - 1]
-    affected = sum(one.stats().server == dead for one in bench.clients)
-    bench.begin_measuring()
-    bench.cluster.server(leader).kill()
-    killed = time.monotonic()
-    async with asyncio.timeout(60):
-        await asyncio.gather(*(one.get("key") for one in maps))
-    served_s = time.monotonic() - killed
-    await asyncio.sleep(2 * folkmoot.ClientConfig().session_timeout_s)  # late expiries count too
+    herd, count, served_s = bench.herd(), bench.scaled(600), 0.0
+    hold_locks(herd, count)
+    bench.vitals.reset()
+    for _ in range(2):
+        server = bench.cluster.server(leader)
+        server.kill()
+        killed, dead = time.monotonic(), server.member.client_address
+        herd.until(lambda: dead not in herd.servers() and herd.connected == count, 60)  # noqa: B023
+        served_s = max(served_s, time.monotonic() - killed)
+        server.start()
+        herd.run(ClientConfig().session_timeout_s)  # late expiries count too
+        leader = await bench.cluster.wait_ready(30)
     return [
-        Figure("clients connected to the leader", affected),
         Figure("seconds until all are served again", served_s, 30),
         *await bench.health(term, elections_max=None),
     ]
@@ -329,7 +255,7 @@ async def reconnects(bench: Bench) -> list[Figure]:
 
 
 TRIALS: dict[str, Callable[[Bench], Coroutine[Any, Any, list[Figure]]]] = {
-    one.__name__: one for one in (overload, crowd, herd, tls_herd, stalled_watcher, reconnects)
+    one.__name__: one for one in (overload, crowd, tls_herd, stalled_watcher, reconnects)
 }
 
 

@@ -15,7 +15,8 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -79,6 +80,10 @@ class System:
     def connections_client(self, leader: int) -> list[str]:
         raise NotImplementedError
 
+    def fleet_client(self) -> list[str]:
+        """The start of the command that runs idle workers (see fleet_client.py)."""
+        raise NotImplementedError
+
     def cpu_by_role(self, leader: int) -> dict[str, float]:
         """CPU seconds used so far by the leader and by the average follower."""
         used = {number: cpu_s(child.pid) for number, child in self.processes.children.items()}
@@ -106,8 +111,9 @@ def wait_for(question: Callable[[], Any], what: str, timeout_s: float = 60.0) ->
 class Folkmoot(System):
     name = "folkmoot"
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *options: str) -> None:
         super().__init__(directory)
+        self._options = options
         self.version = folkmoot.__version__
         self.settings = "defaults: fsync on, election timeout 0.5 s"
 
@@ -119,7 +125,7 @@ class Folkmoot(System):
         data = self.directory / "data" / str(number)
         return [
             sys.executable, "-m", "folkmoot", "server",
-            "--node-id", str(number + 1), "--data-dir", str(data), *members,
+            "--node-id", str(number + 1), "--data-dir", str(data), *members, *self._options,
         ]  # fmt: skip
 
     def address(self, prefer_leader: bool = True) -> str:
@@ -145,6 +151,10 @@ class Folkmoot(System):
 
     def connections_client(self, leader: int) -> list[str]:
         return [sys.executable, "-m", "benchmarks.connections", self.server_address(leader)]
+
+    def fleet_client(self) -> list[str]:
+        addresses = self.address().removeprefix("folkmoot://")
+        return [sys.executable, "-m", "benchmarks.fleet_client", addresses]
 
 
 class FolkmootSingle(System):
@@ -209,23 +219,16 @@ class Etcd(System):
         ]  # fmt: skip
 
     def leader(self) -> int:
-        async def ask() -> int | None:
-            import aetcd
-
+        def ask() -> int | None:
             for number in self.processes.children:
-                client = aetcd.Client(host=HOST, port=self.ports[2 * number])
-                await client.connect()
-                try:
-                    status = await asyncio.wait_for(client.status(), 1.0)
-                    if status.leader is not None and str(self.ports[2 * number + 1]) in str(
-                        status.leader.peer_urls
-                    ):
-                        return number
-                finally:
-                    await client.close()
+                with closing(HTTPConnection(self.server_address(number), timeout=5)) as connection:
+                    connection.request("POST", "/v3/maintenance/status", b"{}")
+                    status = json.load(connection.getresponse())
+                if status.get("leader") == status["header"]["member_id"]:
+                    return number
             return None
 
-        return int(wait_for(lambda: asyncio.run(ask()), "the leader of etcd"))
+        return int(wait_for(ask, "the leader of etcd"))
 
     def address(self, prefer_leader: bool = True) -> str:
         number = self.leader() if prefer_leader else min(self.processes.children)
@@ -254,6 +257,9 @@ class Etcd(System):
 
     def connections_client(self, leader: int) -> list[str]:
         return [str(self.directory / "client"), self.server_address(leader)]
+
+    def fleet_client(self) -> list[str]:
+        return [str(self.directory / "client"), ",".join(map(self.server_address, range(NODES)))]
 
 
 class ZooKeeper(System):

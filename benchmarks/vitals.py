@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import folkmoot
+from benchmarks.herd import Herd
 from folkmoot.core.diagnostics import loggers
 
 SAMPLE_S = 0.1
@@ -50,16 +51,17 @@ class ClientVitals(logging.Handler):
             sampler.cancel()
 
     def figures(self) -> dict[str, float]:
-        (ran_s, waited_s), first = _scheduler_times(), self._first_times
         return {
-            "seconds on a CPU": ran_s - first[0],
-            "seconds waiting for a CPU": waited_s - first[1],
+            **_times_since(self._first_times),
             "connection attempts": self._attempts() - self._first_attempts,
             "longest loop delay, ms": 1000 * self._delay_s,
             "longest garbage collection, ms": 1000 * self._collection_s,
             "oldest acknowledged keep-alive, ms": 1000 * self._silence_s,
             **dict(self._changes.most_common()),
         }
+
+    def sessions_lost(self) -> int:
+        return sum(one.stats().sessions_lost for one in self._clients)
 
     def emit(self, record: logging.LogRecord) -> None:
         fields = vars(record)
@@ -85,6 +87,34 @@ class ClientVitals(logging.Handler):
             cores = (one.client.core for one in self._clients)
             oldest = min((one.signs.alive_at for one in cores if one.session.owns), default=now)
             self._silence_s = max(self._silence_s, now - oldest)
+
+
+class HerdVitals:
+    """The same for a herd, which has neither an event loop nor garbage collections."""
+
+    def __init__(self, herd: Herd) -> None:
+        self._herd = herd
+        self.reset()
+
+    def reset(self) -> None:
+        self._first_times = _scheduler_times()
+        self._herd.attempts, self._herd.silence_s = 0, 0.0
+
+    def figures(self) -> dict[str, float]:
+        return {
+            **_times_since(self._first_times),
+            "connection attempts": self._herd.attempts,
+            "oldest acknowledged keep-alive, ms": 1000 * self._herd.silence_s,
+            **{f"expired ({cause})": count for cause, count in self._herd.lost.items()},
+        }
+
+    def sessions_lost(self) -> int:
+        return self._herd.lost.total()
+
+
+def _times_since(first: tuple[float, float]) -> dict[str, float]:
+    ran_s, waited_s = _scheduler_times()
+    return {"seconds on a CPU": ran_s - first[0], "seconds waiting for a CPU": waited_s - first[1]}
 
 
 def _scheduler_times() -> tuple[float, float]:

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"log"
 	"os"
-	"strconv"
 	"strings"
 	"time"
 
@@ -81,12 +80,14 @@ func run(workers []worker, operation string, duration time.Duration) (all []floa
 }
 
 func main() {
+	if len(os.Args) == 6 && os.Args[2] == "hold" {
+		holdLocks(os.Args[1], integer(os.Args[3]), integer(os.Args[4]), integer(os.Args[5]))
+		return
+	}
 	if len(os.Args) != 4 {
 		log.Fatal("usage: etcd_client ADDRESS write|read|lock CONNECTIONS")
 	}
-	count, err := strconv.Atoi(os.Args[3])
-	check(err)
-	workers := make([]worker, count)
+	workers := make([]worker, integer(os.Args[3]))
 	for number := range workers {
 		workers[number] = connect(os.Args[1], number)
 	}

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from benchmarks.fleet_client import hold_locks
 from benchmarks.herd import Herd
 from folkmoot.cli.local.processes import local_cluster
 from folkmoot.core.config import ClientConfig
@@ -28,15 +29,13 @@ async def test_no_client_loses_its_session_when_the_leader_is_killed() -> None:
         cluster.start()
         await cluster.wait_ready(20)
         addresses = cluster.url.removeprefix("folkmoot://").split(",")
-        with Herd(addresses, CLIENTS, ClientConfig(session_timeout_s=TIMEOUT_S)) as herd:
-            herd.until(lambda: herd.connected == CLIENTS, 10)
-            # Their signs of life spread, so that some are about to be due.
-            settled_at = time.monotonic() + TIMEOUT_S / 3
-            herd.until(lambda: time.monotonic() >= settled_at, 10)
+        with Herd(addresses, ClientConfig(session_timeout_s=TIMEOUT_S)) as herd:
+            hold_locks(herd, CLIENTS)
+            herd.run(TIMEOUT_S / 3)  # some keep-alives are now about to be due
             leader = await cluster.wait_ready(20)
             cluster.server(leader).kill()
             dead = addresses[leader - 1]
-            herd.until(lambda: all(one.core.connector.address != dead for one in herd.clients), 5)
+            herd.until(lambda: dead not in herd.servers(), 5)
             herd.until(lambda: herd.connected == CLIENTS, 2 * TIMEOUT_S)
-            assert herd.lost == []
+            assert herd.lost == {}
         await cluster.stop()
