@@ -26,6 +26,13 @@ term stays silent for one minimum election timeout (bug C7):
 Time runs from the disk, not from the decision: while a term or vote is not yet durable the timer
 stands still, and it is drawn anew when it is (bug A12: a 200 ms fsync under a 150 ms timeout).
 
+Random timers alone split the vote whenever two fire within one message delay, which is common
+between regions. Pre-votes therefore also choose the candidate (`give_way`):
+
+    1. A and B time out together, with equal logs, and their pre-vote requests cross
+    2. both grant, but B, which has the higher ID, also withdraws and restarts its timer
+    3. A's grant follows its request on the same link, so B ignores it and only A raises its term
+
 Source: §3.4, §3.6.1, §3.8, §4.2.3, §9.6; §3.10 for transfers.
 """
 
@@ -54,7 +61,15 @@ class Elections:
     - At most one candidate per term gets this server's vote (§3.4).
     """
 
-    __slots__ = ("_asked", "_deadline", "_heard_leader", "_silent_until", "_state", "_votes")
+    __slots__ = (
+        "_asked",
+        "_deadline",
+        "_gave_way_in",
+        "_heard_leader",
+        "_silent_until",
+        "_state",
+        "_votes",
+    )
 
     def __init__(self, state: State) -> None:
         self._state = state
@@ -62,6 +77,8 @@ class Elections:
         self._asked = (0, False)
         """(term, pre) of the last election that this server asked for votes in."""
         self._heard_leader = -math.inf
+        self._gave_way_in: tuple[int, float] | None = None
+        """The term and the last leader contact when this server last gave way."""
         self.begin()
 
     # -- the timer -----------------------------------------------------------------------------
@@ -171,8 +188,11 @@ class Elections:
             return "leader is alive"
         return ""
 
-    def consider(self, sender: NodeId, request: VoteRequest) -> None:
-        """Grant or refuse by term, vote and log (§3.4, §3.6.1). The term is already adopted."""
+    def consider(self, sender: NodeId, request: VoteRequest) -> bool:
+        """Grant or refuse by term, vote and log (§3.4, §3.6.1), and return whether it is granted.
+
+        The term is already adopted.
+        """
         state = self._state
         if not state.is_up_to_date(request.last_index, request.last_term):
             reason = "log is behind"
@@ -189,6 +209,23 @@ class Elections:
             state.vote_for(sender)
             self.reset_timer()
         self.answer(sender, request, reason)
+        return not reason
+
+    def give_way(self, sender: NodeId, request: VoteRequest) -> bool:
+        """Return whether to postpone the own campaign for one whose pre-vote was just granted.
+
+        A server gives way only once per term and loss of the leader. Otherwise a sender that can
+        never win, for example because it receives nothing, could postpone all others forever.
+        """
+        state = self._state
+        own_log = (state.log.last_term, state.log.last_index)
+        ranks_lower = sender < state.node_id or (request.last_term, request.last_index) > own_log
+        may_wait = state.role is Role.FOLLOWER or (state.role is Role.PRE_CANDIDATE and ranks_lower)
+        vacancy = (state.term, self._heard_leader)
+        if not may_wait or self._gave_way_in == vacancy:
+            return False
+        self._gave_way_in = vacancy
+        return True
 
     def answer(self, sender: NodeId, request: VoteRequest, reason: str) -> None:
         """Reply; an empty reason grants. The reply waits until the vote is durable."""

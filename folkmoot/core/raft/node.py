@@ -340,7 +340,9 @@ class Raft(RaftQueries):
         # §9.6: a question changes nothing; a request's term is adopted (§3.3).
         if request.term > self.state.term and not request.pre:
             self._become_follower(request.term)
-        self._election.consider(sender, request)
+        is_granted = self._election.consider(sender, request)
+        if is_granted and request.pre and self._election.give_way(sender, request):
+            self._become_follower(self.state.term, self.state.leader)
 
     def _on_vote_reply(self, sender: NodeId, reply: VoteReply) -> None:
         if reply.term > self.state.term:

@@ -207,6 +207,7 @@ def test_bug_a12_equal_seeds_still_elect_someone() -> None:
     for node in network.nodes.values():
         node.raft.state.rng.seed(1)
         node.raft._election.reset_timer()
+    assert len({node.raft.deadline() for node in network.nodes.values()}) == 3
     network.latency = lambda a, b: 0.01
     network.run_until_led(20 * T)
 

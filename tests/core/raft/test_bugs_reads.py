@@ -124,6 +124,7 @@ def test_bug_c7_a_restarted_follower_keeps_the_promise_it_forgot() -> None:
     network.now += 0.005
     network.restart(2)
     network.partition([2, 3])
+    network.time_out(3)
     while network[1].role is Role.LEADER and network[1].lease_valid(network.now):
         assert network.leader == 1
         network.run(0.01)
