@@ -49,6 +49,7 @@ from folkmoot.core.replica.member_frames import (
     INFO,
     SHORTAGE,
     TRANSFER,
+    VERSION_DIGESTS,
     decode_consensus,
     decode_digests,
     decode_forward,
@@ -166,6 +167,7 @@ class Replica:
             self.compacting,
             self.snapshots,
             self.findings,
+            self.comparison.versions,
             self._free_memory,
             self.post,
             self._replace_state,
@@ -332,6 +334,9 @@ class Replica:
             self.member_requests.transfer_requested(now, *decode_transfer(body))
         elif frame_type == DIGESTS:
             self.comparison.heard(sender, *decode_digests(body))
+        elif frame_type == VERSION_DIGESTS:
+            self.comparison.heard_older(sender, *decode_digests(body))
+            self.storage_tasks.hold_compaction()
         elif is_snapshot(frame_type):
             self.snapshots.heard(sender, frame_type, body, now)
         else:
@@ -344,6 +349,7 @@ class Replica:
         `told` is what it says of its machines in WELCOME.
         """
         self.member_types.heard(node_id, told.get("types", {}), told.get("calls"))
+        self.comparison.peer_up(node_id, told.get("types", {}))
         self.router.peer_up(node_id)
         self.reserves.peer_up()
         if self.peer_handshake.members() != self.raft.configuration.members:

@@ -12,6 +12,7 @@ from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.raft import Role
 from folkmoot.core.raft.messages import Append
 from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.maintenance.version_check import VersionCheck
 from folkmoot.core.replica.member_frames import encode_shortage
 from folkmoot.core.replica.ports import Post, StoragePort
 from folkmoot.core.replica.space_monitor import SpaceMonitor
@@ -34,6 +35,7 @@ class StorageMaintenance:
         compacting: CompactionPolicy,
         snapshots: Snapshots,
         findings: Findings,
+        versions: VersionCheck,
         free_memory: Callable[[], int | None],
         post: Post,
         on_installed: Callable[[Multiplexer], None],
@@ -44,6 +46,7 @@ class StorageMaintenance:
         self._compacting = compacting
         self._snapshots = snapshots
         self._findings = findings
+        self._versions = versions
         self._free_memory = free_memory
         self._post = post
         self._on_installed = on_installed
@@ -162,7 +165,7 @@ class StorageMaintenance:
                 self._post(node_id, frame)
 
     def hold_compaction(self) -> None:
-        """Suspend compaction while the members may disagree about a machine fault.
+        """Suspend compaction while the members may disagree about a machine's fault or version.
 
         A hold never lets log accumulate on a low disk: the report that ends it may be behind more
         entries than the disk can store.
@@ -170,12 +173,12 @@ class StorageMaintenance:
         is_disk_low = self._reserves.disk.shortage is not None
         is_urgent = is_disk_low and self._compacting.has_reached_threshold
         is_forbidden = self._findings.forbids_freeze(is_disk_low=is_disk_low)
-        self._compacting.is_held = is_forbidden and not is_urgent
+        self._compacting.is_held = (is_forbidden or self._versions.is_pending) and not is_urgent
 
     def _compact(self, now: float) -> None:
         """Take a step towards the next compaction, and give log up that is not needed."""
         compacting = self._compacting
-        if not self._findings.is_quiet:
+        if compacting.is_held or not self._findings.is_quiet:
             self.hold_compaction()
         if compacting.is_due:
             compacting.look()
