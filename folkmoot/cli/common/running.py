@@ -12,26 +12,19 @@ import asyncio
 import select
 import signal
 import sys
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import ExitStack
+from collections.abc import Awaitable, Callable
 from types import FrameType
 
 import anyio
 from anyio.abc import TaskStatus
 
 from folkmoot.cli.common import blocked_output
-from folkmoot.cli.common.platforms import available_signals
+from folkmoot.cli.common.signals import HANDLED, TO_STOP, handling, heeded, receiving
 
-HANDLED = available_signals("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
 TO_END = (signal.SIGTERM, signal.SIGINT)
 """What ends a command that runs under a grant, too. The others it may use as it likes."""
 READER_INTERVAL_S = 0.25
 """How often a stream looks whether its reader is still there."""
-
-
-def heeded(signals: Sequence[signal.Signals]) -> list[signal.Signals]:
-    """Those that we were not told to ignore when we were started, as `nohup` does with SIGHUP."""
-    return [one for one in signals if signal.getsignal(one) is not signal.SIG_IGN]
 
 
 class Signals:
@@ -44,7 +37,7 @@ class Signals:
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
         """Hand signals on until cancelled."""
-        with anyio.open_signal_receiver(*heeded(HANDLED)) as signals:
+        with receiving(HANDLED) as signals:
             task_status.started()
             async for number in signals:
                 self.told_to_end |= number in TO_END
@@ -104,15 +97,13 @@ async def cancel_on_signal(main: Callable[..., Awaitable[int]], *args: object) -
     """
     loop, received = asyncio.get_running_loop(), list[int]()
 
-    def handle(number: int, frame: FrameType | None) -> None:
+    def handle(number: int) -> None:
         if received:
             raise KeyboardInterrupt(number)
         received.append(number)
         loop.call_soon_threadsafe(scope.cancel)
 
-    with anyio.CancelScope() as scope, ExitStack() as restore:
-        for number in heeded((*TO_END, signal.SIGHUP)):
-            restore.callback(signal.signal, number, signal.signal(number, handle))
+    with anyio.CancelScope() as scope, handling(TO_STOP, handle):
         return await main(*args)
     return 128 + received[0]
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import signal
 import warnings
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
@@ -113,13 +112,11 @@ def curl_examples(address: str, *, needs_token: bool) -> list[str]:
 
 
 async def _serve(options: Options, settings: Settings) -> None:
-    import anyio
-
-    from folkmoot.cli.common.running import TO_END, heeded
+    from folkmoot.cli.common.signals import TO_STOP, receiving
     from folkmoot.gateway.server import serve
 
     # The receiver outlives the shutdown, so further signals cannot cut it short.
-    with anyio.open_signal_receiver(*heeded((*TO_END, signal.SIGHUP))) as signals:
+    with receiving(TO_STOP) as signals:
         async with serve(settings) as running:
             gc.freeze()
             gc.set_threshold(_YOUNG_OBJECTS)

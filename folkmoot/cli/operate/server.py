@@ -372,10 +372,9 @@ async def _stop_on_signal(node: Node, outputs: Sequence[OutputThread]) -> None:
     import anyio
 
     from folkmoot.cli.common.blocked_output import flush_log_handlers
-    from folkmoot.cli.common.running import heeded
+    from folkmoot.cli.common.signals import TO_STOP, receiving
 
-    to_stop = heeded((signal.SIGTERM, signal.SIGINT, signal.SIGHUP))
-    with anyio.open_signal_receiver(*to_stop) as signals:
+    with receiving(TO_STOP) as signals:
         stopping = False
         async with anyio.create_task_group() as tasks:
             async for number in signals:
