@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
+from folkmoot.cli.local import ports
 from tests.thorough import scaled
 
 pytest_plugins = ["tests.suites"]
@@ -29,6 +30,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="write what golden scripts and files get into them, to be reviewed as a diff",
     )
+
+
+@pytest.fixture(autouse=True)
+def _release_ports():
+    """Release the ports that a test reserved. Those of wider fixtures stay reserved."""
+    earlier = ports.until_exit
+    with ports.Reservation() as ports.until_exit:
+        yield
+    ports.until_exit = earlier
 
 
 @pytest.hookimpl(wrapper=True)

@@ -34,13 +34,10 @@ def cluster() -> Iterator[LocalCluster]:
     with local_cluster(port=0, tls=True) as found:
         for server in found.servers:
             with server.config_path.open("a") as file:
-                file.write('\n[admin]\nlisten = "127.0.0.1:0"\n')
+                file.write(f'\n[admin]\nlisten = "127.0.0.1:{found.ports.pick(1)[0]}"\n')
         found.start()
         anyio.run(found.wait_ready, 30)
         until(lambda: is_whole(found))
-        for server in found.servers:  # the same port after a restart
-            text, address = server.config_path.read_text(), address_of(found, server.node_id)
-            server.config_path.write_text(text.replace("127.0.0.1:0", address))
         run(found.url, "access on")
         run(found.url, "access allow prometheus folkmoot/metrics read")
         yield found

@@ -2,7 +2,6 @@
 
 import re
 import shutil
-import socket
 import subprocess
 from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
@@ -10,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from folkmoot.cli.local.ports import free_ports
 from folkmoot.settings import certificates
 from tests.gateway.support import Api, running, until
 
@@ -26,8 +26,7 @@ HOST = "gateway.example.com"
 @contextmanager
 def nginx(directory, gateway_ports):
     """Run the manual's configuration on free ports. Yield the one that it listens on."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    (port,) = free_ports(1)
     text = re.search(r"```nginx\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1]
     for old, new in zip((7480, 7481), gateway_ports, strict=True):
         text = text.replace(f":{old};", f":{new};")

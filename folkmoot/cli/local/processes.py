@@ -31,6 +31,8 @@ import attrs
 from folkmoot.api.url import SCHEME, SECURE_SCHEME
 from folkmoot.cli.common.exits import ServerDied
 from folkmoot.cli.common.platforms import require_posix
+from folkmoot.cli.local.ports import HOST, Reservation
+from folkmoot.cli.local.ports import free_ports as free_ports
 from folkmoot.core.config import Member
 from folkmoot.core.errors import ConfigError, Unavailable
 from folkmoot.core.types import NodeId
@@ -39,7 +41,6 @@ from folkmoot.transport.address import parse_address
 
 TLS_VARIABLE = "FOLKMOOT_TLS_DIRECTORY"
 """A client's; each server has its own in its configuration file."""
-HOST = "127.0.0.1"
 CERTIFICATES, CLIENT = "certs", "me"
 """Where they are, and the name of the client that has one."""
 PEER_PORT_OFFSET = 10
@@ -174,6 +175,9 @@ class LocalCluster:
     servers: list[LocalServer]
     keep: bool = False
     """Leave a temporary directory behind, to be looked into."""
+    ports: Reservation = attrs.field(factory=Reservation)
+    has_picked_ports: bool = False
+    """Whether the kernel chose its ports. Their neighbours may be reserved by another cluster."""
 
     @property
     def certificate(self) -> Path | None:
@@ -198,10 +202,11 @@ class LocalCluster:
         taken = {one.client_address for one in members} | {one.peer_address for one in members}
         for server in self.servers:
             port = parse_address(server.member.client_address)[1] + ADMIN_PORT_OFFSET
-            while (address := f"{HOST}:{port}") in taken or port > 65_535 or why_taken(address):
-                (port,) = free_ports(1)
-            server.admin_address = address
-            taken.add(address)
+            is_ours = f"{HOST}:{port}" in taken
+            if is_ours or not self.ports.add(port, exclusive=self.has_picked_ports):
+                (port,) = self.ports.pick(1)
+            server.admin_address = f"{HOST}:{port}"
+            taken.add(server.admin_address)
 
     def page(self, node_id: int) -> str:
         """Where a server's page is, after `add_pages`."""
@@ -270,16 +275,19 @@ def local_cluster(
     """Lay out a cluster of `nodes` servers (3), clients at `port` and above (0: any free ports).
 
     In `data` it is kept, and an earlier one there is taken up again; otherwise it lives in a
-    temporary directory that is removed at the end. No server outlives the block. With `tls` each
-    server has a certificate, and so has a client, which this process is in the block.
+    temporary directory that is removed at the end. No server outlives the block, and the ports stay
+    reserved throughout. With `tls` each server has a certificate, and so has a client, which this
+    process is in the block.
     Raises ConfigError for a port in use, before anything is written, or a layout other than the one
     in `data`.
     """
     require_posix("a local cluster")
     directory = Path(data).absolute() if data else Path(tempfile.mkdtemp(prefix="folkmoot-"))
     cluster: LocalCluster | None = None
+    ports = Reservation()
     try:
         members = read_layout(directory, nodes, port)
+        picks_ports = port == 0 and not members
         if members and tls and not (directory / CERTIFICATES).exists():
             raise ConfigError(
                 f"{directory} holds a cluster without certificates: omit --tls, or choose another "
@@ -292,16 +300,21 @@ def local_cluster(
                 "the process that uses this port",
             )
         else:
-            members = plan(nodes or 3, 7400 if port is None else port)
+            members = plan(nodes or 3, 7400 if port is None else port, ports.pick)
             check_ports(members, "another cluster may be running; choose other ports with --port")
             write_layout(directory, members, tls=tls)
+        if not picks_ports:
+            for member in members:
+                for address in (member.client_address, member.peer_address):
+                    ports.add(parse_address(address)[1])
         servers = [LocalServer(member, directory, machines) for member in members]
-        cluster = LocalCluster(directory, servers)
+        cluster = LocalCluster(directory, servers, ports=ports, has_picked_ports=picks_ports)
         with _client_of(cluster):
             yield cluster
     finally:
         if cluster is not None:
             cluster.kill()
+        ports.close()
         if data is None and not (cluster is not None and cluster.keep):
             shutil.rmtree(directory, ignore_errors=True)
 
@@ -335,7 +348,8 @@ def newcomer(
 
         folder, _ = issue(Path(tls).absolute().parent, "node", f"added-{secrets.token_hex(3)}")
         secure = f"\n[tls]\ndirectory = {json.dumps(str(folder), ensure_ascii=False)}\n"
-    (member,) = plan(1, 0)
+    ports = Reservation()
+    (member,) = plan(1, 0, ports.pick)
     directory = Path(tempfile.mkdtemp(prefix="folkmoot-"))
     (directory / f"node-{member.node_id}.toml").write_text(
         f'data_dir = "data"\npeer_address = "{member.peer_address}"\n'
@@ -347,17 +361,18 @@ def newcomer(
         yield server
     finally:
         server.kill()
+        ports.close()
         if has_left() or not (directory / "data" / "MANIFEST").exists():
             shutil.rmtree(directory, ignore_errors=True)
 
 
-def plan(nodes: int, port: int) -> list[Member]:
-    """Say who listens where. Port 0 takes any that are free."""
+def plan(nodes: int, port: int, pick: Callable[[int], list[int]] = free_ports) -> list[Member]:
+    """Assign addresses to the members. With port 0, `pick` chooses them."""
     if port:
         clients = [port + i for i in range(nodes)]
         peers = [port + PEER_PORT_OFFSET + i for i in range(nodes)]
     else:
-        found = free_ports(2 * nodes)
+        found = pick(2 * nodes)
         clients, peers = found[:nodes], found[nodes:]
     return [
         Member(
@@ -367,15 +382,6 @@ def plan(nodes: int, port: int) -> list[Member]:
         )
         for i in range(nodes)
     ]
-
-
-def free_ports(count: int) -> list[int]:
-    """Find ports that are free. Another program may take one before we do."""
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(count)]
-        for found in sockets:
-            found.bind((HOST, 0))
-        return [int(found.getsockname()[1]) for found in sockets]
 
 
 def check_ports(members: Sequence[Member], advice: str) -> None:
