@@ -23,7 +23,13 @@ import attrs
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.reminder import Reminder
-from folkmoot.core.errors import FolkmootError, NotAMember, Overloaded, RemoteProtocolError
+from folkmoot.core.errors import (
+    FolkmootError,
+    NotAMember,
+    Overloaded,
+    RemoteProtocolError,
+    Unavailable,
+)
 from folkmoot.core.protocol.client_frames import FrameType, encode
 from folkmoot.core.replica.membership.handshake import Met
 from folkmoot.core.replica.replica import Replica
@@ -290,12 +296,12 @@ class IncomingLinks:
                     if member.node_id and frame_type != FrameType.HELLO:
                         self.replica.peer_frame(member.node_id, frame_type, body, now)
                     else:
-                        self._greet_member(member, frame_type, body)
+                        self._greet_member(member, frame_type, body, now)
             except (RemoteProtocolError, NotAMember) as error:
                 self._refuse_member(member, error, now)
 
     def _refuse_member(self, member: _MemberLink, error: FolkmootError, now: float) -> None:
-        if self._is_news(str(error), now):
+        if not isinstance(error, Unavailable) and self._is_news(str(error), now):
             self._log.add(f"closing the link from {member.link.remote}", str(error), now)
         member.link.send(refusal(error))
         member.link.close(str(error))
@@ -317,7 +323,7 @@ class IncomingLinks:
         said[text] = reminder
         return reminder.is_due(now)
 
-    def _greet_member(self, member: _MemberLink, frame_type: int, body: bytes) -> None:
+    def _greet_member(self, member: _MemberLink, frame_type: int, body: bytes, now: float) -> None:
         if frame_type != FrameType.HELLO:
             raise RemoteProtocolError(f"frame type {frame_type} before HELLO")
         replica = self.replica
@@ -331,9 +337,10 @@ class IncomingLinks:
             member.node_id = met.node_id
             member.link.frame_bytes_max = PEER_FRAME_BYTES_MAX
         self.on_member(met)
-        if met.refusal:
-            raise RemoteProtocolError(met.refusal)
-        member.link.send(replica.peer_handshake.welcome())
+        if met.refusal is None:
+            member.link.send(replica.peer_handshake.welcome())
+        else:
+            self._refuse_member(member, met.refusal, now)
 
     def _look_at_newcomers(self, now: float) -> None:
         """Close connections that have not said who they are in time."""

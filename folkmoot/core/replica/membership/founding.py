@@ -53,6 +53,8 @@ class Introduction:
     """What its cluster begins with, by name; nothing once it is founded."""
     machines: Sequence[object] = ()
     """A checksum of the calls of each type that it begins with; none once it is founded."""
+    claim: str = ""
+    """Why it waits for another cluster, which lists it as a member."""
 
     @property
     def has_cluster(self) -> bool:
@@ -192,7 +194,7 @@ class Founding:
                     "all others first: the cluster may have begun without this server. If they all "
                     "wait, nothing is stored yet: remove all data directories, and start again"
                 )
-            return "it has not stored the cluster's id yet"
+            return theirs.claim or "it has not stored the cluster's id yet"
         is_ready = self._heard.keys() == self._others
         if is_ready and theirs.has_cluster and theirs.cluster_id != self._cluster_id():
             return f"it knows cluster {theirs.cluster_id.hex()}, of other data directories"

@@ -21,7 +21,14 @@ from typing import Any
 import attrs
 
 from folkmoot.core.config import replicated_limits
-from folkmoot.core.errors import ConfigError, NotAMember, NotLeader, RemoteProtocolError
+from folkmoot.core.errors import (
+    ConfigError,
+    FolkmootError,
+    NotAMember,
+    NotLeader,
+    RemoteProtocolError,
+    Unavailable,
+)
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.protocol.identity import NO_CLUSTER
 from folkmoot.core.raft import Role
@@ -50,8 +57,11 @@ class Met:
     """Whether the two may speak to each other; else they greet again when one of them has news."""
     told: Mapping[str, Any]
     """All that it has told of itself."""
-    refusal: str = ""
-    """Why the link must close all the same: it wanted to speak to another member."""
+    refusal: FolkmootError | None = None
+    """Why the link must close anyway: it wanted to speak to another member.
+
+    Unavailable means that this server replaces that member, so no address is wrong.
+    """
 
 
 class PeerHandshake:
@@ -111,6 +121,7 @@ class PeerHandshake:
             "is_founded": said.is_founded,
             "beginning": said.beginning,
             **({"machines": said.machines} if said.machines else {}),
+            **({"claim": claim} if (claim := self._lifecycle.claim) else {}),
             "started_at": self._local.started_at,
             "election_timeout_ms": int(1000 * self._local.config.raft.election_timeout_s),
         }
@@ -148,14 +159,31 @@ class PeerHandshake:
         """
         info, theirs = _introduced(node_id, cluster_id, told)
         own = self._lifecycle.identity
+        if cluster_id == self._lifecycle.cluster_id and self._is_successor_of(wanted):
+            if node_id != own.node_id:  # this server calls its predecessor, too
+                self._check_member(theirs)
+            taken = Unavailable(f"member {own.node_id} has taken the address of member {wanted}")
+            return Met(theirs.node_id, info, False, told, taken)
         text = f"member {node_id} wants member {wanted!r:.20} here, this is {own.node_id}"
-        refusal = f"{text}: an address is wrong, or it was refused there and tries the others"
+        refusal = RemoteProtocolError(
+            f"{text}: an address is wrong, or it was refused there and tries the others"
+        )
         if own.is_founded and theirs.is_founded and node_id != own.node_id:
             self._check_member(theirs)
             return Met(theirs.node_id, info, False, told, refusal)
         if not own.is_founded:
             self._lifecycle.claimed(theirs, wanted)
-        raise RemoteProtocolError(refusal)
+        raise refusal
+
+    def _is_successor_of(self, node_id: object) -> bool:
+        """Whether this server joined after a member, and knows no other address for it."""
+        if type(node_id) is not int or not 0 < node_id < self._local.node_id:
+            return False
+        members = self._local.raft.configuration.members
+        if (known := members.get(NodeId(node_id))) is None:
+            return True
+        own = members.get(self._local.node_id, self.own)
+        return known.peer_address == own.peer_address
 
     def heard_welcome(
         self, expected: NodeId, address: str, body: bytes, identity: str | None = None
@@ -348,7 +376,7 @@ def _introduced(
     """Return what a member says of itself. Raises RemoteProtocolError where it is malformed."""
     is_founded: Any = told.get("is_founded")
     beginning: Any = told.get("beginning")
-    machines = told.get("machines", [])
+    machines, claim = told.get("machines", []), told.get("claim", "")
     try:
         info = MemberInfo.decode(*told["info"])
         check_reachable(info.peer_address)
@@ -358,12 +386,14 @@ def _introduced(
             raise ValueError(f"{shapes}")
         if type(machines) is not list:
             raise TypeError(f"machines {machines!r:.80}")
+        if type(claim) is not str:
+            raise TypeError(f"claim {claim!r:.80}")
     except (KeyError, TypeError, ValueError, ConfigError) as error:
         raise RemoteProtocolError(
             f"member {node_id} does not say who it is: {error!r:.100}"
         ) from error
     who = NodeId(node_id), cluster_id, info.directory_id
-    return info, Introduction(*who, is_founded, beginning, machines)
+    return info, Introduction(*who, is_founded, beginning, machines, claim)
 
 
 def _check_abilities(node_id: int, told: Mapping[str, Any]) -> None:

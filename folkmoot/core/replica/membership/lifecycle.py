@@ -96,8 +96,8 @@ class MemberLifecycle:
         """Since when this server, which has joined, has heard no leader; infinity: not a turn yet.
         None: it knows the members.
         """
-        self._claims: dict[NodeId, str] = {}
-        """Who has taken this server for a member of another cluster meanwhile."""
+        self.claim = ""
+        """Why this server holds up the founding: another cluster lists it as a member."""
 
     @property
     def cluster_id(self) -> bytes:
@@ -121,17 +121,23 @@ class MemberLifecycle:
         self.founding.heard(theirs)
 
     def claimed(self, theirs: Introduction, member: object) -> None:
-        """One of another cluster takes this server for a member of that.
+        """Note that another cluster has called this server as one of its members.
 
-        It may be a stranger, with a wrong address. Whom this server asks by its own list will say
-        the same, and that counts: see `refused`. One that knows no others waits a while.
+        This server may have lost its data directory, so it founds no second cluster while the calls
+        continue. It stops only if a member of its own list refuses it: see `refused`.
         """
         if theirs.is_founded and theirs.cluster_id != self.identity.cluster_id:
-            self._claims[theirs.node_id] = (
-                f"it belongs to cluster {theirs.cluster_id.hex()}, which has this server as its "
-                f"member {member!r:.20}. If the data directory was lost, let it --join"
-            )
             self._begins_at = self._local.clock() + CLAIM_S
+            if not self.claim:
+                self._set_claim(
+                    f"cluster {theirs.cluster_id.hex()} still lists it as member {member!r:.20}. "
+                    "If its data directory was lost, restart it with --join. Otherwise stop that "
+                    f"cluster, or run `folkmoot member remove {member!r:.20}` there"
+                )
+
+    def _set_claim(self, claim: str) -> None:
+        self.claim = claim
+        self._peers.greet()
 
     def silent(self, node_id: NodeId, directory_id: bytes) -> None:
         """The link of another member has ended."""
@@ -190,6 +196,8 @@ class MemberLifecycle:
             self._reminder = Reminder.after_a_while(now)
         if self._begins_at is None:
             self._begins_at = now + (ALONE_S if founding.is_alone else 0.0)
+        if self.claim and now >= self._begins_at:
+            self._set_claim("")
         wanted = founding.next()
         if wanted is not None and now >= self._begins_at:
             self._is_storing = True
@@ -228,7 +236,10 @@ class MemberLifecycle:
 
     def waiting(self) -> Mapping[NodeId, str]:
         """Return which members are waited for before the cluster begins, and for what."""
-        return {} if self.founding is None else {**self._claims, **self.founding.waiting()}
+        if self.founding is None:
+            return {}
+        own = {self.identity.node_id: self.claim} if self.claim else {}
+        return {**own, **self.founding.waiting()}
 
     def deadline(self) -> float:
         """When `turn` has something to say."""
@@ -248,7 +259,7 @@ class MemberLifecycle:
         self._is_storing = False
         self.identity = founding.identity = identity
         if identity.is_founded:
-            self.founding = None
+            self.founding, self.claim = None, ""
             self._local.trace(ClusterFounded(identity.cluster_id))
             configuration = Bootstrap.decode(identity.bootstrap).configuration
             self._local.raft.begin(configuration, self._local.clock())

@@ -202,8 +202,8 @@ def test_a_server_alone_does_not_begin_while_another_cluster_takes_it_for_its_me
         alone.run(1.0)
         assert alone[1].replica.cluster_id == b""
     assert (
-        "If the data directory was lost, let it --join"
-        in alone[1].replica.lifecycle.waiting()[NodeId(2)]
+        "If its data directory was lost, restart it with --join"
+        in alone[1].replica.lifecycle.waiting()[NodeId(1)]
     )
     alone.elect()
 
@@ -222,7 +222,7 @@ def test_a_server_alone_that_was_another_member_does_not_begin_either() -> None:
             alone[1].replica.peer_handshake.heard_hello(claim)
         alone.run(1.0)
         assert alone[1].replica.cluster_id == b""
-    assert "has this server as its member 3" in alone[1].replica.lifecycle.waiting()[NodeId(2)]
+    assert "still lists it as member 3" in alone[1].replica.lifecycle.waiting()[NodeId(1)]
 
 
 def test_only_voters_can_send_a_server_away() -> None:
@@ -285,7 +285,7 @@ def test_members_of_a_cluster_that_goes_on_as_this_one_are_sent_away() -> None:
     assert "lost its majority and was replaced" in str(error)
 
 
-@pytest.mark.parametrize("wrong", [{"machines": 5}, {"beginning": []}])
+@pytest.mark.parametrize("wrong", [{"machines": 5}, {"beginning": []}, {"claim": 5}])
 def test_a_greeting_with_a_field_of_another_type_is_refused(wrong: dict[str, Any]) -> None:
     world = founded()
     fields = hello(world, 2)
