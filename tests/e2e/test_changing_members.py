@@ -27,6 +27,7 @@ from folkmoot.node import Node
 from folkmoot.primitives.data.counter import Counter
 from folkmoot.transport.codec import pack
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
+from tests.core.replica.maintenance.test_version_check import Account, Swapped
 
 pytestmark = pytest.mark.anyio
 QUICK = RaftConfig(heartbeat_s=0.02, election_timeout_s=0.1)
@@ -46,6 +47,8 @@ class Machines:
         self.tasks = tasks
         self.disks: dict[int, Files] = {}
         self.scopes: dict[int, anyio.CancelScope] = {}
+        self.custom: list[Any] = []
+        """The state machines of the servers that start next."""
 
     async def start(self, number: int, join: str = "", disk: int = 0, **joining: object) -> Node:
         """Start the server of a machine, on its disk or on that of another one."""
@@ -58,7 +61,9 @@ class Machines:
         files, self.scopes[number] = self.disks[number], anyio.CancelScope()
         async with MemoryTransport(self.network, f"m{number}") as transport:
             with suppress(NotAMember), self.scopes[number]:
-                async with Node(config, transport=transport, files=files) as node:
+                async with Node(
+                    config, machines=self.custom, transport=transport, files=files
+                ) as node:
                     task_status.started(node)
                     await node.wait_stopped()
         del self.scopes[number]
@@ -358,3 +363,21 @@ async def test_an_abandoned_join_is_reported_at_once(machines):
     await until(lambda: remove([first], 2))
     await until(lambda: 2 not in machines.scopes)
     assert "the join was abandoned" in str(second.server.replica.lifecycle.not_a_member)
+
+
+async def test_incompatible_machine_version_exits_and_can_be_rolled_back(machines):
+    machines.custom = [Account]
+    first = await machines.start(1)
+    for number in (2, 3):
+        await machines.start(number, "m1:2")
+    await until(lambda: has_settled(first, [1, 2, 3]))
+    account = (await machines.client(1)).resource("a", "account")
+    await account.command("pay", 5)
+    await machines.stop(3)
+    config, files = config_of(3, JoinConfig()), machines.disks[3]
+    async with MemoryTransport(machines.network, "m3") as transport:
+        with anyio.fail_after(20), pytest.raises(ConfigError, match="'account' is incompatible"):
+            async with Node(config, machines=[Swapped], transport=transport, files=files) as node:
+                await node.wait_stopped()
+    directory = (await machines.start(3)).server.replica.multiplexer.directory
+    await until(lambda: directory.named("a") and directory.named("a").machine.paid == 5)
