@@ -13,7 +13,7 @@ import attrs
 
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import Append, Configuration, Message, Ready, Role, TimeoutNow, VoteRequest
-from folkmoot.core.raft.trace import VoteAnswered
+from folkmoot.core.raft.trace import RoleChanged, VoteAnswered
 from folkmoot.core.types import NodeId
 from tests.sim.checks import Checker
 
@@ -40,6 +40,8 @@ class VotesAreEarned(Checker):
             self.led[member] = message.term, now
         elif type(message) is VoteRequest:
             answer = state.effects.trace[-1]
+            if isinstance(answer, RoleChanged) and message.pre:  # it has given way to the sender
+                answer = state.effects.trace[-2]
             assert isinstance(answer, VoteAnswered), f"{message} is answered by {answer}"
             if answer.granted:
                 self._check(member, message, now)
