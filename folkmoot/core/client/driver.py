@@ -640,7 +640,8 @@ class SessionDriver(ABC, Generic[Handle]):
             "folkmoot_cause": cause,
         }
         name = change.session_id or "none"
-        logger.log(level, "session %s is %s: %s", name, state.value, cause, extra=fields)
+        what = "was lost" if state is ConnectionState.EXPIRED else f"is {state.value}"
+        logger.log(level, "session %s %s: %s", name, what, cause, extra=fields)
         self.sessions_lost += state is ConnectionState.EXPIRED
         if state is ConnectionState.CLOSED:
             self._why_closed = cause

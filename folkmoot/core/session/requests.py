@@ -38,10 +38,16 @@ class Ending:
     """The log index that ended it, if known."""
     detail: object = None
 
+    @property
+    def reason(self) -> str:
+        """The cause, for messages: EXPIRED covers every way in which a cluster ends a session."""
+        is_by_cluster = self.cause == EXPIRED and self.index and self.detail
+        return str(self.detail) if is_by_cluster else self.cause
+
     def error(self, subject: str) -> FolkmootError:
         """Return the error for a caller that was waiting when the table ended its request."""
         if self.cause == EXPIRED:
-            return SessionExpired(f"{subject}: the session expired during the wait: {self.detail}")
+            return SessionExpired(f"{subject}: the session was lost during the wait: {self.detail}")
         if self.cause == CLOSED:
             why = f" ({self.detail})" if self.detail else ""
             return ClosedError(f"{subject}: the client is closed{why}")

@@ -190,7 +190,7 @@ class Claim(Request):
     def error(self, ending: Ending) -> GrantLost:
         """Return the error that reports a loss."""
         where = f" at index {ending.index}" if ending.index else ""
-        text = f"{self.title} with token {self.token} was lost{where}: {ending.cause}"
+        text = f"{self.title} with token {self.token} was lost{where}: {ending.reason}"
         if ending.cause == EXPIRED:
             text += f" (cluster.explain({self.resource.name!r}) shows why)"
         return self.kind.lost(text, cause=ending.cause, index=ending.index)
