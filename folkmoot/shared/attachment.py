@@ -13,9 +13,10 @@ from folkmoot.core.state.machine import Machine
 from folkmoot.shared import directory
 from folkmoot.shared.boot import Mode
 from folkmoot.shared.control import ServerInfo, check_compatible, query
-from folkmoot.shared.launcher import Launcher, interpreter
+from folkmoot.shared.launcher import Launcher
 from folkmoot.shared.layout import POLL_S, FileLock, Layout
 from folkmoot.shared.path_claim import PathClaim, check_not_replaced
+from folkmoot.shared.spawning import interpreter
 
 SPAWN_WAIT_S = 0.5
 """A client gives another one to two times this long to launch the server. It may be paused."""
@@ -44,6 +45,7 @@ class Attachment:
             await self._prepare()
             await _share(self.layout.users)
             self._last_server = await self._find_server(on_silence)
+            self._launcher.discard_preloaded()
             await _share(self.layout.sessions)
             check_not_replaced(self.layout.root)
             self._claim.acquire()

@@ -29,8 +29,11 @@ def main(request: dict[str, Any]) -> NoReturn:
         with suppress(OSError):  # the launcher may be gone
             os.write(launcher, MARKER + json.dumps(fields).encode() + b"\n")
 
-    layout, mode = Layout(request["root"]), request["mode"]
+    layout = Layout(request["root"])
     try:
+        if request["mode"] == "preload":
+            request = _preload()
+        mode = request["mode"]
         if mode != "check" and not _may_start(layout, mode):
             report("busy")
             os._exit(0)
@@ -46,6 +49,27 @@ def main(request: dict[str, Any]) -> NoReturn:
         report("failed", *_describe(layout, error))
         os._exit(1)
     os._exit(0)
+
+
+def _preload() -> dict[str, Any]:
+    """Import the server and return the actual request. Exit as soon as none can come."""
+    import threading
+
+    request: dict[str, Any] = {}
+
+    def read() -> None:
+        with open(0, "rb", closefd=False) as launcher:
+            line = launcher.readline()
+        if not line.endswith(b"\n"):
+            os._exit(0)
+        request.update(json.loads(line))
+
+    reader = threading.Thread(target=read)
+    reader.start()
+    from folkmoot.shared import background  # noqa: F401
+
+    reader.join()
+    return request
 
 
 def _may_start(layout: Layout, mode: Mode) -> bool:

@@ -1,30 +1,22 @@
-"""Launching a background server, in the client's process. `boot.py` is the other side."""
+"""Launching a background server, in the client's process, and reading its reports."""
 
 from __future__ import annotations
 
 import json
 import os
-import posix  # gevent's versions of `subprocess` and `os.waitpid` work only in the main thread
-import signal
 import sys
-from collections.abc import Iterable, Sequence
-from contextlib import suppress
-from functools import partial
-from pathlib import Path
+from collections.abc import Sequence
 
 import anyio
 
 from folkmoot.core.errors import ConfigError, UsageError, from_wire
-from folkmoot.core.runtime import native, real_time
+from folkmoot.core.runtime import real_time
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.shared import boot
 from folkmoot.shared.layout import Layout
+from folkmoot.shared.spawning import absolute, spawn, take_preloaded
+from folkmoot.shared.spawning import interpreter as interpreter
 
-_PROGRAM = (
-    "import os;os.setsid();"  # not every build of Python has posix_spawn(setsid=True)
-    f"import json,sys;r=json.loads(os.environ['{boot.REQUEST_VARIABLE}']);sys.path[:]=r['path'];"
-    "from folkmoot.shared.boot import main;main(r)"
-)
 _DETACH_TIMEOUT_S = 5.0
 _ATTEMPTS = 3
 _OUTPUT_BYTES_MAX = 1 << 16
@@ -40,16 +32,16 @@ class Launcher:
                 "the machine to a module that does not use the cluster at import time"
             )
         Registry.of(machines)
-        keyrings = _absolute([keyring]) if keyring else [""]
+        keyrings = absolute([keyring]) if keyring else [""]
         if not keyrings:
             raise ConfigError(
                 f"FOLKMOOT_STORAGE_KEYRING={keyring} is relative to a working directory that was "
                 "deleted: use an absolute path"
             )
-        self._layout = layout
+        self._layout, self._preloaded = layout, take_preloaded(layout)
         self._request = {
             "root": layout.root,
-            "path": _absolute(sys.path),
+            "path": absolute(sys.path),
             "machines": {
                 _import_name(kind): (kind.type_name, kind.type_version) for kind in machines
             },
@@ -78,15 +70,17 @@ class Launcher:
             f"investigate, run `folkmoot server --data-dir {self._layout.root}`"
         )
 
+    def discard_preloaded(self) -> None:
+        """Let a preloaded server exit if it was not needed."""
+        if self._preloaded is not None:
+            self._preloaded.close()
+            self._preloaded = None
+
     async def _run(self, mode: boot.Mode) -> _Output:
-        reader, writer = os.pipe()
+        request = {**self._request, "mode": mode}
+        preloaded, self._preloaded = self._preloaded, None
+        reader = spawn(request) if preloaded is None else preloaded.start(request)
         try:
-            try:
-                pid = self._spawn(mode, writer)
-            finally:
-                os.close(writer)
-            with suppress(RuntimeError):  # no thread can start while the interpreter exits
-                native.new_thread(partial(_reap, pid), "folkmoot-reaper").start()
             output = _Output(reader)
             # Until the server holds STARTING, a closing client could not know to wait for it.
             with real_time.move_on_after(_DETACH_TIMEOUT_S, shield=True):
@@ -98,27 +92,6 @@ class Launcher:
             return output
         finally:
             os.close(reader)
-
-    def _spawn(self, mode: boot.Mode, output: int) -> int:
-        python = interpreter()
-        variables = {
-            **os.environ,
-            boot.REQUEST_VARIABLE: json.dumps({**self._request, "mode": mode}),
-        }
-        if path := variables.get("PYTHONPATH"):  # Python cannot start if it fails to resolve these
-            variables["PYTHONPATH"] = os.pathsep.join(_absolute(path.split(os.pathsep)))
-        return posix.posix_spawn(
-            python,
-            [python, "-P", "-c", _PROGRAM, "folkmoot-shared-server", self._layout.root],
-            variables,
-            file_actions=[
-                (os.POSIX_SPAWN_DUP2, output, 1),
-                (os.POSIX_SPAWN_DUP2, output, 2),
-                (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-            ],
-            setsigmask=(),
-            setsigdef=(signal.SIGTERM, signal.SIGCHLD),
-        )
 
 
 class _Output:
@@ -137,39 +110,6 @@ class _Output:
         if marker and line.endswith(b"\n"):
             self.report = json.loads(line.splitlines()[0])
         return bool(data)
-
-
-def _reap(pid: int) -> None:
-    """Wait for the spawned process, and then for the server if this process has adopted it.
-
-    The server is an orphan in the process group `pid`. Only PID 1 and subreapers adopt orphans;
-    in any other process the second wait fails at once.
-    """
-    for target in pid, -pid:
-        with suppress(ChildProcessError):  # the application may reap all children, as gunicorn does
-            posix.waitpid(target, 0)
-
-
-def _absolute(paths: Iterable[str]) -> list[str]:
-    """Make paths absolute. Relative ones are dropped if the working directory was deleted."""
-    found = []
-    for path in paths:
-        with suppress(FileNotFoundError):
-            found.append(os.path.abspath(path))
-    return found
-
-
-def interpreter() -> str:
-    """Find this environment's Python. Under uWSGI, `sys.executable` is another program."""
-    if not getattr(sys, "frozen", False):
-        name = f"python{sys.version_info.major}.{sys.version_info.minor}"
-        for path in Path(sys.executable or ""), Path(sys.prefix, "bin", name):
-            if path.name.lower().startswith(("python", "pypy")) and os.access(path, os.X_OK):
-                return str(path)
-    raise ConfigError(
-        f"shared:// cannot start its server, because {sys.executable!r} is not a Python "
-        f"interpreter that uid {os.geteuid()} can run: start `folkmoot server --data-dir DIR` first"
-    )
 
 
 def _import_name(kind: type[Machine]) -> str:

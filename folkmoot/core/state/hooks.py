@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import dis
 import inspect
+from functools import lru_cache
 from itertools import chain, pairwise
-from types import FunctionType
+from types import CodeType, FunctionType
 from typing import Any
 
 from folkmoot.core.errors import UsageError
@@ -85,18 +86,23 @@ def _implements(kind: type, name: str, default: Any) -> bool:
     return not hasattr(own, "folkmoot_operation")
 
 
-def _assigned_by(function: object) -> set[str]:
+def _assigned_by(function: object) -> frozenset[str]:
     """Return the attributes that a method sets on `self`, if any may be named like a hook."""
     if isinstance(function, FunctionType):
         function = inspect.unwrap(function)
     code = function.__code__ if isinstance(function, FunctionType) else None
     if code is None or not code.co_argcount or _OPTIONAL.isdisjoint(code.co_names):
-        return set()
+        return frozenset()
+    return _assigned_in(code)
+
+
+@lru_cache(maxsize=256)  # each subclass asks about the methods that it inherits
+def _assigned_in(code: CodeType) -> frozenset[str]:
     itself, steps = code.co_varnames[0], pairwise(dis.get_instructions(code))
-    return {
+    return frozenset(
         store.argval
         for load, store in steps
         if store.opname == "STORE_ATTR"
         # From 3.13 on one instruction may load two variables.
         and (load.argval[-1] if type(load.argval) is tuple else load.argval) == itself
-    }
+    )

@@ -1,0 +1,74 @@
+"""Shortens the start and the exit of client commands, which spend most of their time there.
+
+This runs before click is imported, so it only guesses what the command line means. A wrong guess
+costs time and has no other effect.
+"""
+
+from __future__ import annotations
+
+import atexit
+import gc
+import os
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+
+NOT_CLIENTS = frozenset(
+    {"server", "gateway", "up", "demo", "doctor", "debug", "log", "snapshot", "recover", "status"}
+    | {"check", "keyring", "certs", "config", "completion", "version", "help"}
+)
+"""The commands that may load an application's code, or that need no `shared://` server."""
+_OPTIONS_WITH_VALUE = ("--url", "--timeout", "--config")
+_SHARED = "shared://"
+_IMPORTED_OBJECTS = 150_000
+"""More than the imports create. Scanning them would free almost nothing."""
+
+
+@contextmanager
+def accelerated(words: Sequence[str]) -> Iterator[None]:
+    """Run the command line `words` in the block. The process must exit after it."""
+    command, url = guess(words)
+    with ExitStack() as stack:
+        if command is not None and command not in NOT_CLIENTS:
+            _postpone_first_collection()
+            atexit.register(_skip_final_collection)
+            if url.startswith(_SHARED) and sys.platform != "win32":
+                from folkmoot.shared.spawning import preloading
+
+                stack.enter_context(preloading(url.removeprefix(_SHARED)))
+        yield
+
+
+def guess(words: Sequence[str]) -> tuple[str | None, str]:
+    """Return the command that will probably run, and its URL."""
+    command, url, rest = None, os.environ.get("FOLKMOOT_URL", ""), iter(words)
+    for word in rest:
+        option, has_value, value = word.partition("=")
+        if word == "--":
+            break
+        if word in ("--help", "-h"):
+            return None, url
+        if option in _OPTIONS_WITH_VALUE:
+            value = value if has_value else next(rest, "")
+            url = value if option == "--url" else url
+        elif command is None and not word.startswith("-"):
+            command = word
+    return command, url
+
+
+def _postpone_first_collection() -> None:
+    usual = gc.get_threshold()
+
+    def restore(phase: str, info: object) -> None:
+        gc.set_threshold(*usual)
+        gc.callbacks.remove(restore)
+
+    gc.callbacks.append(restore)
+    gc.set_threshold(_IMPORTED_OBJECTS)
+
+
+def _skip_final_collection() -> None:
+    """Python still clears the modules that outlive it, so their files are flushed and closed."""
+    modules: list[object] = [*sys.modules.values()]
+    modules.append(modules)
+    gc.freeze()
