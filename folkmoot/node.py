@@ -137,8 +137,9 @@ class Node:
             self._server_scope.shield = self._is_started = True
             self.server.replica.report.admin_url = self.admin_url
             if credentials is not None:
-                self.server.replica.report.certificate_ends_at = lambda: (
-                    credentials.current().ends_at
+                self.server.replica.report.certificate = lambda: (
+                    credentials.current().ends_at,
+                    credentials.has_reload_failed,
                 )
         except BaseException as error:
             self._server_scope.cancel()

@@ -39,6 +39,20 @@ groups:
         annotations:
           summary: "The leader cannot reach member {{ $labels.member }}."
           description: "Start it, fix its network, or replace it. Another failure may lose the quorum."
+      - alert: FolkmootMemberStalled
+        expr: folkmoot_member_stalled_seconds > 3 unless folkmoot_member_silence_seconds > 5
+        for: 15s
+        labels: {severity: warning}
+        annotations:
+          summary: "Member {{ $labels.member }} responds, but stores nothing."
+          description: "Check whether its disk hangs or is full. Stop no other member: this one cannot help to form a quorum."
+      - alert: FolkmootDiskStalled
+        expr: folkmoot_disk_stalled_seconds > 3
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} does not respond."
+          description: "Check the volume and the kernel log, or replace the member."
       - alert: FolkmootManyElections
         expr: max by (job) (delta(folkmoot_term[15m])) > 5
         for: 1m
@@ -81,6 +95,13 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }}, or its CA, expires within three weeks."
           description: "Run `folkmoot certs show`, then renew the certificate or replace the CA. No restart is needed."
+      - alert: FolkmootCertificateReloadFailed
+        expr: folkmoot_certificate_reload_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot load its new certificate files."
+          description: "Its log has the reason. It still uses the previous ones, but could not restart. Copy all three files again."
       - alert: FolkmootSlowTurns
         expr: >-
           increase(folkmoot_turn_duration_seconds_count[5m])

@@ -37,6 +37,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.state.access.policy import LOCAL
+from folkmoot.core.types import STALL_S
 from folkmoot.transport.address import format_address, origin_of
 
 if TYPE_CHECKING:
@@ -148,6 +149,8 @@ class AdminApp:
         server = self._server()
         if server.replica.is_drained:
             raise Unavailable("this server is drained")
+        if (stalled_s := server.disk.stalled_s) >= STALL_S:
+            raise Unavailable(f"this server's disk has not responded for {stalled_s:.0f} s")
         with Conversation(server, Caller(LOCAL)) as talk:
             await talk.read(DIRECTORY, "count", consistency="linearizable")
         return Response("ready")

@@ -78,6 +78,11 @@ PLAIN = (
     Plain("log_written_bytes_total", "storage.counters.bytes_written", "Bytes written to the log."),
     Plain("log_syncs_total", "storage.counters.log_syncs", "Calls of fsync for the log."),
     Plain("log_sync_duration_seconds", "storage.sync_ewma_ms", "Moving average of the fsync time."),
+    Plain(
+        "disk_stalled_seconds",
+        "storage.stalled_s",
+        "How long the present write to the data disk has taken, or 0.",
+    ),
     Plain("snapshot_bytes", "storage.snapshot_bytes", "The size of the snapshot."),
     Plain("compactions_total", "storage.counters.compactions", "Compactions of the log."),
     Plain("disk_free_bytes", "storage.free_bytes", "Free space on the data disk."),
@@ -89,6 +94,11 @@ PLAIN = (
         "certificate_expiry_timestamp_seconds",
         "certificate_ends_at",
         "Earliest expiry of the server's certificate or a CA in ca.crt.",
+    ),
+    Plain(
+        "certificate_reload_failed",
+        "certificate_reload_failed",
+        "1 while the certificate files are unusable and the previous ones stay in use.",
     ),
     Plain("time_seconds", "unix_s", "The server's wall-clock time."),
 )
@@ -130,11 +140,19 @@ def _of_members(found: Mapping[str, Any]) -> Iterator[Metric]:
     silence = GaugeMetricFamily("folkmoot_member_silence_seconds", text, labels=["member"])
     text = "On the leader: entries that each other member has not confirmed."
     lag = GaugeMetricFamily("folkmoot_member_lag_entries", text, labels=["member"])
+    text = "On the leader: how long each other member has lacked entries and stored none."
+    stall = GaugeMetricFamily("folkmoot_member_stalled_seconds", text, labels=["member"])
+    text = "On the leader: the recent round-trip time to each other member."
+    trip = GaugeMetricFamily("folkmoot_member_round_trip_seconds", text, labels=["member"])
     for member in found["members"]:
+        if member.get("stalled_s") is not None:
+            stall.add_metric([str(member["node_id"])], member["stalled_s"])
+        if member.get("round_trip_ms") is not None:
+            trip.add_metric([str(member["node_id"])], member["round_trip_ms"] / 1000)
         if member["last_contact_s"] is not None:
             silence.add_metric([str(member["node_id"])], member["last_contact_s"])
             lag.add_metric([str(member["node_id"])], found["last_index"] - member["match_index"])
-    yield from (silence, lag)
+    yield from (silence, lag, stall, trip)
 
 
 def _histogram(

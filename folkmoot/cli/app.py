@@ -89,7 +89,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         "member": ("folkmoot.cli.operate.member:member", "List or change cluster members."),
         "session": ("folkmoot.cli.operate.session:session", "Inspect or end a client session."),
         "drain": (
-            "folkmoot.cli.storage.recover:drain",
+            "folkmoot.cli.operate.drain:drain",
             "Move clients and leadership off a server.",
         ),
         "recover": ("folkmoot.cli.storage.recover:recover", "Recover a cluster after quorum loss."),

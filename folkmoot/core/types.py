@@ -21,6 +21,9 @@ SessionLifetime = Literal["heartbeat", "process"]
 DURATION_MAX_S = 1e9
 """Some thirty years. What is to last longer has no limit, and is None."""
 
+STALL_S = 3
+"""A member that has had something to store for this long, and stored nothing, is stalled."""
+
 GATEWAY_NAME_PREFIX = "folkmoot-gateway "
 """Marks a gateway that predates leases. Its callers rely on its grants even after it has died.
 

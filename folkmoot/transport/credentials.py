@@ -147,6 +147,8 @@ class Credentials:
         self._files = [self._directory / name for name in names]
         self._seen = _versions_of(self._files)
         self._trust = self._read()
+        self.has_reload_failed = False
+        """Whether the files were unusable when `current` last read them."""
         self._retry_at = math.inf
         """When to try files again that were no good: they may just not have been valid yet."""
 
@@ -167,8 +169,10 @@ class Credentials:
             self._seen, self._retry_at = seen, now + _RETRY_S
             try:
                 self._trust, self._retry_at = self._renewed(), math.inf
+                self.has_reload_failed = False
                 logger.info("reloaded the certificates in %s", self._directory)
             except ConfigError as error:
+                self.has_reload_failed = True
                 logger.error("%s; the previous certificates stay in use", error)
         return self._trust
 

@@ -9,10 +9,17 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from folkmoot.core.budget.host import fits, is_disk_tight, is_memory_tight
-from folkmoot.views.problems import MEASURES, State
+from folkmoot.views.members import ClusterView
+from folkmoot.views.problems import (
+    MEASURES,
+    SYNC_ADVICE,
+    SYNC_MAX_MS,
+    State,
+    problems_of,
+    readings_of,
+)
 from folkmoot.views.units import size
 
-SYNC_MAX_MS = 25.0
 CLOCK_OFFSET_MAX_S = 2.0
 _FORGETFUL = frozenset({"tmpfs", "ramfs", "overlay"})
 _REMOTE = frozenset({"nfs", "nfs4", "cifs", "smb3", "fuse.sshfs"})
@@ -49,8 +56,41 @@ def of_settings(settings: Mapping[str, Any]) -> Iterator[Finding]:
         yield judged("settings", text, "Create certificates: `folkmoot certs --help`.", warns=True)
 
 
-def of_voters(count: int, down: int = 0) -> Finding:
-    """Judge how many members vote. A minority that is `down` is a finding of its own."""
+def of_health(view: ClusterView) -> Iterator[tuple[int, Finding]]:
+    """Yield the problems that `folkmoot check` reports, and the measurements that have a topic.
+
+    Each finding comes with the member that it is about, or with 0 for the cluster.
+    """
+    others = {name: one for name, one in MEASURES.items() if not one.topic}
+    for state, text, advice in problems_of(view, others):
+        yield 0, Finding(state, "health", text, advice)
+    if not problems_of(view, MEASURES):
+        yield 0, Finding(State.OK, "health", "all members serve; disks and certificates last")
+    for reading in readings_of(view):
+        measure = MEASURES[reading.name]
+        if measure.topic:
+            state, text = reading.state(measure), measure.words.format(reading.value)
+            advice = (reading.advice or measure.advice) if state else ""
+            yield reading.member, Finding(state, measure.topic, text, advice)
+
+
+def of_quorum(view: ClusterView) -> Finding:
+    """Judge how many more voters may fail."""
+    voters = [one for one in view.members if one.voter]
+    down = sum(one.status is None for one in voters)
+    found = of_voters(len(voters), down, sum(not one.is_storing for one in voters) - down)
+    if view.leader is not None and not view.is_stalled:  # the leader may reach more of them
+        return found._replace(state=min(found.state, State.WARNING))
+    return found
+
+
+def of_voters(count: int, down: int = 0, stalled: int = 0) -> Finding:
+    """Judge how many members vote. Those that are `down` or `stalled` have their own findings."""
+    if stalled:
+        spare = (count - 1) // 2 - down - stalled
+        text = f"{count}, of which {down + stalled} storing nothing"
+        text += f"; {spare} more may fail" if spare >= 0 else ": the others are not a majority"
+        return judged("voters", text, "Repair or replace them.", warns=True, fails=spare < 0)
     if 2 * down >= count > 0:
         text = f"{count}, of which {down} do not answer: the others are not a majority"
         return Finding(State.CRITICAL, "voters", text, "Start them, or check the network to them.")
@@ -99,10 +139,9 @@ def of_syncs(usual_ms: float, worst_ms: float, election_timeout_s: float) -> Fin
     """Judge how long a disk takes to make a write durable."""
     text = f"a sync takes {usual_ms:.1f} ms"
     text += f", at worst {worst_ms:.1f}" if worst_ms > usual_ms else ""
-    advice = "Every write waits for a sync: use a dedicated local SSD."
     limit_ms = 1000 * election_timeout_s / 2
     is_slow = usual_ms > SYNC_MAX_MS or worst_ms > limit_ms
-    return judged("disk speed", text, advice, warns=is_slow, fails=usual_ms > limit_ms)
+    return judged("disk speed", text, SYNC_ADVICE, warns=is_slow, fails=usual_ms > limit_ms)
 
 
 def of_file_system(kind: str) -> Finding:
@@ -161,8 +200,7 @@ def of_machines(by_member: Mapping[int, Mapping[str, int]]) -> Iterator[Finding]
 
 def of_report(report: Mapping[str, Any]) -> Iterator[Finding]:
     """Judge what a running server says of itself to an administrator."""
-    settings, sync_ms = report["settings"], report["storage"]["sync_ewma_ms"]
+    settings = report["settings"]
     yield from of_settings(settings)
     yield from of_host(report["host"])
     yield of_descriptors(report["connections_max"], settings["limits"]["connections_max"])
-    yield of_syncs(sync_ms, sync_ms, settings["raft"]["election_timeout_s"])

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 import attrs
 
 from folkmoot.core.errors import FolkmootError, UsageError
+from folkmoot.core.types import STALL_S
 from folkmoot.views.units import size
 
 LAG_MAX = 1000
 """A member that is so many entries behind could not take another's place yet."""
+SILENCE_MAX_S = 5
+"""A running member that the leader has not heard from for longer is cut off."""
 
 
 @attrs.frozen
@@ -38,6 +42,8 @@ class MemberView:
 
     reached_at: tuple[str, ...] = ()
     """Where it has answered: through a tunnel, say, that is not its own address."""
+    seen_by_leader: Mapping[str, Any] = attrs.field(factory=dict)
+    """Its entry in the leader's member list. Empty without a leader."""
 
     @property
     def address_from_here(self) -> str:
@@ -69,6 +75,49 @@ class MemberView:
         return "memory low" if self.storage.get("memory_low") else None
 
     @property
+    def stalled_s(self) -> float:
+        """How long it has made no durable progress, by its own account or the leader's."""
+        return max(self._since_start("stalled_s"), float(self.storage.get("stalled_s", 0)))
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether it has stored nothing for STALL_S, although there is something to store."""
+        return self.stalled_s >= STALL_S
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the leader has not heard from it for SILENCE_MAX_S."""
+        return self._since_start("last_contact_s") > SILENCE_MAX_S
+
+    @property
+    def is_storing(self) -> bool:
+        """Whether it responds and stores the leader's entries, so that a quorum can rely on it."""
+        return self.status is not None and not (self.is_stalled or self.is_cut_off)
+
+    def _since_start(self, field: str) -> float:
+        """Return a duration that the leader reports, without the time before a restart."""
+        uptime_s = (self.status or {}).get("uptime_s", math.inf)
+        return float(min(self.seen_by_leader.get(field) or 0, uptime_s))
+
+    @property
+    def sync_ms(self) -> float | None:
+        """The usual duration of its syncs. Earlier releases report only an average."""
+        found: float | None = self.storage.get("sync_ms", self.storage.get("sync_ewma_ms"))
+        return found
+
+    @property
+    def round_trip_ms(self) -> float | None:
+        """The round-trip time from the leader to it, if known."""
+        return self.seen_by_leader.get("round_trip_ms")
+
+    @property
+    def _blockage(self) -> str | None:
+        """Why a running member is not storing entries."""
+        if self.is_cut_off:
+            return "cut off from the leader"
+        return f"stalled for {self.stalled_s:.0f} s" if self.is_stalled else None
+
+    @property
     def is_drained(self) -> bool:
         """Whether an operator wants it to serve no clients."""
         return bool(self.status and self.status.get("drained"))
@@ -92,6 +141,8 @@ class MemberView:
         """How it is, in a few words."""
         if not self.status:
             return f"down: {self.trouble}"
+        if self._blockage:
+            return self._blockage
         if self.is_drained:
             return "drained"
         if self.snapshot:
@@ -128,7 +179,13 @@ class MemberView:
             "disk_low": bool(self.storage.get("low")),
             "memory_low": bool(self.storage.get("memory_low")),
             "drained": bool(status.get("drained")),
-            "trouble": self.trouble or self.shortage or ("drained" if self.is_drained else None),
+            "stalled_s": self.stalled_s,
+            "sync_ms": self.sync_ms,
+            "round_trip_ms": self.round_trip_ms,
+            "trouble": self.trouble
+            or self.shortage
+            or self._blockage
+            or ("drained" if self.is_drained else None),
             "snapshot": self.snapshot,
             "catching_up": words(self.snapshot) or None,
         }
@@ -164,6 +221,12 @@ class ClusterView:
         return 2 * sum(one.status is not None for one in voters) > len(voters)
 
     @property
+    def is_stalled(self) -> bool:
+        """Whether writes cannot complete, because at least half of the voters are stalled."""
+        voters = [one for one in self.members if one.voter]
+        return 2 * sum(one.is_stalled for one in voters) >= len(voters) > 0
+
+    @property
     def up(self) -> int:
         """How many members answered."""
         return sum(member.status is not None for member in self.members)
@@ -172,8 +235,9 @@ class ClusterView:
     def health(self) -> str:
         """One word on the whole.
 
-        "healthy", "catching up" (a member is far behind), "degraded" (a member is down), "no
-        leader", "down", or "disk low" or "memory low" (the leader's: writes are refused).
+        "healthy", "catching up" (a member is far behind), "degraded" (a member is down, cut off or
+        stalled), "stalled" (no quorum stores entries), "no leader", "down", or "disk low" or
+        "memory low" (the leader's: writes are refused).
         """
         if not self.up:
             return "down"
@@ -181,7 +245,9 @@ class ClusterView:
             return "no leader"
         if self.leader.shortage is not None:
             return self.leader.shortage
-        if self.up < len(self.members):
+        if self.is_stalled:
+            return "stalled"
+        if not all(one.is_storing for one in self.members):
             return "degraded"
         is_behind = any((one.lag or 0) > LAG_MAX or one.snapshot for one in self.members)
         return "catching up" if is_behind else "healthy"
@@ -225,7 +291,7 @@ def merge(
     leaders = [status for status in statuses.values() if status["role"] == "leader"]
     leading = max(leaders, key=newness) if leaders else None
     lags = _lags(leading, statuses) if leading else {}
-    sent = {one["node_id"]: one.get("snapshot") for one in leading["members"]} if leading else {}
+    seen = {one["node_id"]: one for one in leading["members"]} if leading else {}
     # One that has just moved knows that before the others do.
     where = {one["node_id"]: one for one in members}
     where |= {i: one for i in statuses for one in statuses[i]["members"] if one["node_id"] == i}
@@ -243,7 +309,8 @@ def merge(
             if member["node_id"] in statuses
             else troubles.get(member["client_address"], "another server answers at its address"),
             lag=lags.get(member["node_id"]),
-            sent=sent.get(member["node_id"]),
+            sent=seen.get(member["node_id"], {}).get("snapshot"),
+            seen_by_leader=seen.get(member["node_id"], {}),
             reached_at=tuple(at for at in found if found[at]["node_id"] == member["node_id"]),
         )
         for member in members

@@ -1,12 +1,18 @@
-"""What is wrong with a cluster, and how badly."""
+"""What is wrong with a running cluster, and how badly.
+
+`folkmoot check`, `folkmoot doctor` and the web console all report this one list.
+"""
 
 from __future__ import annotations
 
 import enum
 from collections.abc import Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import NamedTuple
 
 from folkmoot.core.budget.host import headroom
+from folkmoot.core.config import RaftConfig
+from folkmoot.core.types import STALL_S
 from folkmoot.views.members import ClusterView, MemberView
 
 
@@ -27,7 +33,14 @@ class Measure(NamedTuple):
     limits: Mapping[State, float]
     sign: int = 1
     """-1: less is worse."""
+    topic: str = ""
+    """If set, `doctor` shows the value under this topic, even when it is within the limits."""
 
+
+SYNC_MAX_MS = 25
+SLOW_LEADER_FACTOR = 4
+"""A transfer is advised if a quorum of the other voters syncs this many times faster."""
+SYNC_ADVICE = "Every write waits for a sync: use a dedicated local SSD."
 
 MEASURES = {
     "down": Measure("{:,} of the members down", "Start them, or replace them.", {State.WARNING: 1}),
@@ -35,6 +48,38 @@ MEASURES = {
         "is {:,} entries behind",
         "If the lag persists, check its disk and network.",
         {State.WARNING: 100_000},
+    ),
+    "stalled": Measure(
+        "has stored nothing for {:,} s",
+        "Check whether its disk hangs or is full, or replace it. Stop no other member until then.",
+        {State.WARNING: STALL_S},
+    ),
+    "sync": Measure(
+        "takes {:,} ms for a sync", SYNC_ADVICE, {State.WARNING: SYNC_MAX_MS}, topic="disk speed"
+    ),
+    "slowest_sync": Measure(
+        "took {:,} ms for its slowest sync in the last 5 minutes",
+        "Look for other users of its disk, a throttled volume, or errors in the kernel log.",
+        {State.WARNING: 2000},
+        topic="slowest sync",
+    ),
+    "round_trip": Measure(
+        "is a round trip of {:,} ms from the leader",
+        "Every write waits for a round trip to a quorum: check the network between the members.",
+        {},
+        topic="round trip",
+    ),
+    "elections": Measure(
+        "unplanned elections in the last 5 minutes: {:,}",
+        "Look for crashes, slow disks, busy hosts or packet loss in the servers' logs.",
+        {State.WARNING: 3},
+        topic="elections",
+    ),
+    "sessions_lost": Measure(
+        "sessions lost in the last 5 minutes: {:,}",
+        "Their clients lost all locks. `folkmoot explain NAME` shows why, for one lock.",
+        {State.WARNING: 4},
+        topic="sessions",
     ),
     "clients": Measure(
         "has {}% of its maximum number of clients",
@@ -54,7 +99,6 @@ MEASURES = {
         -1,
     ),
 }
-SILENCE_MAX_S = 5
 Problem = tuple[State, str, str]
 """How bad it is, what it is, and what to do."""
 
@@ -65,20 +109,29 @@ class Reading(NamedTuple):
     name: str
     member: int
     value: int
+    limits: Mapping[State, float] = MappingProxyType({})
+    """Limits that follow from the member's settings. Those of the measure take precedence."""
+    advice: str = ""
+    """Replaces the measure's general advice."""
+
+    def state(self, measure: Measure) -> State:
+        """Return the worst state whose limit the value has reached."""
+        limits, sign = {**self.limits, **measure.limits}, measure.sign
+        reached = [state for state, limit in limits.items() if sign * self.value >= sign * limit]
+        return max(reached, default=State.OK)
 
 
 def problems_of(view: ClusterView, measures: Mapping[str, Measure]) -> list[Problem]:
-    """Return what is wrong, the worst first."""
+    """Return what is wrong, the worst first. Only the given measures are judged."""
     found = list(_faults(view))
     down = ", ".join(one.client_address for one in view.members if one.status is None)
-    for name, member, value in readings_of(view):
-        words, advice, limits, sign = measures[name]
-        reached = [state for state, limit in limits.items() if sign * value >= sign * limit]
-        if reached:
-            text = words.format(value)
-            found.append(
-                (max(reached), f"member {member} {text}" if member else f"{text} ({down})", advice)
-            )
+    for reading in readings_of(view):
+        measure = measures.get(reading.name)
+        if measure is not None and (state := reading.state(measure)):
+            text = measure.words.format(reading.value)
+            text = f"member {reading.member} {text}" if reading.member else text
+            text = f"{text} ({down})" if reading.name == "down" else text
+            found.append((state, text, reading.advice or measure.advice))
     return sorted(found, key=lambda problem: -problem[0])
 
 
@@ -89,8 +142,12 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
         said = view.best.get("leader")
         text = f"the leader, member {said}, does not answer" if said else "no leader"
         yield State.CRITICAL, text, "Start a majority of the voters, and let them reach each other."
-    elif all(one.is_drained or _is_cut_off(one, view) for one in up):
+    elif all(one.is_drained or _is_cut_off(one) for one in up):
         yield State.CRITICAL, "no member accepts clients", "Run `folkmoot drain NODE --undo`."
+    if view.is_stalled:
+        stalled = [one.node_id for one in view.members if one.voter and one.is_stalled]
+        text = f"writes cannot complete: the voters {stalled} store nothing"
+        yield State.CRITICAL, text, "Check whether they are down, or their disks hang or are full."
     for one in up:
         if one.shortage:
             state = State.CRITICAL if one is view.leader else State.WARNING
@@ -98,9 +155,13 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
         if one.is_drained:
             advice = f"Stop it, or: `folkmoot drain {one.node_id} --undo`."
             yield State.WARNING, f"member {one.node_id} is drained", advice
-        if view.leader is not None and _is_cut_off(one, view):
+        if view.leader is not None and _is_cut_off(one):
             advice = f"Check its log and the network route to {one.peer_address}."
             yield State.WARNING, f"member {one.node_id} is cut off from the leader", advice
+        if (one.status or {}).get("certificate_reload_failed"):
+            text = f"member {one.node_id} cannot load its new certificate files"
+            advice = "Its log has the reason. Copy all three files again before it restarts."
+            yield State.WARNING, text, advice
     if broken := view.best.get("broken"):
         yield (
             State.WARNING,
@@ -127,18 +188,44 @@ def _differences(up: Sequence[MemberView]) -> Iterator[Problem]:
         yield State.CRITICAL, f"{name!r} is not the same on member {node_id} as on {whom}", advice
 
 
-def _is_cut_off(member: MemberView, view: ClusterView) -> bool:
-    silences = {one["node_id"]: one.get("last_contact_s") for one in view.best.get("members", ())}
-    is_silent = (silences.get(member.node_id) or 0) > SILENCE_MAX_S
-    return is_silent or member.role in ("pre_candidate", "candidate")
+def _is_cut_off(member: MemberView) -> bool:
+    return member.is_cut_off or member.role in ("pre_candidate", "candidate")
 
 
 def readings_of(view: ClusterView) -> Iterator[Reading]:
     """Yield the value of each measure."""
     yield Reading("down", 0, len(view.members) - view.up)
+    for name in "elections", "sessions_lost":
+        counts = [one.status.get(f"recent_{name}") for one in view.members if one.status]
+        if known := [count for count in counts if count is not None]:
+            yield Reading(name, 0, int(sum(known)))
     for member in view.members:
         for name, value in _of_member(member):
             yield Reading(name, member.node_id, max(int(value), 0))
+        if member.status is not None and member.sync_ms is not None:
+            timeout_s = member.status.get("election_timeout_s", RaftConfig().election_timeout_s)
+            limits = {State.CRITICAL: 1000 * timeout_s / 2}
+            advice = _transfer_advice(view, member.sync_ms) if member is view.leader else ""
+            yield Reading("sync", member.node_id, int(member.sync_ms), limits, advice)
+
+
+def _transfer_advice(view: ClusterView, leader_ms: float) -> str:
+    """Name a better leader, if a quorum of other voters syncs much faster than the present one."""
+    voters = [one for one in view.members if one.voter]
+    faster = [
+        one
+        for one in voters
+        if one.is_storing and one.sync_ms is not None
+        if SLOW_LEADER_FACTOR * one.sync_ms < leader_ms
+    ]
+    candidates = [one for one in faster if not one.is_drained]
+    if view.leader is None or not candidates or 2 * len(faster) <= len(voters):
+        return ""
+    best = min(candidates, key=lambda one: (-one.priority, one.sync_ms))
+    remedy = f"run `folkmoot leader transfer {best.node_id}`"
+    if best.priority < view.leader.priority:  # leadership would return
+        remedy = f"restart it with `priority` {best.priority} or less, and {remedy}"
+    return f"It leads, so every write waits for its disk, although others are faster: {remedy}."
 
 
 def _of_member(member: MemberView) -> Iterator[tuple[str, float]]:
@@ -147,6 +234,11 @@ def _of_member(member: MemberView) -> Iterator[tuple[str, float]]:
         return
     if member.lag is not None:
         yield "lag", member.lag
+    yield "stalled", member.stalled_s
+    if "slowest_sync_ms" in storage:
+        yield "slowest_sync", storage["slowest_sync_ms"]
+    if member.round_trip_ms is not None:
+        yield "round_trip", member.round_trip_ms
     yield "clients", 100 * status["connections"] / status["connections_max"]
     if storage.get("free_bytes") is not None:
         yield "disk", headroom(storage["free_bytes"], storage["reserve_bytes"]) / 1e6

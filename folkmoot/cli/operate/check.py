@@ -58,16 +58,23 @@ def check(
     """Check cluster health, or check a recorded history for linearizability.
 
     Without FILES, prints one line and exits with 0 (OK), 1 (WARNING), 2 (CRITICAL) or 3
-    (UNKNOWN). A cluster is critical if it has no leader or the leader rejects writes. Each
-    threshold is a number or `none`:
+    (UNKNOWN). A cluster is critical if it has no leader or cannot complete writes. Each
+    threshold is a number or `none`. "Recent" is the last 5 minutes, and the critical sync time
+    defaults to half of the election timeout:
 
     \b
-      NAME                                        warning  critical
-      down         unreachable members                  1
-      lag          entries a member is behind      100000
-      clients      % of the connection limit           80        95
-      disk         MB free above the reserve          500
-      certificate  days until expiry                   21         3
+      NAME                                          warning  critical
+      down           unreachable members                  1
+      stalled        s since a member stored entries      3
+      lag            entries a member is behind      100000
+      sync           ms that a sync usually takes        25       250
+      slowest_sync   ms of the slowest recent sync     2000
+      round_trip     ms between leader and member
+      elections      recent unplanned elections           3
+      sessions_lost  recently expired sessions            4
+      clients        % of the connection limit           80        95
+      disk           MB free above the reserve          500
+      certificate    days until expiry                   21         3
 
     With FILES recorded by clients, checks that a single correct server could have returned every
     result. Exits with 0 (linearizable), 2 (violation) or 3 (undecided).
@@ -126,7 +133,7 @@ def with_limits(given: Mapping[State, tuple[str, ...]]) -> dict[str, Measure]:
 
 def _report(options: Options, problems: list[Problem], readings: list[Reading]) -> int:
     state, texts = problems[0][0] if problems else State.OK, [text for _, text, _ in problems]
-    values = {f"{name}_{member}" if member else name: value for name, member, value in readings}
+    values = {f"{one.name}_{one.member}" if one.member else one.name: one.value for one in readings}
     line = f"FOLKMOOT {state.name} - {'; '.join(texts) or 'the cluster serves'}"
     if values:
         line += " | " + " ".join(f"{name}={value}" for name, value in values.items())

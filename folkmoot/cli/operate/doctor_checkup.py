@@ -21,7 +21,7 @@ from folkmoot.transport.credentials import NODE, credentials_in
 from folkmoot.views import diagnosis
 from folkmoot.views.diagnosis import Finding, judged
 from folkmoot.views.members import ClusterView, MemberView
-from folkmoot.views.problems import MEASURES, State, problems_of
+from folkmoot.views.problems import State
 
 HERE, CLUSTER = "this machine", "the cluster"
 _TURNED_AWAY = re.compile(f"TLS|handshake|closed|reset|{OTHER_RELEASE}")
@@ -104,6 +104,11 @@ class Checkup:
                 clock = diagnosis.of_clock(member.status["unix_s"], asked_s, answered_s)
                 more = await self._ask_member(member, timeout_s)
                 self.findings[f"member {member.node_id}"] = [clock, *more]
+        if not any(one.voter for one in view.members):
+            self.findings[CLUSTER].append(_not_begun(view))
+            return
+        for node_id, finding in diagnosis.of_health(view):
+            self.findings[f"member {node_id}" if node_id else CLUSTER].append(finding)
         self.findings[CLUSTER] += self._of_cluster(view)
 
     async def _ask_member(self, member: MemberView, timeout_s: float) -> list[Finding]:
@@ -119,26 +124,13 @@ class Checkup:
         return list(diagnosis.of_report(report))
 
     def _of_cluster(self, view: ClusterView) -> Iterator[Finding]:
-        if not any(one.voter for one in view.members):
-            awaited = view.best.get("configuration", {}).get("waiting_for", {})
-            text = "; ".join(["not begun", *(f"member {at}: {why}" for at, why in awaited.items())])
-            advice = (
-                "The cluster starts when all initial members are running and accept each other."
-            )
-            yield judged("health", text, advice, warns=True)
-            return
         if any(
             one.get("rules_on") is False and one["certificate_ends_at"]
             for one in self.reports.values()
         ):
             text = "the rules are off: each certificate and token may do everything"
             yield judged("access", text, "`folkmoot access --help`.", warns=True)
-        problems = problems_of(view, MEASURES)
-        yield from (Finding(state, "health", text, advice) for state, text, advice in problems)
-        if not problems:
-            yield Finding(State.OK, "health", "all members serve; disks and certificates last")
-        voters = [one for one in view.members if one.voter]
-        yield diagnosis.of_voters(len(voters), sum(one.status is None for one in voters))
+        yield diagnosis.of_quorum(view)
         if versions := {at: one["version"] for at, one in self.reports.items()}:
             yield diagnosis.of_agreement("version", versions, "Finish the upgrade.")
         yield from diagnosis.of_machines(
@@ -148,6 +140,13 @@ class Checkup:
         if timeouts := {at: f"{one['election_timeout_s']:g} s" for at, one in rafts.items()}:
             advice = "Use the same raft.election_timeout_s on all members: leases rely on it."
             yield diagnosis.of_agreement("election timeout", timeouts, advice)
+
+
+def _not_begun(view: ClusterView) -> Finding:
+    awaited = view.best.get("configuration", {}).get("waiting_for", {})
+    text = "; ".join(["not begun", *(f"member {at}: {why}" for at, why in awaited.items())])
+    advice = "The cluster starts when all initial members are running and accept each other."
+    return judged("health", text, advice, warns=True)
 
 
 def _addresses(options: Options, server: NodeConfig | None) -> list[str]:

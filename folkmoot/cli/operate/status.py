@@ -52,6 +52,7 @@ _HEALTH = {
     "catching up": "yellow",
     "disk low": "red",
     "memory low": "red",
+    "stalled": "red",
     "no leader": "red",
     "down": "red",
 }

@@ -1,4 +1,4 @@
-"""`folkmoot recover` and `folkmoot drain`: when machines are lost, and before one is taken away."""
+"""`folkmoot recover`: create a new cluster from one member's data after a loss of quorum."""
 
 from __future__ import annotations
 
@@ -305,58 +305,3 @@ def _free_name(directory: Path, word: str) -> Path:
     while (found := directory.with_name(f"{directory.name}.{word}-{number}")).exists():
         number += 1
     return found
-
-
-@click.command(cls=CliCommand)
-@click.argument("node", type=Whole(min=1))
-@click.option("--undo", is_flag=True, help="Let the member serve clients and lead again.")
-@click.pass_obj
-def drain(options: Options, node: int, undo: bool) -> int:
-    """Move clients and leadership off the member NODE before maintenance.
-
-    Waits until its clients have moved to other members. They keep their sessions and locks. The
-    member stays drained until you pass --undo or restart its server.
-    """
-    from folkmoot.cli.common import running
-
-    return running.run(lambda signals: _drain(options, node, undo=undo))
-
-
-async def _drain(options: Options, node: int, *, undo: bool) -> int:
-    import anyio
-
-    from folkmoot.cli.common.members import ask_member, survey
-    from folkmoot.core.errors import ConnectionLost, Unavailable
-
-    view = await survey(options, 1.0)
-    found = view.member(node)
-    if found.status is None:
-        raise ConnectionLost(f"member {node} at {found.client_address}: {found.trouble}")
-    voters = [one for one in view.members if one.voter]
-    up = [one for one in voters if one.status is not None and one.node_id != node]
-    others = [one.node_id for one in up if not one.is_drained]  # those may be stopped, too
-    if found.voter and not undo and all(one.is_drained for one in up):
-        raise Unavailable(f"cannot drain member {node}: no other voter is up and accepting clients")
-    said = ""
-    while True:
-        left = await ask_member(found, "drain", not undo, timeout_s=options.timeout)
-        options.applied = "maybe"
-        if undo or not (left["sessions"] or left["leads"]):
-            break
-        text = f"{left['sessions']} sessions are left" + (", and it leads" if left["leads"] else "")
-        if text != said:
-            options.notice(text)
-            said = text
-        await anyio.sleep(0.1)
-    if undo:
-        text = f"member {node} serves again"
-    elif 2 * len(others) > len(voters) or not found.voter:
-        text = f"member {node} is drained: it may be stopped"
-    else:
-        text = (
-            f"member {node} is drained. DO NOT stop it: of {len(voters)} voters only {others} "
-            "would be left, which is not a majority"
-        )
-    options.applied = "yes"
-    options.out.show({"node_id": node, "drained": not undo}, text)
-    return ExitCode.OK

@@ -66,6 +66,7 @@ class FollowerProgress:
         "peer",
         "probe_sent",
         "reading",
+        "round_trip_s",
         "sent_commit",
         "state",
         "wants_commit",
@@ -83,6 +84,8 @@ class FollowerProgress:
         """The newest round that it has acknowledged."""
         self.acked_sent_at = -math.inf
         """When that round was SENT: leases count from there (bug C4)."""
+        self.round_trip_s: float | None = None
+        """How long it took to answer the last round that needed no sync. Only for reports."""
         self.contact_at = now
         """When its newest reply arrived; a new leader gives each follower a full timeout."""
         self.due = True

@@ -23,6 +23,7 @@ Source: §3.5, §10.2.1.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 
 from folkmoot.core.errors import NotAMember, RemoteProtocolError
@@ -124,7 +125,9 @@ class Replication:
         if reply.round == progress.acked_round:
             return False
         progress.acked_round = reply.round
-        progress.acked_sent_at = self._rounds.sent_at(reply.round)
+        progress.acked_sent_at = sent_at = self._rounds.sent_at(reply.round)
+        if reply.match_index <= reply.prev_index and sent_at > -math.inf:
+            progress.round_trip_s = progress.contact_at - sent_at
         return True
 
     def learn_match(self, progress: FollowerProgress, reply: AppendReply) -> bool:
@@ -301,6 +304,7 @@ class Replication:
                 "inflight_bytes": p.inflight_bytes,
                 "silent_s": round(self._state.now - p.contact_at, 3),
                 "answered_at": p.acked_sent_at,
+                "round_trip_s": p.round_trip_s,
                 "is_heard": p.acked_round >= p.first_round,
             }
             for peer, p in sorted(self.progress.items())

@@ -16,6 +16,7 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import Write
 from folkmoot.core.runtime.wakeup import Wakeup
+from folkmoot.core.server.disk_watchdog import DiskWatchdog
 from folkmoot.core.server.housekeeping import Housekeeping
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.writer_thread import InstantWriter, StorageWriter
@@ -42,6 +43,8 @@ class DiskDriver:
         self._housekeeping = Housekeeping(
             store, self._writer, config, wakeup.set_from_thread, self._on_error, in_memory=in_memory
         )
+        self._config = config
+        self._watchdog: DiskWatchdog | None = None
         self.boundary_from = store.boundary_from
         self.trim_target = store.trim_target
         self.wants_cleaning = store.wants_cleaning
@@ -55,6 +58,16 @@ class DiskDriver:
         self.compact = self._housekeeping.compact
         self.received = store.incoming.read_back
         self.stop_compaction = self._housekeeping.stop_compaction
+
+    def watch(self, directory: str) -> None:
+        """Log stalls of the disk that holds `directory`, and probe it while the log is idle."""
+        self._watchdog = DiskWatchdog(self._writer, directory, probes=self._config.fsync)
+        self._watchdog.start()
+
+    @property
+    def stalled_s(self) -> float:
+        """How long the present disk operation has taken, or 0."""
+        return self._writer.stalled_s
 
     def submit(self, writes: Sequence[Write]) -> bool:
         """Take the next writes; say whether `sync_inline` is to do them, and not the worker."""
@@ -84,7 +97,7 @@ class DiskDriver:
         return {
             **self.store.status(),
             "compacting": self._housekeeping.is_compacting,
-            "sync_ewma_ms": round(self._writer.sync_ewma_s * 1000, 3),
+            **self._writer.status(),
         }
 
     def take_done(self) -> tuple[int, float]:
@@ -101,6 +114,8 @@ class DiskDriver:
         """Finish what was submitted, and close the log. A compaction is left unfinished."""
         self._housekeeping.close()
         self._writer.close()
+        if self._watchdog is not None:
+            self._watchdog.close()
         self.store.close()
 
     def _on_durable(self, number: int, elapsed_s: float) -> None:

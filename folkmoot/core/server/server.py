@@ -157,6 +157,8 @@ class Server:
         in_memory = isinstance(self._files, MemoryFiles)
         self.disk = DiskDriver(store, self.wakeup, self.config.storage, in_memory=in_memory)
         try:
+            if self.config.data_dir and not (in_memory or self.config.is_embedded):
+                self.disk.watch(self.config.data_dir)
             await self._recover(store)
         except BaseException:
             self.disk.close()

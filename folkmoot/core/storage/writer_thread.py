@@ -21,6 +21,7 @@ from __future__ import annotations
 import contextlib
 import queue
 import time
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 
 import attrs
@@ -30,8 +31,12 @@ from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import Write
 from folkmoot.core.runtime import native
 from folkmoot.core.storage.log_store import LogStore
+from folkmoot.core.util.recent import RecentValues
 
 _EWMA_WEIGHT = 1 / 8
+_SYNC_SAMPLES = 15
+_SLOW_SYNC_S = 0.02
+"""A sync that takes this long is remembered for minutes, and others only as samples."""
 _IDLE_S = 1.0
 """After this long without a write the log gets a mark that all of it is durable."""
 
@@ -43,13 +48,18 @@ class _BatchRead:
     callback: Callable[[list[Batch]], None]
 
 
+@attrs.frozen
+class _Probe:
+    sync: Callable[[], None]
+
+
 class _Token:
     """A job without content: wake up and look around, or stop."""
 
 
 _WAKE = _Token()
 _STOP = _Token()
-_Job = Sequence[Write] | _BatchRead | _Token
+_Job = Sequence[Write] | _BatchRead | _Probe | _Token
 
 
 class StorageWriter:
@@ -88,6 +98,12 @@ class StorageWriter:
         self._closed = False
         self.sync_ewma_s = 0.0
         """Exponentially weighted time of one write with its sync; 0 before the first."""
+        self._syncs_s = deque[float](maxlen=_SYNC_SAMPLES)
+        self._slow_syncs_s = RecentValues(max)
+        self._commit_since: float | None = None
+        """When the present write began, on either thread."""
+        self._worker_since: float | None = None
+        """When the worker began its present job, which includes waiting for `_lock`."""
         self.groups = 0
         self.writes = 0
         """Writes and the groups that they were synced in, inline ones among them."""
@@ -101,6 +117,27 @@ class StorageWriter:
     def idle(self) -> bool:
         """Say whether nothing is under way, so that `write_inline` does not wait."""
         return self._submitted == self._finished and not self._lock.locked()
+
+    @property
+    def stalled_s(self) -> float:
+        """How long the present disk operation has taken, or 0. Safe in any thread."""
+        began = [one for one in (self._commit_since, self._worker_since) if one is not None]
+        return max(self._clock() - min(began), 0.0) if began else 0.0
+
+    def status(self) -> dict[str, float]:
+        """Return the disk's timings for the server's status."""
+        syncs_s = sorted(self._syncs_s) or [0.0]
+        slowest_s = max(syncs_s[-1], self._slow_syncs_s.result(self._clock()))
+        return {
+            "sync_ewma_ms": round(1000 * self.sync_ewma_s, 3),
+            "sync_ms": round(1000 * syncs_s[(len(syncs_s) - 1) // 2], 3),
+            "slowest_sync_ms": round(1000 * slowest_s, 3),
+            "stalled_s": round(self.stalled_s, 3),
+        }
+
+    def submit_probe(self, sync: Callable[[], None]) -> None:
+        """Have the worker time `sync`, which must not touch the log. Safe in any thread."""
+        self._jobs.put(_Probe(sync))
 
     def submit(self, writes: Sequence[Write]) -> None:
         """Hand writes to the worker; `on_durable` tells when they are durable."""
@@ -158,15 +195,31 @@ class StorageWriter:
             raise StorageError("the storage's worker was closed")
 
     def _commit(self, writes: Sequence[Write]) -> int:
-        started_s = self._clock()
-        number = self._store.commit(writes)
+        started_s = self._commit_since = self._clock()
+        try:
+            number = self._store.commit(writes)
+        finally:
+            self._commit_since = None
         elapsed_s = self._clock() - started_s
+        self._syncs_s.append(elapsed_s)
+        if elapsed_s >= _SLOW_SYNC_S:
+            self._slow_syncs_s.add(elapsed_s, started_s + elapsed_s)
         if self.sync_ewma_s:
             elapsed_s = self.sync_ewma_s + (elapsed_s - self.sync_ewma_s) * _EWMA_WEIGHT
         self.sync_ewma_s = elapsed_s
         self.groups += 1
         self.writes += len(writes)
         return number
+
+    def _probe(self, probe: _Probe) -> None:
+        # The lock keeps the event loop from syncing inline on a disk that is not responding.
+        # An error is a response, and only a failed write to the log stops the server.
+        with self._lock, contextlib.suppress(OSError):
+            started_s = self._clock()
+            probe.sync()
+            ended_s = self._clock()
+            self._syncs_s.append(ended_s - started_s)
+            self._slow_syncs_s.add(ended_s - started_s, ended_s)
 
     def _run(self) -> None:
         try:
@@ -178,16 +231,19 @@ class StorageWriter:
 
     def _turn(self) -> bool:
         """Take everything that waits: one group of writes first, then at most one read."""
+        self._worker_since = None
         jobs = self._gather()
-        groups = [job for job in jobs if not isinstance(job, _BatchRead | _Token)]
+        started_s = self._worker_since = self._clock()
+        groups = [job for job in jobs if not isinstance(job, _BatchRead | _Probe | _Token)]
         self._reads += [job for job in jobs if isinstance(job, _BatchRead)]
         if groups:
-            started_s = self._clock()
             with self._lock:
                 number = self._commit([write for group in groups for write in group])
             # Finished before it is said: who hears it may write inline at once.
             self._finished += len(groups)
             self._on_durable(number, self._clock() - started_s)
+        elif isinstance(probe := jobs[0] if jobs else None, _Probe):
+            self._probe(probe)
         if self._reads:
             read = self._reads.pop(0)
             batches = self._store.read(read.first_index, read.bytes_max)
@@ -224,9 +280,11 @@ class StorageWriter:
             try:
                 return self._jobs.get(timeout=self._idle_s if self._watching else None)
             except queue.Empty:
+                self._worker_since = self._clock()
                 with self._lock:
                     if seen == self.groups and self._store.wants_mark:
                         self._store.mark()
+                    self._worker_since = None
                     if self._store.wants_prepare:
                         return None
 

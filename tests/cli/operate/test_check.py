@@ -15,7 +15,8 @@ TIGHT = {"free_bytes": 1500e6, "reserve_bytes": 1000e6}
 
 def view(*, leads: bool = True, **said: Any) -> ClusterView:
     status = {"connections": 1, "connections_max": 100, "term": 1, "commit_index": 1, **said}
-    one = MemberView(1, "c:1", "p:1", True, False, 0, "", {"role": "leader", **status})
+    status, seen = {"role": "leader", **status}, said.get("members", [{}])[0]
+    one = MemberView(1, "c:1", "p:1", True, False, 0, "", status, seen_by_leader=seen)
     return ClusterView((one,), one if leads else None)
 
 

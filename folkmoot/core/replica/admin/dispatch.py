@@ -30,7 +30,7 @@ ADMIN_WORK = 100
 _OPERATIONS: Mapping[type, str] = {
     StatusReport: "status history metrics report",
     SessionRequests: "sessions owners lease explain report_loss",
-    MemberRequests: "transfer_leader request_transfer drain "
+    MemberRequests: "transfer_leader request_transfer drain probe "
     "join remove_member promote_member demote_member",
 }
 ADMIN_OPERATIONS: Mapping[str, Operation] = {

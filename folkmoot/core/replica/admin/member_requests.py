@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Annotated
 
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import BadCommand, FolkmootError, Overloaded
+from folkmoot.core.errors import BadCommand, FolkmootError, Overloaded, Unavailable
 from folkmoot.core.raft.membership import LEVELS_MAX, MemberInfo
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_frames import encode_transfer
@@ -19,7 +19,7 @@ from folkmoot.core.replica.ports import Post
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
 from folkmoot.core.state.machine import operates
 from folkmoot.core.state.signature import INDEX_MAX, Between, Count, Size
-from folkmoot.core.types import NodeId
+from folkmoot.core.types import STALL_S, NodeId
 
 Address = Annotated[str, Size(300, 1)]
 Entry = Annotated[int, Between(0, INDEX_MAX)]
@@ -118,6 +118,11 @@ class MemberRequests:
         voters = self._local.raft.configuration.voters
         if node_id and node_id not in voters:
             raise BadCommand(f"member {node_id} is not a voter; voters are {sorted(voters)}")
+        if (stalled_s := self._member_changes.progress.stalled_s(NodeId(node_id))) >= STALL_S:
+            raise Unavailable(
+                f"member {node_id} has stored nothing for {stalled_s:.0f} s, so it cannot lead: "
+                "check its log and its disk, or choose another member"
+            )
         rest_s = TRANSFER_REST * self._local.config.raft.election_timeout_s
         wait_s = self._local.raft.transferred_at + rest_s - now
         if wait_s > 0:
@@ -160,6 +165,12 @@ class MemberRequests:
             self._table.send_away(DRAINED_MAX)
         leader, _ = self._peer_handshake.leader_fields()
         return {"sessions": len(self._table.by_session), "leads": leader == self._local.node_id}
+
+    @operates
+    def probe(self, now: float) -> int:
+        """Append an empty entry and return its index. A member that applies it can still store."""
+        self._peer_handshake.check_leader()
+        return self._member_changes.progress.probe(now)
 
     def set_drained(self, *, is_drained: bool) -> None:
         """Take no sessions any more, and lead only where no other can; or do so again."""

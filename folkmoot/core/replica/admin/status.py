@@ -50,13 +50,14 @@ class StatusReport:
         self._reads = reads
         self._outstanding = outstanding
         self._meter = meter
-        self.certificate_ends_at: Callable[[], float | None] = lambda: None
-        """In Unix seconds; None without TLS."""
+        self.certificate: Callable[[], tuple[float | None, bool | None]] = lambda: (None, None)
+        """Returns the expiry in Unix seconds, and whether a reload has failed. None without TLS."""
 
     @for_anybody
     def status(self, now: float) -> dict[str, object]:
         """This server's view of the cluster and of itself. Times in seconds, sizes in bytes."""
         raft, multiplexer = self._local.raft, self._local.multiplexer
+        certificate_ends_at, has_reload_failed = self.certificate()
         return {
             "node_id": self._local.node_id,
             "version": self.version,
@@ -70,7 +71,9 @@ class StatusReport:
             "log_time": multiplexer.time,
             "uptime_s": round(now - self._local.started_at, 3),
             "unix_s": raft.state.unix_ms() / 1000,
-            "certificate_ends_at": self.certificate_ends_at(),
+            "certificate_ends_at": certificate_ends_at,
+            "certificate_reload_failed": has_reload_failed,
+            "election_timeout_s": self._local.config.raft.election_timeout_s,
             "admin_url": self.admin_url,
             "sessions": len(multiplexer.sessions),
             "leases": len(multiplexer.sessions.leases),

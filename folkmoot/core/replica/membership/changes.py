@@ -8,11 +8,11 @@ plan is stored in the configuration, so any leader can continue it. A join that 
 is abandoned.
 
 - One change runs at a time. A request names the configuration that the operator saw.
-- Unless forced, a change starts only after a majority of the new voters has answered. Raft can
-  neither finish nor undo a change whose new majority is down.
+- Unless forced, a change starts only after a majority of the new voters has stored a new entry.
+  Raft can neither finish nor undo a change whose new majority is down or cannot write.
 - The configuration follows what each server announces about itself, such as a new address.
 - Leadership moves to the highest priority, and away from a drained server.
-- With `replace_after_s`, a learner replaces a voter that has been unreachable for that long.
+- With `replace_after_s`, a learner replaces a voter that was unreachable or stalled for that long.
 """
 
 from __future__ import annotations
@@ -37,11 +37,12 @@ from folkmoot.core.protocol.levels import Calls, Levels, higher, lacking
 from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.member_progress import MemberProgress
 from folkmoot.core.replica.membership.handshake import PeerHandshake
 from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
 from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.snapshot.sender import SnapshotSender
-from folkmoot.core.types import NodeId
+from folkmoot.core.types import STALL_S, NodeId
 from folkmoot.transport.address import check_reachable
 
 GIVE_UP_S = 60.0
@@ -100,6 +101,7 @@ class MemberChanges:
         self._peer_handshake = peer_handshake
         self._member_types = member_types
         self._sender = sender
+        self.progress = MemberProgress(local, sender)
         self.news: deque[tuple[int, int, str]] = deque(maxlen=NEWS_MAX)
         """What became of changes that this server has led: log time in ms, the member that it is
         about (0: several), text.
@@ -114,6 +116,7 @@ class MemberChanges:
     def turn(self, now: float) -> None:
         """Go on with what is due, if this server leads and no change is under way."""
         raft = self._local.raft
+        self.progress.turn(now)
         if raft.role is not Role.LEADER:
             self._patience.clear()
             return
@@ -193,18 +196,19 @@ class MemberChanges:
         return self._begin(attrs.evolve(present, levels=levels, calls=calls), text, now)
 
     def _replace_lost(self, now: float) -> bool:
-        """Put a learner in the place of a voter that was not heard of for long."""
+        """Replace a voter that has long been unreachable or stalled with a learner."""
         patience_s = self._local.config.replace_after_s
         if not patience_s:
             return False
         present = self._local.raft.configuration
         progress, members = self._local.raft.status()["progress"], present.members
         planned = {info.replaces for info in members.values()}
-        lost = [
-            node_id
-            for node_id in sorted(present.voters - planned)
-            if progress.get(node_id, {}).get("silent_s", 0.0) >= patience_s
-        ]
+        lost: dict[NodeId, str] = {}
+        for node_id in sorted(present.voters - planned):
+            if progress.get(node_id, {}).get("silent_s", 0.0) >= patience_s:
+                lost[node_id] = "was unreachable"
+            elif self.progress.stalled_s(node_id) >= max(patience_s, STALL_S):
+                lost[node_id] = "stored nothing"
         standing_by = [
             node_id
             for node_id in sorted(present.learners)
@@ -212,11 +216,11 @@ class MemberChanges:
         ]
         if not lost or not standing_by:
             return False
-        one = lost[0]
+        one = min(lost)
         other = min(standing_by, key=lambda i: (members[i].zone != members[one].zone, i))
         info = attrs.evolve(members[other], will_vote=True, replaces=one)
         text = (
-            f"member {one} was unreachable for {patience_s:g} s (replace_after_s): learner {other}"
+            f"member {one} {lost[one]} for {patience_s:g} s (replace_after_s): learner {other}"
             f" of zone {members[other].zone!r} takes its place"
         )
         target = attrs.evolve(present, members={**members, other: info})
@@ -421,7 +425,8 @@ class MemberChanges:
     ) -> int | None:
         if not is_forced:
             self._check_majority(target.voters, now)
-            if not self._have_answered(target.voters, now):
+            is_current = after == self._local.raft.configuration.index  # else Raft refuses it
+            if is_current and not self._have_answered(target.voters, now):
                 return None
         batch = self._local.raft.change_members(target, after, now)
         self._tell(news[1], news[0])
@@ -446,22 +451,24 @@ class MemberChanges:
             raise BadCommand(f"member {other} takes the place of member {node_id} already")
 
     def _check_majority(self, voters: Iterable[NodeId], now: float) -> None:
-        """Refuse a set of voters of which no majority answers."""
+        """Refuse a set of voters of which no majority answers and stores entries."""
         ids = sorted(voters)
         if not ids:
             raise BadCommand("it is the only voter: promote another member first")
-        there = self._answering(ids)
+        answering = self._answering(ids)
+        there = [one for one in answering if self.progress.stalled_s(one) < STALL_S]
+        able = "answer" if there == answering else "store entries"
         if 2 * len(there) <= len(ids):
             raise Unavailable(
-                f"the voters would be {ids}, and only {there} answer, which is not a majority: the "
+                f"the voters would be {ids}, and only {there} {able}, which is not a majority: the "
                 f"cluster would be unavailable. Replace or remove {sorted({*ids} - {*there})} first"
             )
 
     def _have_answered(self, voters: frozenset[NodeId], now: float) -> bool:
-        """Whether a majority of those who are to vote has answered since this was asked first, and
-        one of those who vote now: the change needs both.
+        """Whether majorities of both the proposed and the present voters have stored a recent
+        entry, and have answered since the change was first requested.
 
-        Ask again until it has: one that died a moment ago still counts as heard of.
+        Call it again until they have: a member that died a moment ago still looks alive.
         """
         timeout_s = self._local.config.raft.election_timeout_s
         if self._asked.voters != voters or now - self._asked.at > timeout_s:
@@ -470,6 +477,7 @@ class MemberChanges:
         # By when the question was sent that they answered: the answer may have been on its way.
         answered = {i for i, known in progress.items() if known["answered_at"] > self._asked.at}
         answered.add(self._local.node_id)
+        answered &= self.progress.confirmed(now)
         sets = voters, self._local.raft.configuration.voters
         return all(2 * len(one & answered) > len(one) for one in sets)
 

@@ -67,6 +67,7 @@ class MemberStatus:
                     "match_index": raft.last_index if is_self else known.get("match_index"),
                     "state": "self" if is_self else known.get("state"),
                     "last_contact_s": known.get("silent_s"),
+                    **self._member_changes.progress.status(node_id),
                     "snapshot": sending.get(node_id),
                 }
             )

@@ -515,7 +515,7 @@ def test_a_newcomer_is_not_given_up_while_it_is_sent_a_snapshot(
     world = cluster()
     world.join().kill()
     sender = world.leader.replica.snapshots.sender
-    monkeypatch.setattr(sender, "status", lambda: {4: {"received_bytes": 1}})
+    monkeypatch.setattr(sender, "status", lambda: {4: {"received_bytes": 1, "size_bytes": 2}})
     world.run(3 * GIVE_UP_S)
     assert present(world).learners == {4}
     monkeypatch.undo()

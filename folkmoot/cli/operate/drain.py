@@ -1,0 +1,150 @@
+"""`folkmoot drain`: move work off a member, and report whether the others can do without it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import click
+
+from folkmoot.cli.common.argument_types import Whole
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.common.options import CliCommand, Options
+from folkmoot.core.errors import BadCommand, ConnectionLost, FolkmootError, Unavailable
+from folkmoot.core.types import STALL_S
+
+if TYPE_CHECKING:
+    from folkmoot.views.members import ClusterView, MemberView
+
+ASK_TIMEOUT_S = 1.0
+"""Without --timeout, a member that has not responded by then counts as down."""
+POLL_S = 0.1
+
+
+@click.command(cls=CliCommand)
+@click.argument("node", type=Whole(min=1))
+@click.option("--undo", is_flag=True, help="Let the member serve clients and lead again.")
+@click.pass_obj
+def drain(options: Options, node: int, undo: bool) -> int:
+    """Move clients and leadership off the member NODE before maintenance.
+
+    Waits until its clients have moved to other members. They keep their sessions and locks. The
+    member stays drained until you pass --undo or restart its server.
+
+    Then reports whether NODE may be stopped: a majority of the voters must have stored a new
+    entry without it.
+    """
+    from folkmoot.cli.common import running
+
+    return running.run(lambda signals: _drain(options, node, undo=undo))
+
+
+async def _drain(options: Options, node: int, *, undo: bool) -> int:
+    from folkmoot.cli.common.members import survey
+
+    view = await survey(options, ASK_TIMEOUT_S)
+    member = view.member(node)
+    if member.status is None:
+        raise ConnectionLost(f"member {node} at {member.client_address}: {member.trouble}")
+    voters = [one for one in view.members if one.voter]
+    # A drained member does not count, because it may be stopped too.
+    others = [one for one in voters if one.status and one is not member and not one.is_drained]
+    if member.voter and not undo and not any(one.is_storing for one in others):
+        raise Unavailable(f"cannot drain member {node}: no other voter is up and accepting clients")
+    await _set_drained(options, member, is_drained=not undo)
+    options.applied = "yes"
+    if undo:
+        options.out.show({"node_id": node, "drained": False}, f"member {node} serves again")
+        return ExitCode.OK
+    quorum = len(voters) // 2 + 1
+    left = await _confirmed(options, view, others, quorum) if member.voter else []
+    may_stop = len(left) >= quorum or not member.voter
+    text = f"member {node} is drained: it may be stopped"
+    if not may_stop:
+        text = (
+            f"member {node} is drained. DO NOT stop it: of {len(voters)} voters only {left} "
+            "would be left, which is not a majority"
+        )
+        if stalled := [one.node_id for one in others if one.node_id not in left]:
+            text += f". {stalled} did not store a new entry: run `folkmoot doctor`"
+    options.out.show({"node_id": node, "drained": True, "may_stop": may_stop}, text)
+    return ExitCode.OK
+
+
+async def _set_drained(options: Options, member: MemberView, *, is_drained: bool) -> None:
+    """Drain a member and wait until it has neither sessions nor leadership, or undo that."""
+    import anyio
+
+    from folkmoot.cli.common.members import ask_member
+
+    said = ""
+    while True:
+        left = await ask_member(member, "drain", is_drained, timeout_s=options.timeout)
+        options.applied = "maybe"
+        if not (is_drained and (left["sessions"] or left["leads"])):
+            return
+        text = f"{left['sessions']} sessions are left" + (", and it leads" if left["leads"] else "")
+        if text != said:
+            options.notice(text)
+            said = text
+        await anyio.sleep(POLL_S)
+
+
+async def _confirmed(
+    options: Options, view: ClusterView, members: list[MemberView], quorum: int
+) -> list[int]:
+    """Return the members that apply a new entry in time, stopping once there is a quorum."""
+    import anyio
+
+    from folkmoot.cli.common.members import ask_member
+
+    confirmed: list[int] = []
+
+    async def wait_for(member: MemberView, index: int) -> None:
+        while True:
+            with suppress(FolkmootError):
+                status = await ask_member(member, "status", timeout_s=options.timeout)
+                if status["applied_index"] >= index:
+                    break
+            await anyio.sleep(POLL_S)
+        confirmed.append(member.node_id)
+        if len(confirmed) >= quorum:
+            group.cancel_scope.cancel()
+
+    storing = [one for one in members if one.is_storing]
+    if len(storing) < quorum:
+        return [one.node_id for one in storing]
+    limit_s = options.at_least(STALL_S)
+    with anyio.move_on_after(limit_s) as scope:
+        index = await _new_entry(options, [one for one in view.members if one.status])
+        scope.deadline = anyio.current_time() + limit_s
+        async with anyio.create_task_group() as group:
+            for member in storing:
+                group.start_soon(wait_for, member, index)
+    return sorted(confirmed)
+
+
+async def _new_entry(options: Options, members: list[MemberView]) -> int:
+    """Have whichever member leads append an entry, and return its index."""
+    import anyio
+
+    from folkmoot.cli.common.members import ask_member
+
+    indexes: list[int] = []
+
+    async def poll(member: MemberView) -> None:
+        while not indexes:
+            with suppress(FolkmootError):
+                try:
+                    indexes.append(await ask_member(member, "probe", timeout_s=options.timeout))
+                except BadCommand:  # an earlier release: use the entries that it has
+                    status = await ask_member(member, "status", timeout_s=options.timeout)
+                    if status["role"] == "leader":
+                        indexes.append(status["last_index"])
+            await anyio.sleep(0 if indexes else POLL_S)
+        group.cancel_scope.cancel()
+
+    async with anyio.create_task_group() as group:
+        for member in members:
+            group.start_soon(poll, member)
+    return indexes[0]

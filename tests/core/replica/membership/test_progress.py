@@ -1,0 +1,188 @@
+"""A member that answers heartbeats but stores nothing: the leader's judgement, and the reports."""
+
+import math
+
+import attrs
+import pytest
+
+from folkmoot.admin.metrics import _of_members
+from folkmoot.core.errors import Unavailable
+from folkmoot.core.raft.messages import Append
+from folkmoot.core.replica.member_frames import FORWARD, decode_consensus, encode_consensus
+from folkmoot.core.replica.member_progress import MemberRecovered, MemberStalled
+from folkmoot.transport.frame import FrameReader
+from folkmoot.views import diagnosis
+from folkmoot.views.members import merge
+from folkmoot.views.problems import MEASURES, State, problems_of
+from tests.core.members import STEP_S
+from tests.core.replica.membership.test_changes import begin, changes, cluster, news, present, votes
+from tests.core.replica.test_bugs_slow_disk import slow_down
+
+
+def hang(world, node_id):
+    """Stop a member's syncs. Returns a function that resumes them."""
+    world[node_id].write = lambda: None
+    return lambda: delattr(world[node_id], "write")
+
+
+def fill(world, node_id):
+    """Have a member treat every append as a heartbeat. Returns a function that ends this."""
+
+    def without_entries(one):
+        if one.target == node_id and one.frame_type < FORWARD:
+            message = decode_consensus(one.frame_type, one.body)
+            if isinstance(message, Append):
+                frame = encode_consensus(attrs.evolve(message, batches=()))
+                ((_, _, body),) = FrameReader(1 << 20).feed(frame)
+                return [attrs.evolve(one, body=body)]
+        return [one]
+
+    world.pass_on = without_entries
+    return lambda: setattr(world, "pass_on", lambda one: [one])
+
+
+faults = pytest.mark.parametrize("fault", [hang, fill])
+
+
+def followers(world):
+    return [n for n in world.members if n != world.leader_id]
+
+
+def view(world):
+    said = [(f"c{one.node_id}:1", one.replica.report.status(world.now)) for one in world.up]
+    return merge(world.leader.replica.report.status(world.now)["members"], said)
+
+
+def problems(world):
+    return [(state, text) for state, text, _ in problems_of(view(world), MEASURES)]
+
+
+@faults
+def test_one_missing_entry_is_enough_to_be_reported(fault):
+    world = cluster()
+    stalled, _ = followers(world)
+    repair = fault(world, stalled)
+    world.put("only", 1)
+    world.run(2.5)
+    assert view(world).health == "healthy"
+    world.run(1.2)
+    found = view(world)
+    assert found.health == "degraded"
+    assert found.member(stalled).row()["trouble"].startswith("stalled for")
+    assert problems(world) == [(State.WARNING, f"member {stalled} has stored nothing for 3 s")]
+    assert diagnosis.of_quorum(found).text == "3, of which 1 storing nothing; 0 more may fail"
+    metrics = {one.name: one.samples for one in _of_members(found.best)}
+    over = [one.labels for one in metrics["folkmoot_member_stalled_seconds"] if one.value > 3]
+    assert over == [{"member": str(stalled)}]
+    world.run(5)
+    (event,) = world.leader.events(MemberStalled)
+    assert f"member {stalled} has stored nothing for 3 s, although it responds" in str(event)
+    with pytest.raises(Unavailable, match="has stored nothing"):
+        world.leader.replica.member_requests.transfer_leader(world.now, stalled)
+    repair()
+    world.run(1)
+    assert (view(world).health, problems(world)) == ("healthy", [])
+    assert len(world.leader.events(MemberRecovered)) == 1
+
+
+def test_a_stalled_majority_is_critical():
+    world = cluster()
+    for node_id in followers(world):
+        hang(world, node_id)
+    changes(world).progress.probe(world.now)
+    world.run(4)
+    assert view(world).health == "stalled"
+    assert problems(world)[0][0] is diagnosis.of_quorum(view(world)).state is State.CRITICAL
+
+
+def test_neither_an_idle_nor_a_slow_member_is_stalled():
+    world = cluster()
+    world.run(5)
+    slow_down(world[followers(world)[0]], 1.0)
+    for number in range(20):  # it always lacks an entry
+        world.put("k", number)
+        world.run(0.3)
+    assert view(world).health == "healthy"
+    assert not world.leader.events(MemberStalled)
+
+
+def test_a_member_is_not_blamed_for_the_time_before_its_restart():
+    world = cluster()
+    member = world[followers(world)[0]]
+    member.kill()
+    world.put("missed", 1)
+    world.run(6)
+    assert "does not respond" in str(world.leader.events(MemberStalled)[0])
+    member.start()
+    assert view(world).member(member.node_id).is_storing
+
+
+@faults
+@pytest.mark.parametrize("operation", ["remove", "demote"])
+def test_no_change_relies_on_a_stalled_member_even_in_an_idle_cluster(fault, operation):
+    world = cluster()
+    stalled, other = followers(world)
+    world.run(1)
+    fault(world, stalled)
+    change, index = getattr(changes(world), operation), present(world).index
+    with pytest.raises(Unavailable, match=rf"only \[{world.leader_id}\] store entries"):
+        begin(world, lambda: change(world.now, other, index, is_forced=False))
+    begin(world, lambda: change(world.now, stalled, index, is_forced=False))
+    world.until(lambda: votes(world, world.leader_id, other))
+
+
+def test_a_change_completes_with_syncs_longer_than_the_election_timeout():
+    world = cluster()
+    leaving, index = followers(world)[0], present(world).index
+    for member in world.up:
+        slow_down(member, 0.8)
+    world.until(lambda: changes(world).remove(world.now, leaving, index, is_forced=False), 3)
+
+
+def test_a_learner_whose_disk_hangs_gets_no_vote():
+    world = cluster(1)
+    learner = world.join(votes=False)
+    world.run(2)
+    hang(world, learner.node_id)
+    begin(world, lambda: changes(world).promote(world.now, 2, present(world).index, 0))
+    world.run(5)
+    assert votes(world, 1)
+    world.put("after", 1)
+
+
+def test_a_standby_replaces_a_stalled_voter():
+    world = cluster()
+    stalled, other = followers(world)
+    world.join(votes=False)
+    world.run(2)
+    local = world.leader.replica.local
+    local.config = attrs.evolve(local.config, replace_after_s=5)
+    slow_down(world[stalled], math.inf)
+    world.put("missed", 1)
+    world.until(lambda: votes(world, world.leader_id, other, 4), 8)
+    assert any(f"member {stalled} stored nothing for 5 s" in text for text in news(world))
+
+
+def test_round_trips_follow_the_network_and_exclude_syncs():
+    world = cluster()
+    far, slow = followers(world)
+    slow_down(world[slow], 0.3)
+    held = []
+
+    def delay(one):
+        if one.target != far:
+            return [one]
+        held.append((world.now + 0.1, one))
+        return []
+
+    world.pass_on = delay
+    for _ in range(800):
+        while held and held[0][0] <= world.now:
+            world[far].inbox.append(held.pop(0)[1])
+        if round(world.now / STEP_S) % 7 == 0:
+            changes(world).progress.probe(world.now)
+        world.step()
+    found = view(world)
+    assert found.member(slow).round_trip_ms == pytest.approx(20)
+    assert found.member(far).round_trip_ms == pytest.approx(130, abs=11)
+    assert found.leader.round_trip_ms is None
