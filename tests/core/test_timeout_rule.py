@@ -11,10 +11,10 @@ from folkmoot.core.protocol.timeout_rule import needed_timeouts
         (0.001, 0.001, (0.5, 3)),
         (0.12, 0.01, (0.5, 5)),
         (0.002, 0.1, (0.5, 4)),
-        (0.12, 0.1, (0.5, 6)),
+        (0.12, 0.1, (0.7, 7)),
         (0.002, 0.3, (1.0, 8)),
-        (0.3, 0.01, (0.5, 9)),
-        (0.2, 0.1, (0.6, 8)),
+        (0.3, 0.01, (1.0, 11)),
+        (0.2, 0.1, (0.9, 9)),
     ],
 )
 def test_timeouts_are_rounded_up(round_trip_s, sync_s, timeouts):

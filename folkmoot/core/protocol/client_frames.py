@@ -50,6 +50,10 @@ DIRECTORY = 0
 """The resource id of the directory itself."""
 RESUMED = 0
 """In KEPT: the sign of life that was acknowledged is the connection's RESUME_SESSION."""
+PROBE = 1 << 61
+"""A flag in the number of a KEEP_ALIVE, only if WELCOME has "probes". A server with a backlog
+clears it, so a KEPT that still has it was delayed only by disks and the network.
+"""
 NO_TIMEOUT_MS = 0
 """In SESSION: the session has the process lifetime."""
 QUESTION = 0

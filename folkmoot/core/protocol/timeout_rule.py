@@ -2,8 +2,8 @@
 
 Pure: no I/O, no clock, no randomness. docs/timeouts.md gives the same rule.
 
-A candidate must receive its votes within one election timeout. A vote takes one round trip and two
-syncs, and the rule adds half as much again for variation.
+Two exchanges must finish within one election timeout: a vote, which takes a round trip and two
+syncs, and a follower's read index, which takes two round trips. The rule adds half for variation.
 
 When the leader fails, a client may be about to send its next heartbeat. After that third of the
 session timeout and the drift margin, a little over half is left. The failover must fit into it:
@@ -40,7 +40,7 @@ def needed_timeouts(
         sync_s: The duration of one sync on the slowest voter.
         election_timeout_s: The configured value. It is returned unchanged if it suffices.
     """
-    election_s = max(election_timeout_s, _round_up(1.5 * (round_trip_s + 2 * sync_s), per_s=10))
+    election_s = max(election_timeout_s, _round_up(3 * (round_trip_s + sync_s), per_s=10))
     failover_s = 2 * election_s + 10 * round_trip_s + 6 * sync_s
     return Timeouts(election_s, _round_up(2 * failover_s, per_s=1))
 

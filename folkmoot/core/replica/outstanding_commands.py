@@ -127,7 +127,7 @@ class OutstandingCommands:
     """Sessions with commands to route, and not held, with the round in which they began to wait;
     longest waiting first.
     """
-    _is_crowded: bool = False
+    is_crowded: bool = False
     """The last `take` could not take everything."""
     _round: int = 0
     """The round that is now."""
@@ -165,7 +165,7 @@ class OutstandingCommands:
         """
         gone = self.sessions.pop(session_id, None)
         if gone is not None:
-            if session_id in self.waiting and not self._is_crowded:
+            if session_id in self.waiting and not self.is_crowded:
                 for first, group in islice(gone.groups, gone.routed, None):
                     self.first[session_id, first] = group
             self._has_left(session_id)
@@ -257,7 +257,7 @@ class OutstandingCommands:
 
     def rewrite_queued(self, session_id: int, rewrite: Callable[[int, Group], Group]) -> None:
         """Replace each group that waits for room with `rewrite(first sequence, group)`."""
-        if not self._is_crowded:
+        if not self.is_crowded:
             return
         session = self.sessions[session_id]
         queued = list(islice(session.groups, session.routed, None))
@@ -329,7 +329,7 @@ class OutstandingCommands:
             self._repeat(now, 0.0 if route != self._route else self.retry_s)
         self._route = route
         if route is None or is_full:
-            self._is_crowded = True
+            self.is_crowded = True
             return []
         taken = self._take_first() if self.first else []
         if self.waiting and not self.first:
@@ -338,7 +338,7 @@ class OutstandingCommands:
                 self._take_all(taken, now)
             else:
                 self._take_turns(taken, now)
-        self._is_crowded = bool(self.first or self.waiting)
+        self.is_crowded = bool(self.first or self.waiting)
         return taken
 
     def _take_first(self) -> list[Group]:

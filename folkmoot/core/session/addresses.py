@@ -53,6 +53,8 @@ _GROWTH_UNHEARD = 1.25
 """And so much where nobody listens: that bothers no server, and one that starts is found soon."""
 _PATIENCE_S = 0.5
 """How long a server may take at first for each step until it serves."""
+_PATIENCE_LATENCIES = 2
+"""Or this many times the latency of a write, which takes two round trips. No step takes four."""
 _GREETED_PER_S = 1024
 """Where a cluster has many clients, so many may have to be greeted in a second before this one.
 
@@ -125,6 +127,8 @@ class Addresses:
         self.attempts = 0
         self.causes: dict[str, str] = {}
         """Address -> why it failed last."""
+        self.latency_s = 0.0
+        """How long the latest write or keep-alive took."""
         self._denied: dict[str, str] = {}
         """Where this client was not accepted as who it is, since it was last, and why."""
         self._config = config
@@ -235,7 +239,15 @@ class Addresses:
     @property
     def patience_s(self) -> float:
         """How long a server may take for each step until it serves."""
-        return min(self._backed_off_s, _PATIENCE_S) if self._is_hurried else self._backed_off_s
+        if self._is_hurried:
+            return min(self._backed_off_s, max(_PATIENCE_S, self._distance_s))
+        return self._backed_off_s
+
+    @property
+    def _distance_s(self) -> float:
+        """How long a step may take because the network or the disks are slow."""
+        most_s = _QUEUE_SHARE * self._config.session_timeout_s
+        return min(_PATIENCE_LATENCIES * self.latency_s, most_s)
 
     @property
     def _crowd(self) -> int:
@@ -246,6 +258,7 @@ class Addresses:
     def _backed_off_s(self) -> float:
         share = _TLS_QUEUE_SHARE if self._config.tls.directory else _QUEUE_SHARE
         queue_s = min(self._crowd / _GREETED_PER_S, share * self._config.session_timeout_s)
+        queue_s = max(queue_s, self._distance_s)
         least_s = max(_PATIENCE_S, queue_s)
         doublings = min(self._rounds + self._unanswered, 16)
         return min(least_s * (1 << doublings), max(self._config.connect_timeout_s, queue_s))

@@ -4,6 +4,15 @@ Pure: no I/O, no clock, no randomness. Driven by `core/session/pipeline.py`.
 
 It keeps no more in flight than the cluster answers soon, so that commands wait in the client, where
 they can still be withdrawn. And it notices when that queue does not stop growing.
+
+"Soon" is relative to the connection's base latency, which is that of its fastest answer. When
+answers become slow, a client cannot see whether it shares a backlog with other clients, where it
+must send less, or waits for a slower disk or route, where it must send more. So it asks:
+
+    1. commands wait for the window, and answers are too slow for it to grow
+    2. the client sends a keep-alive with the PROBE flag, once few of its own bytes are in flight
+    3. a server that has a backlog clears the flag (`core/replica/serving/load_gauge.py`)
+    4. if the flag returns, the probe's round trip is the new base latency
 """
 
 from __future__ import annotations
@@ -23,6 +32,11 @@ GROWTH = 4
 """The window is at most so many times what was in flight: a client that was quiet knows nothing of
 what the cluster can take, and a thousand may begin at once."""
 
+PROBE_INTERVAL_S = 0.5
+BASE_SHARE_MAX = 0.1
+"""A probe raises the base latency to at most this share of the session timeout. A disk or link that
+is short of bandwidth also delays probes, and heartbeats must still get through its queue."""
+
 PERIOD_S = 1.0
 PERIODS = 2
 EXCESS = 1.1
@@ -38,6 +52,12 @@ def window_after(flight_bytes: int, round_trip_s: float, fastest_s: float) -> fl
     factor = GROWTH if GROWTH * round_trip_s <= wanted_s else wanted_s / round_trip_s
     slow_s = max(wanted_s, SLOW_S)
     return max(flight_bytes * factor, WINDOW_BYTES * slow_s / max(round_trip_s, slow_s))
+
+
+def is_worth_probing(flight_bytes: int, round_trip_s: float, fastest_s: float) -> bool:
+    """Whether latency holds the window back, and a probe would not queue behind own commands."""
+    is_slow = 2 * round_trip_s > max(DISTANCES * fastest_s, ROUND_TRIP_S)
+    return is_slow and flight_bytes <= WINDOW_BYTES
 
 
 def fastest_at_first(greeting_s: float) -> float:

@@ -137,6 +137,7 @@ class Connector:
         """The present server says who leads."""
         assert self.present is not None, "LEADER without a connection"
         self.addresses.told_leader(self.present, now, *fields)
+        self.doubt.leader_changed(now)
         if self.present.leader_id == 0 and not self.is_waiting:
             self.doubt.ask_now(now)
 
@@ -153,6 +154,8 @@ class Connector:
             self.refused(trial, from_wire(*fields), now)
         elif frame_type == FrameType.LEADER:
             self.addresses.told_leader(trial, now, *fields)
+            if trial.leader_id and not trial.leads:  # the election is over, so it can answer soon
+                self._step(trial, now)
         elif frame_type == FrameType.READ_RESULTS and fields[0] == QUESTION and not fields[3]:
             self._move(now)
         elif frame_type == FrameType.WELCOME:
@@ -187,8 +190,7 @@ class Connector:
         if self.doubt.is_asked:
             if self.doubt.is_certain:
                 self._cancel_trial("not needed any more")
-            if owes:
-                self.doubt.answered_late(now)
+            self.doubt.answered_late(now)
         self.doubt.shown(now, owes=owes)
 
     def ready(self, now: float) -> None:

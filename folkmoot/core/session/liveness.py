@@ -33,6 +33,8 @@ OUTAGE_AGAIN_MAX_S = 600.0
 """It is told again after the first of these, and then at intervals that double up to the second."""
 SLOW_LIMITS = 10
 """After a late answer, the cluster counts as slow for this many times the limit of `Doubt`."""
+SLOW_MARGIN = 2
+"""A slow server may be silent for this many times its longest recent silence."""
 
 
 class SignsOfLife:
@@ -130,12 +132,15 @@ class SignsOfLife:
         self.sent()
         return self._number
 
-    def kept(self, number: int) -> None:
-        """The keep-alive of that number was acknowledged, and so were those before it."""
+    def kept(self, number: int) -> float | None:
+        """Record that a keep-alive and all before it were acknowledged. Return when it was sent."""
+        sent_at = None
         while self._keep_alives and self._keep_alives[0][0] <= number:
-            self.acknowledged(self._keep_alives.popleft()[1])
+            sent_at = self._keep_alives.popleft()[1]
+            self.acknowledged(sent_at)
         if number == RESUMED:
             self.acknowledged(self._resumed_at)
+        return sent_at
 
     def acknowledged(self, sent_at: float) -> None:
         """A sign that was sent then was acknowledged."""
@@ -187,7 +192,8 @@ class Doubt:
     blames itself first, and takes what has arrived meanwhile.
 
     In a cluster that has recently answered late, silence more likely means a queue than a failure,
-    and moving only adds work. The second half then lasts as long as the session can afford.
+    and moving only adds work. The second half then grows with the silences that ended in an answer,
+    as far as the session can afford.
     """
 
     def __init__(self) -> None:
@@ -198,7 +204,10 @@ class Doubt:
         """When to call `ask`."""
         self._since: float | None = None
         self.is_asked = False
-        self._slow_until = -NEVER
+        self._silent_since = 0.0
+        """When the silence began that led to the question. Valid while `is_asked`."""
+        self._late_answers: deque[tuple[float, float]] = deque()
+        """When each recent late answer is forgotten, and the silence before it. Longest first."""
 
     def owe(self, now: float) -> None:
         """Something that must be answered goes out."""
@@ -234,12 +243,28 @@ class Doubt:
             self._begin(None)
 
     def answered_late(self, now: float) -> None:
-        """Record that the server answered only after it was asked, and still has a queue."""
-        self._slow_until = now + SLOW_LIMITS * self.limit_s
+        """Record that the server answered only after it was asked."""
+        silence_s = now - self._silent_since
+        while self._late_answers and self._late_answers[-1][1] <= silence_s:
+            self._late_answers.pop()
+        self._late_answers.append((now + SLOW_LIMITS * self.limit_s, silence_s))
+        self._forget_late_answers(now)
+
+    def leader_changed(self, now: float) -> None:
+        """Leave an election out of the current silence, because it does not show a slow server."""
+        self._silent_since = now
+
+    def _forget_late_answers(self, now: float) -> None:
+        while self._late_answers and self._late_answers[0][0] <= now:
+            self._late_answers.popleft()
 
     def extend(self, now: float, until: float) -> bool:
         """Give a slow server more time for the question. Return whether it got any."""
-        if not self.is_asked or now >= min(until, self._slow_until):
+        self._forget_late_answers(now)
+        if not self.is_asked or not self._late_answers:
+            return False
+        until = min(until, self._silent_since + SLOW_MARGIN * self._late_answers[0][1])
+        if now >= until:
             return False
         self.due_at = min(until, now + self.limit_s / 2)
         return True
@@ -255,6 +280,7 @@ class Doubt:
             self.is_certain, self.due_at = True, NEVER
             return False
         self.is_asked = True
+        self._silent_since = now - self.limit_s / 2  # excludes a stall of this process
         self._begin(now)
         return True
 

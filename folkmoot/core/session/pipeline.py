@@ -17,6 +17,7 @@ answer is dropped by its caller. Nothing here knows about callers.
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -45,9 +46,11 @@ from folkmoot.core.protocol.lease_scope import LeaseScope
 from folkmoot.core.session.codec_state import Encoding
 from folkmoot.core.session.congestion import (
     COMMAND_BYTES,
+    PROBE_INTERVAL_S,
     WINDOW_BYTES,
     Congestion,
     fastest_at_first,
+    is_worth_probing,
     window_after,
 )
 from folkmoot.core.session.error_messages import reword
@@ -250,6 +253,9 @@ class Pipeline:
         """The LOAD that the cluster can be expected to answer soon: bytes in flight, and
         COMMAND_BYTES for each command."""
         self._fastest_s = 0.0
+        self.is_probe_due = False
+        """Whether a latency probe should go ahead of the next commands. The sender resets it."""
+        self._next_probe_at = math.inf
         self._congestion: Congestion | None = None
 
     def keep_to(self, limits: LimitsConfig, frame_bytes: int) -> None:
@@ -429,9 +435,15 @@ class Pipeline:
         self._repeated = self.last_sequence
         self.sent_sequence = self.low_water
 
-    def bound(self, greeting_s: float) -> None:
+    def bound(self, greeting_s: float, *, takes_probes: bool = False) -> None:
         """A connection carries the session, so long after it was asked to."""
         self._fastest_s = fastest_at_first(greeting_s)
+        self.is_probe_due = False
+        self._next_probe_at = -math.inf if takes_probes else math.inf
+
+    def probed(self, latency_s: float) -> None:
+        """Record that a write takes this long without a backlog."""
+        self._fastest_s = max(self._fastest_s, latency_s)
 
     def left(self) -> None:
         """The connection is gone: what waits from now on waits for another, not for its turn."""
@@ -530,7 +542,13 @@ class Pipeline:
             self._congestion = Congestion(now, self.issued, self.low_water)
         else:
             self._congestion.count(now, self.issued, self.low_water)
+            if sent_at is not None and now >= self._next_probe_at:
+                self._plan_probe(now - sent_at, now)
         return sent_at
+
+    def _plan_probe(self, round_trip_s: float, now: float) -> None:
+        if is_worth_probing(self.flight_bytes, round_trip_s, self._fastest_s):
+            self.is_probe_due, self._next_probe_at = True, now + PROBE_INTERVAL_S
 
     def frame_end(self, first: int) -> int:
         """The last sequence of the frame that began with `first`."""

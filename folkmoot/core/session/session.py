@@ -45,6 +45,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.client_frames import (
     NO_TIMEOUT_MS,
+    PROBE,
     QUESTION,
     RESULTS,
     STOOD_STILL,
@@ -55,6 +56,7 @@ from folkmoot.core.protocol.client_frames import (
 from folkmoot.core.protocol.codec_record import CODEC_KEY
 from folkmoot.core.session.addresses import NEVER, Addresses
 from folkmoot.core.session.cancellations import Cancellations
+from folkmoot.core.session.congestion import BASE_SHARE_MAX
 from folkmoot.core.session.connector import Connector
 from folkmoot.core.session.effects import ClientSession, SessionEffects, StateChange
 from folkmoot.core.session.liveness import SignsOfLife
@@ -443,7 +445,9 @@ class SessionClient:
             )
         self.bound = True
         self.connector.ready(now)
-        self.pipeline.bound(now - self._asked_at)
+        present = self.connector.present
+        told = {} if present is None else present.limits
+        self.pipeline.bound(now - self._asked_at, takes_probes="probes" in told)
         self.traffic.saw(index)
         self.signs.can_time_out = timeout_ms != NO_TIMEOUT_MS
         timeout_s = timeout_ms / 1000 if self.signs.can_time_out else self.config.session_timeout_s
@@ -452,9 +456,7 @@ class SessionClient:
             asked_at = now if session.asked_at is None else session.asked_at
             self.signs.begin(timeout_s, asked_at)
         else:
-            present = self.connector.present
-            is_sign = present is not None and bool(present.limits.get("resuming_is_a_sign"))
-            self.signs.resume(timeout_s, now, is_sign=is_sign)
+            self.signs.resume(timeout_s, now, is_sign=bool(told.get("resuming_is_a_sign")))
             self.pipeline.resume()
         self._serves(now)
         if self._closing:
@@ -562,7 +564,11 @@ class SessionClient:
         if self.bound:
             number, index = fields
             self.traffic.saw(index)
-            self.signs.kept(number)
+            sent_at = self.signs.kept(number & ~PROBE)
+            if sent_at is not None:
+                latency_s = self.connector.addresses.latency_s = now - sent_at
+                if number & PROBE:
+                    self.pipeline.probed(min(latency_s, BASE_SHARE_MAX * self.signs.timeout_s))
             self._serves(now)
 
     def _on_results(self, now: float, fields: list[object]) -> None:
@@ -576,6 +582,7 @@ class SessionClient:
         sent_at = self.pipeline.answered(now)
         if sent_at is not None:
             self.signs.acknowledged(sent_at)
+            self.connector.addresses.latency_s = now - sent_at
         self._serves(now)
         if gone is not None:
             self._on_session_ended(now, [self.session.id, str(gone), fields[1]])

@@ -20,7 +20,7 @@ from folkmoot.core.errors import (
     TooLarge,
     from_wire,
 )
-from folkmoot.core.protocol.client_frames import FrameType, encode, parts_max
+from folkmoot.core.protocol.client_frames import PROBE, FrameType, encode, parts_max
 from folkmoot.core.protocol.codec_record import CodecMismatch, decode_refusal, followed
 from folkmoot.core.session.connector import Connector
 from folkmoot.core.session.effects import SessionEffects
@@ -350,15 +350,24 @@ class Sender:
             self.send(traffic.repeat_commands(session_id))
             doubt.owe(now)
         if pipeline.outbox and not doubt.is_certain:
+            if pipeline.is_probe_due:
+                pipeline.is_probe_due = False
+                self._send_keep_alive(session_id, now, PROBE)
+            is_first_in_line = not pipeline.in_flight
             frames = pipeline.take_frames(session_id, traffic.events.last, now)
             if frames:
                 self.send(frames)
-                signs.sent()
+                # Behind throttled commands, the acknowledgement in these frames would wait too.
+                if is_first_in_line:
+                    signs.sent()
                 doubt.owe(now)
         if now >= signs.due_at:
-            number = signs.number_keep_alive(now)
-            marks = (pipeline.low_water, traffic.events.last)
-            self.ask(now, FrameType.KEEP_ALIVE, session_id, *marks, number)
+            self._send_keep_alive(session_id, now)
         if traffic.reads.queued and not doubt.is_certain:
             self.send(traffic.take_reads())
             doubt.owe(now)
+
+    def _send_keep_alive(self, session_id: int, now: float, flags: int = 0) -> None:
+        number = self._signs.number_keep_alive(now) | flags
+        marks = (self._traffic.pipeline.low_water, self._traffic.events.last)
+        self.ask(now, FrameType.KEEP_ALIVE, session_id, *marks, number)

@@ -5,27 +5,53 @@ from random import Random
 import pytest
 
 from folkmoot.core.config import ClientConfig, TlsConfig
-from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION
+from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType
 from folkmoot.core.session.addresses import Addresses
 from tests.core.client_driver import Driver
 
 
-def after_late_answer():
-    client = Driver().ready()
+def after_late_answer(silence_s=0.7):
+    client = Driver()
+    client.accept()
+    client.session(timeout_ms=30_000)
     target = client.opened()
     client.do(target)
     client.do(target)
-    client.wait(0.6 * client.core.connector.doubt.limit_s)
+    client.wait(silence_s)
     client.results(2, 30, None)
     return client, target
 
 
-def test_client_waits_for_a_slow_server_while_its_session_can_afford_it():
-    client, _ = after_late_answer()
-    client.wait(client.core.doubtful_at - client.now - 0.01)
-    assert client.core.connector.attempts == 1
+def assert_leaves_after(client, seconds):
+    attempts = client.core.connector.attempts
+    client.wait(seconds - 0.01)
+    assert client.core.connector.attempts == attempts
     client.wait(0.02)
-    assert client.core.connector.attempts == 2
+    assert client.core.connector.attempts == attempts + 1
+
+
+@pytest.mark.parametrize("silence_s", [0.7, 3.0])
+def test_client_leaves_a_slow_server_after_twice_its_longest_silence(silence_s):
+    client, _ = after_late_answer(silence_s)
+    assert_leaves_after(client, 2 * silence_s)
+
+
+def test_client_waits_no_longer_than_its_session_can_afford():
+    client, _ = after_late_answer(12.0)
+    assert_leaves_after(client, client.core.doubtful_at - client.now)
+
+
+def test_an_election_does_not_make_a_server_count_as_slow():
+    client = Driver()
+    client.accept()
+    client.session(timeout_ms=30_000)
+    target = client.opened()
+    client.do(target)
+    client.wait(3.0)
+    client.receive(FrameType.LEADER, 1, "")
+    client.results(2, 30, None)
+    client.do(target)
+    assert_leaves_after(client, client.core.connector.doubt.limit_s)
 
 
 @pytest.mark.parametrize(

@@ -17,6 +17,7 @@ overtake them, and the link is read until READ_AHEAD_BYTES are waiting.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 
 import attrs
@@ -59,6 +60,8 @@ class WorkMeter:
     """The work done for clients in this turn. Each frame handler adds its cost."""
 
     work: int = 0
+    deferred_at: float = -math.inf
+    """When a turn last left frames waiting."""
 
 
 class Backlog:
@@ -125,6 +128,7 @@ class Backlog:
                 self._paused.discard(connection)
                 connection.link.resume_reading()
         for connection in self.waiting:
+            self.meter.deferred_at = now
             if self._may_read_ahead(connection):
                 if connection in self._paused:
                     self._paused.discard(connection)

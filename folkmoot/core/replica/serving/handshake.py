@@ -89,6 +89,7 @@ class ClientHandshake:
                 "resuming_is_a_sign": True,
                 "cancel": True,
                 "leases": True,
+                "probes": True,
                 "standby": sessions <= self._table.limit,
                 CODEC_KEY: True,
             }

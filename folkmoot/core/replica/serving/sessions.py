@@ -12,6 +12,7 @@ from folkmoot.core.diagnostics.audit import DENIED
 from folkmoot.core.errors import PermissionDenied, RemoteProtocolError, Unavailable
 from folkmoot.core.protocol.client_frames import (
     NO_TIMEOUT_MS,
+    PROBE,
     RESUMED,
     SECRET_BYTES,
     FrameType,
@@ -26,6 +27,7 @@ from folkmoot.core.replica.serving.access_control import AccessControl
 from folkmoot.core.replica.serving.backlog import GREETING_WORK, WorkMeter
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
+from folkmoot.core.replica.serving.load_gauge import LoadGauge
 from folkmoot.core.replica.serving.output import ClientOutput
 from folkmoot.core.replica.serving.read_gate import ReadGate
 from folkmoot.core.replica.serving.read_queue import PendingRead
@@ -68,6 +70,7 @@ class ClientSessions:
         self._read_gate = read_gate
         self._answers = answers
         self._meter = meter
+        self._load = LoadGauge(router.counts, outstanding, meter)
         self._is_drained = is_drained
         self._disconnected: dict[int, float] = {}
         """Sessions whose connection was here last, as far as is known, and when it ended."""
@@ -182,6 +185,8 @@ class ClientSessions:
         """Route a KEEP_ALIVE frame to the log."""
         fields = decode(FrameType.KEEP_ALIVE, body)
         if connection.is_for(fields[0], FrameType.KEEP_ALIVE):
+            if fields[3] & PROBE and self._load.may_have_backlog(now):
+                fields[3] ^= PROBE
             self._outstanding.keep_alives[fields[0]] = fields
             self._router.keep_alive(fields[0])
 

@@ -1,0 +1,45 @@
+"""Tells whether commands wait for this server, as opposed to a disk or the network.
+
+Pure: no I/O, no clock, no randomness. It answers the latency probes that
+`core/session/congestion.py` describes.
+"""
+
+from __future__ import annotations
+
+import math
+
+from folkmoot.core.replica.outstanding_commands import OutstandingCommands
+from folkmoot.core.replica.routing import Counts
+from folkmoot.core.replica.serving.backlog import WorkMeter
+
+BUSY_SHARE = 0.75
+"""A server that spends more of its time in turns is saturated. Socket I/O takes the rest."""
+SAMPLE_MIN_S, SAMPLE_MAX_S = 0.25, 3.0
+"""The share is measured between two probes that are this far apart."""
+DEFERRED_S = 1.0
+"""How long a turn that left client frames waiting counts as a backlog."""
+
+
+class LoadGauge:
+    """Samples the server's load when asked, so it costs nothing while no client probes."""
+
+    def __init__(self, counts: Counts, outstanding: OutstandingCommands, meter: WorkMeter) -> None:
+        self._counts = counts
+        self._outstanding = outstanding
+        self._meter = meter
+        self._sampled_at = -math.inf
+        self._busy_s = 0.0
+        self._may_be_saturated = True
+
+    def may_have_backlog(self, now: float) -> bool:
+        """Whether requests queue here. Without a recent sample, the answer is yes."""
+        elapsed_s = now - self._sampled_at
+        if elapsed_s >= SAMPLE_MIN_S:
+            share = (self._counts.busy_s - self._busy_s) / elapsed_s
+            self._may_be_saturated = elapsed_s > SAMPLE_MAX_S or share > BUSY_SHARE
+            self._sampled_at, self._busy_s = now, self._counts.busy_s
+        return (
+            self._may_be_saturated
+            or self._outstanding.is_crowded
+            or now < self._meter.deferred_at + DEFERRED_S
+        )
