@@ -506,5 +506,5 @@ def from_wire(code: str, message: str, data: object = None) -> FolkmootError:
     if kind is StorageFull:  # The server's text is replicated state, so it is corrected here.
         message = message.replace(
             "(storage.reserve_bytes)", "(storage.reserve_bytes plus any extra space for compaction)"
-        )
+        ).replace(", which leads, and its", ", which the majority needs, and its")
     return kind(message)

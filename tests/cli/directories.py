@@ -24,7 +24,7 @@ def small_cluster(*, count: int = 1, keeps_log: bool = False) -> Members:
     world.do([["tally", "tally", 1, {}], "put_many", [[["a", 1], ["b", 2]]]])
     member = world.leader
     index = member.replica.multiplexer.index
-    world.until(lambda: member.replica.compacting.want(index))
+    world.until(lambda: member.replica.compacting.request(index))
     for at in range(3):
         world.put("late", at)
     return world

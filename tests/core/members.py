@@ -91,10 +91,8 @@ class Desk:
         self.trim_target = store.trim_target
         self.wants_cleaning = store.wants_cleaning
         self.stale_index = store.stale_index
-        self.state_bytes = store.state_bytes
-        self.log_bytes_after = store.log_bytes_after
         self.received: Callable[[], StoredSnapshot] = store.incoming.read_back
-        self.free_bytes = store.free_bytes
+        self.usage = store.usage
         self.status = store.status
         self.read: Callable[[int, int], list[Batch]] = store.read
 
@@ -452,8 +450,9 @@ class Members:
         self.do([["shelf", "shelf", 1, {}], "take", [key]])
 
     def propose(self, group: Group) -> None:
-        """Propose, and wait until it is applied by the leader."""
+        """Propose, even during a shortage, and wait until the leader has applied it."""
         leader = self.elect()
+        leader.replica.space.admit_proposal(len(group.payload), 1, group.count, self.now)
         leader.replica.raft.propose([group], self.now)
         index = leader.replica.raft.last_index
         self.until(lambda: leader.replica.multiplexer.index >= index)

@@ -190,7 +190,7 @@ def check_what_was_acknowledged(output: str, directory: Path) -> int:
     return acknowledged
 
 
-def test_a_full_disk_stops_the_server_before_it_acknowledges(
+def test_a_full_disk_refuses_writes_even_without_a_reserve(
     small_disk: Path, tmp_path: Path
 ) -> None:
     child = subprocess.run(
@@ -199,7 +199,7 @@ def test_a_full_disk_stops_the_server_before_it_acknowledges(
         text=True,
         timeout=50,
     )
-    assert "stopped StorageFull" in child.stdout, child.stdout + child.stderr
+    assert "stopped StorageFull not applied" in child.stdout, child.stdout + child.stderr
     roomy = tmp_path / "roomy"
     shutil.copytree(small_disk / "data", roomy)
     assert check_what_was_acknowledged(child.stdout, roomy) > 300
@@ -324,9 +324,10 @@ async def test_an_error_that_other_servers_may_not_have_had_stops_the_server() -
 
 
 async def test_storage_full_is_told_apart() -> None:
+    """Another program takes the space between a measurement and the write."""
     files = MemoryFiles()
-    files.capacity_bytes = 3 << 20
     storage = StorageConfig(segment_bytes=1 << 20, reserve_bytes=0)
+    files.capacity_bytes, files.free_bytes = 3 << 20, lambda: 1 << 40
     with pytest.raises(StorageFull):  # noqa: PT012
         async with (
             Node(NodeConfig(storage=storage), files=files) as node,

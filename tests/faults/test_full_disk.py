@@ -1,6 +1,6 @@
 """Disks that run full: writes are refused before it comes to that, and everything else goes on.
 
-What a disk does that fills up all the same is in test_broken_disks.py: its server stops.
+Disks without a reserve are in test_broken_disks.py.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def prompt_compactions(monkeypatch: pytest.MonkeyPatch) -> None:
 def held_compactions() -> Iterator[pytest.MonkeyPatch]:
     """Make the first shortage last: no compaction starts until `undo`."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(compacting.CompactionPolicy, "look", lambda self: None)
+        patch.setattr(compacting.CompactionPolicy, "maybe_start", lambda self: None)
         yield patch
 
 
@@ -274,7 +274,7 @@ async def test_what_is_deleted_becomes_room() -> None:
                     await anyio.sleep(0.02)
 
 
-async def test_a_large_record_does_not_take_the_space_of_the_log(caplog):
+async def test_a_large_record_does_not_take_the_space_of_the_log():
     free_after_writes = []
 
     class Watched(MemoryFiles):
@@ -293,7 +293,7 @@ async def test_a_large_record_does_not_take_the_space_of_the_log(caplog):
         await items.append(bytes(430 << 10))
         await items.append(bytes(1000))  # seals the segment
         with anyio.fail_after(10):
-            while "compaction was abandoned" not in caplog.text:
+            while node.status()["storage"]["compaction_phase"] != "write_backoff":
                 assert min(free_after_writes) >= storage.log_room_bytes
                 await anyio.sleep(0.02)
     assert min(free_after_writes) >= storage.log_room_bytes
@@ -423,9 +423,9 @@ async def test_three_servers_on_a_disk_that_runs_full(
         grant = await aside.lock("nightly").acquire()
         count, error = await write_until_refused(users)
         assert shutil.disk_usage(small_disk).free > RESERVE_BYTES // 2, "well before it was full"
-        assert f"server {leader}" in str(error)
+        assert "which the majority needs" in str(error)
         # A client of a follower hears the same, and what it holds is its own.
-        with pytest.raises(StorageFull, match=f"server {leader}, which leads"):
+        with pytest.raises(StorageFull, match="which the majority needs"):
             await aside.map("users").set("refused", b"")
         assert await aside.map("users").get("user-1") == b"x" * 4000
         await grant.release()
@@ -434,8 +434,8 @@ async def test_three_servers_on_a_disk_that_runs_full(
         for server in servers.servers:
             server.kill()
         servers.start()
-        leader = await servers.wait_ready(20)
-        with pytest.raises(StorageFull, match=f"server {leader}, which leads"):
+        await servers.wait_ready(20)
+        with pytest.raises(StorageFull, match="which the majority needs"):
             await users.set("refused", b"")
         await check_all_there(users, count, deleted="user-0")
         assert await aside.map("users").delete("no such key") is None

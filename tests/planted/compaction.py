@@ -12,8 +12,10 @@ from folkmoot.core.protocol.snapshot_files import ArchiveFile
 from folkmoot.core.raft.leader import LeaderState
 from folkmoot.core.replica.maintenance.storage import StorageMaintenance
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
+from folkmoot.core.snapshot.compaction_states import Input
 from folkmoot.core.snapshot.install import InstallState, SnapshotInstall
 from folkmoot.core.snapshot.jobs import Job, Sweep
+from folkmoot.core.snapshot.log_trimming import LogTrimmer
 from folkmoot.core.snapshot.receiver import SnapshotReceiver
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.events import PendingEvents
@@ -34,19 +36,18 @@ from tests.sim.disk import SimDisk
 # -- freezing ----------------------------------------------------------------------------------
 
 
-@plants(CompactionPolicy, "look")
+@plants(CompactionPolicy, "maybe_start")
 def frozen_one_batch_late(self: CompactionPolicy) -> None:
     """The state is frozen when one batch more is applied, and is said to be that of before."""
     state = self._multiplexer
     late = vars(self).pop("late", None)
     if late is not None:
-        freeze = state.freeze()
+        self._apply(Input.AT_BOUNDARY)
+        freeze = state.freezing
         index, time = late
         freeze.index = freeze._frozen.index = index
         core = encode_core(index, time, state.sessions, state.epoch, state.levels, 0)
         freeze._frozen.records[RecordKind.CORE, 0] = core
-        self._is_running = True
-        self._applied_bytes = 0
     elif self._storage.boundary_from(state.index) == state.index > self.index:
         vars(self)["late"] = (state.index, state.time)
 
@@ -151,10 +152,9 @@ def _trim_unchecked(self: SegmentedLog, index: int) -> Any:
     return _trim(self, min(index, self.manifest.compaction.index))
 
 
-@plants(CompactionPolicy, "deadline")
-def log_never_given_up(self: CompactionPolicy, now: float) -> float:
+@plants(LogTrimmer, "deadline")
+def log_never_given_up(self: LogTrimmer) -> float:
     """It grows without end."""
-    self._trim_at = math.inf
     return math.inf
 
 
@@ -231,10 +231,10 @@ def _no_other_snapshot(self: CompactionPolicy, now: float) -> None:
     """Else a new snapshot begins the transfer anew, and the bug only costs time."""
 
 
-_go_over = StorageMaintenance._go_over
+_go_over = StorageMaintenance._switch_to_snapshot
 
 
-@plants(StorageMaintenance, "_go_over")
+@plants(StorageMaintenance, "_switch_to_snapshot")
 def files_of_the_old_snapshot_stay(self: StorageMaintenance, state: Multiplexer) -> None:
     """They lie there beside the new ones until the next compaction."""
     storage = self._storage

@@ -11,9 +11,9 @@ from unittest import mock
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.raft.leader import LeaderState
-from folkmoot.core.replica import replica
+from folkmoot.core.replica import applier
+from folkmoot.core.replica.applier import Applier
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
-from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.routing import Router
 from folkmoot.core.replica.serving.read_queue import PendingRead, ReadQueue
 from folkmoot.core.server import server
@@ -225,20 +225,20 @@ def forwarded_commands_forwarded_again(self: Router, *arguments: Any, **options:
     return _route(self, *arguments, **options)
 
 
-_apply_committed = Replica._apply_committed
+_apply = Applier.apply
 
 
 @plants(
-    Replica,
-    "_apply_committed",
+    Applier,
+    "apply",
     test="test_bug_k1_applying_goes_on_in_the_next_turn",
     hidden=Hidden.ONLY_SLOWER,
 )
-def everything_applied_in_one_turn(self: Replica, now: float) -> None:
+def everything_applied_in_one_turn(self: Applier, commit_index: int, now: float) -> None:
     with mock.patch.multiple(
-        replica, APPLY_ENTRIES_PER_TURN=math.inf, APPLY_BYTES_PER_TURN=math.inf, APPLY_S=math.inf
+        applier, APPLY_ENTRIES_PER_TURN=math.inf, APPLY_BYTES_PER_TURN=math.inf, APPLY_S=math.inf
     ):
-        _apply_committed(self, now)
+        _apply(self, commit_index, now)
 
 
 # -- machines that fail ------------------------------------------------------------------------

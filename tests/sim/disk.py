@@ -12,6 +12,7 @@ import random
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
+from folkmoot.core.budget.disk import DiskUsage
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError, StorageFull
 from folkmoot.core.protocol.batch import Batch
@@ -47,7 +48,8 @@ class SimDisk:
         self.member = member
         self.rng = rng
         self.files = FixedFiles() if member.world.options.disk_bytes else MemoryFiles()
-        self.files.capacity_bytes = self._capacity_bytes = member.world.options.disk_bytes or None
+        self._capacity_bytes = member.world.options.disk_capacity(member.node_id)
+        self.files.capacity_bytes = self._capacity_bytes
         self.store: LogStore
         self.housekeeping: SimHousekeeping
         self.slow_s = 0.0
@@ -144,14 +146,6 @@ class SimDisk:
         """Whether another compaction, at the same index, would make room."""
         return self.store.wants_cleaning(minimize=minimize)
 
-    def log_bytes_after(self, index: int) -> int:
-        """Return the size of the log after `index`."""
-        return self.store.log_bytes_after(index)
-
-    def state_bytes(self) -> int:
-        """The size of the file that each compaction writes anew."""
-        return self.store.state_bytes()
-
     def stale_index(self) -> int:
         """The highest index of a file that lacks the current key."""
         return self.store.stale_index()
@@ -172,9 +166,9 @@ class SimDisk:
         """Have a job done beside the loop."""
         self.housekeeping.post(job, then)
 
-    def free_bytes(self) -> int:
-        """Bytes that are free on its disk."""
-        return self.store.free_bytes()
+    def usage(self) -> DiskUsage:
+        """Measure the directory and its disk."""
+        return self.store.usage()
 
     def status(self) -> dict[str, Any]:
         """Plain data for operators."""

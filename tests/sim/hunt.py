@@ -119,12 +119,8 @@ BY_MIX_UPS = {
 """The same, for runs in which disks, addresses and clusters are mixed up."""
 
 BY_SMALL_DISKS = {
-    "reserve_ignores_the_next_compaction": "",
-    "deletes_start_no_compaction": "WritesResume",
-    "refused_snapshot_stays_pinned": "WritesResume",
-    "deletes_outrun_compaction": "LogHasSpace",
     "follower_outruns_its_compaction": "LogHasSpace",
-    "log_overtakes_every_snapshot": "MembersCatchUp",
+    "only_the_leaders_disk_counts": "",
 }
 """The same, for runs on disks of fixed capacity."""
 

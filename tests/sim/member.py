@@ -24,6 +24,7 @@ from folkmoot.core.replica.membership.founding import new_identity
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.server.startup import recovered_raft, restored
+from folkmoot.core.snapshot.compaction_states import Phase
 from folkmoot.core.snapshot.trace import SnapshotDiscarded, SnapshotOvertaken, SnapshotTaken
 from folkmoot.core.state.fault_votes import Reports
 from folkmoot.core.state.machine import Registry
@@ -132,8 +133,8 @@ class Member:
     def is_at_rest(self) -> bool:
         """Whether nothing is compacted, sent, received or trimmed, nor is to be."""
         compacting, snapshots = self.replica.compacting, self.replica.snapshots
-        is_compacting = compacting._is_running or compacting._is_rolling or compacting.is_slicing
-        is_wanted = compacting._wanted > compacting.index or compacting._retry_at is not None
+        is_compacting = compacting.phase is not Phase.IDLE
+        is_wanted = compacting._requested_index > compacting.index
         is_exchanging = snapshots.receiver.table is not None or not snapshots.sender.is_idle
         config, store = self.config.storage, self.disk.store
         needed = self.raft.reachable_match(self.local_now())

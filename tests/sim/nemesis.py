@@ -332,7 +332,7 @@ class Nemesis:
         member = self._victim()
         if member is not None and not member.is_paused:
             self.world.trace.add("want", member.name, member.multiplexer.index)
-            member.replica.compacting.want(member.multiplexer.index)
+            member.replica.compacting.request(member.multiplexer.index)
             member.wake()
 
     def send_away(self) -> None:

@@ -119,7 +119,9 @@ class Options:
     slow_disk_rate: float = 0.0
     disk_failure_rate: float = 0.0
     disk_bytes: int = 0
-    """The capacity of every disk for the whole run; 0: unlimited. See `small_disks.py`."""
+    """The capacity of the smallest disk for the whole run; 0: unlimited. See `small_disks.py`."""
+    disk_spread: float = 0.0
+    """Each disk is either the smallest, or larger by up to this multiple of it."""
     encrypts: bool = False
     """Disks are encrypted; where servers compact, keys are rotated as well."""
 
@@ -230,6 +232,12 @@ class Options:
         """The servers' and clients' limits."""
         return _SMALL_LIMITS if self.small_limits else _USUAL_LIMITS
 
+    def disk_capacity(self, node_id: int) -> int | None:
+        """The size of a server's disk; None: unlimited."""
+        rng = random.Random(f"folkmoot disk {self.seed} {node_id}")
+        extra = rng.choice((0.0, rng.random(), 1.0)) * self.disk_spread
+        return int(self.disk_bytes * (1 + extra)) or None
+
     def storage(self, node_id: int) -> StorageConfig:
         """A server's configuration of its disk: each compacts at indexes of its own."""
         if self.disk_bytes:
@@ -331,6 +339,7 @@ class Options:
             block_bytes=rng.choice((8 << 10, 64 << 10)),
             clients=2,
             work_rate=min(self.work_rate, 6.0),
+            disk_spread=rng.choice((0.0, 0.1, 1.0)),
         )
 
     def _with_leases(self) -> Options:

@@ -8,8 +8,8 @@ from types import ModuleType
 from unittest import mock
 
 from folkmoot.core.budget import disk
+from folkmoot.core.replica import applier
 from folkmoot.core.replica import outstanding_commands as outstanding_commands
-from folkmoot.core.replica import replica
 from folkmoot.core.replica.serving import backlog as client_turns
 from folkmoot.core.replica.serving import output as client_output
 from folkmoot.core.replica.serving import read_queue as reading
@@ -41,7 +41,7 @@ def scaled(options: Options) -> Iterator[None]:
         (pipeline, "WINDOW_BYTES", min(512 + 64 * options.frame_bytes, 32 << 10)),
         (client_turns, "SHARE", max(1, options.frame_bytes >> 8)),
         (client_turns, "TURN", max(2, options.frame_bytes >> 6)),
-        (replica, "APPLY_BYTES_PER_TURN", options.apply_bytes),
+        (applier, "APPLY_BYTES_PER_TURN", options.apply_bytes),
         (context, "TOLD_MAX", max(2, options.frame_bytes >> 6)),
         (entry_frame, "DUE_MAX", max(2, options.frame_bytes >> 8)),
         (compaction, "STEP_COUNT", max(2, options.block_bytes // 64)),

@@ -223,12 +223,12 @@ def left_behind_while_it_compacts(world: Simulation) -> None:
 
         def is_out_of_reach() -> bool:
             if leader.is_up and not world.is_healing:
-                leader.replica.compacting.want(leader.multiplexer.index)
+                leader.replica.compacting.request(leader.multiplexer.index)
                 leader.wake()
             return leader.raft.log.start_index > behind.raft.last_index
 
         def go_on() -> None:
-            behind.replica.compacting.want(behind.multiplexer.index)
+            behind.replica.compacting.request(behind.multiplexer.index)
             behind.wake()
             world.network.unblock(number)
 

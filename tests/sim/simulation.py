@@ -347,7 +347,7 @@ class Simulation:
     def _compact_everything(self) -> None:
         """Once more, and now up to the end: what is left of the log is what is to be kept."""
         for member in self.members.values():
-            member.replica.compacting.want(member.multiplexer.index)
+            member.replica.compacting.request(member.multiplexer.index)
             member.wake()
         self._demand_compacted("servers have not compacted all of their logs")
         for member in self.members.values():

@@ -55,7 +55,9 @@ class DiskWorkload:
         world = self._world
         self._require(self._fill(), "Liveness: the disk never becomes low")
         self._require(self._delete_missing(), "Liveness: deletes are not answered")
-        self._require(self._delete(range(1, GROUPS)), "WritesResume: deletes do not succeed")
+        # A snapshot must fit beside the old data, which may fill a smaller disk.
+        kept = 0 if world.options.disk_spread else 1
+        self._require(self._delete(range(kept, GROUPS)), "WritesResume: deletes do not succeed")
         self._require(self._write(), "WritesResume: writes are still refused")
         self._require(self._catch_up(), "MembersCatchUp: a member still lags")
         away = self._rng.choice([one for one in world.up if one is not world.leader()])

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from unittest import mock
 
+import attrs
 import pytest
 
 from folkmoot.core.errors import StorageFull
@@ -55,15 +56,17 @@ def test_commands_are_refused_while_the_leader_is_short_of_room_and_nothing_else
 @pytest.mark.parametrize("prefer_leader", [0.0, 1.0])
 def test_a_client_keeps_its_session_while_its_commands_are_throttled(prefer_leader: float) -> None:
     def starve(world) -> None:
-        """Leave the leader no space to spare for 10 s, which is five session timeouts."""
-        disk = world.leader().disk
-        disk.free_bytes = lambda: 0
+        """Leave no server any space to spare for 10 s, which is five session timeouts."""
+        for member in world.up:
+            usage = member.disk.usage
+            member.disk.usage = lambda usage=usage: attrs.evolve(usage(), free_bytes=0)
         sessions = [client.session_id for client in world.clients.values()]
 
         def check() -> None:
             assert world.leader().replica.router._throttle.waiting
             assert [client.session_id for client in world.clients.values()] == sessions
-            del disk.free_bytes
+            for member in world.up:
+                del member.disk.usage
 
         world.scheduler.after(10.0, check)
 
@@ -71,29 +74,3 @@ def test_a_client_keeps_its_session_while_its_commands_are_throttled(prefer_lead
         duration_s=14.0, disk_bytes=640 << 10, compacts=True, prefer_leader=prefer_leader
     )
     simulate(options, lambda world: world.scheduler.at(3.0, starve, world))
-
-
-@pytest.mark.slow
-def test_a_low_follower_removes_the_replaced_snapshot_before_it_appends():
-    assert simulate(Options.draw(5175, changes="small-disks")).counts["snapshots installed"]
-
-
-@pytest.mark.slow
-def test_a_paused_follower_still_acknowledges_keep_alives():
-    assert simulate(Options.draw(6057, changes="small-disks")).counts["compactions installed"]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", [7068, 7206])
-def test_deletes_rescue_a_leader_whose_compaction_does_not_fit(seed):
-    assert simulate(Options.draw(seed, changes="small-disks")).counts["compactions installed"]
-
-
-@pytest.mark.slow
-def test_a_failed_freeze_does_not_let_a_lagging_follower_fill_its_disk():
-    assert simulate(Options.draw(11576, changes="small-disks")).counts["resources broken"]
-
-
-@pytest.mark.slow
-def test_a_compaction_gives_way_before_it_writes_a_large_record():
-    assert simulate(Options.draw(14520, changes="small-disks")).counts["compactions given up"]

@@ -1,13 +1,14 @@
 """Budgets: every decision about free disk space and free memory.
 
-A server stops if it cannot write its log or runs out of memory. Other packages measure what is
-free and act on the answers given here; they never calculate with the measurements.
+A server must not attempt a log write that fails, or run out of memory. Other packages measure what
+is free and act on the answers given here; they never calculate with the measurements.
 
 Main types:
 
     disk.DiskBudget       one per server, owned by its loop: the reserve, the rate of log growth,
                           and how much log to retain
     disk.DiskSpace        one immutable measurement, which a worker thread takes before it writes
+    majority              which member's disk limits the cluster, and who should lead
     memory.MemoryBudget   one per server: the reserve, and limits for buffers and snapshot restores
     reserve.Reserve       the thresholds that both budgets share
     host                  functions for commands and views, which have no running server

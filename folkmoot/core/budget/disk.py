@@ -2,13 +2,14 @@
 
 Pure: no I/O, no clock, no randomness.
 
-    free space            consequence
-    below the reserve     commands that add data are rejected; little log is retained
-    reserve spent         a leader throttles the remaining commands, a follower waits for its
-                          compaction, and no log is kept for offline members
-    below two segments    only the log may write: no compaction, no incoming snapshot
+    state   condition                                consequence
+    low     less is free than the reserve            the member does not count towards the
+                                                     majority that writes need (`majority.py`)
+    full    more log could no longer be compacted    the member stores no more entries
 
-The reserve is `storage.reserve_bytes`, and grows when the next compaction needs more.
+The reserve is `storage.reserve_bytes`, and grows when the next compaction needs more. A full member
+is also low. If the cluster cannot do without it, it stores the few entries that a short cluster
+accepts, until the disk itself has no space for them.
 """
 
 from __future__ import annotations
@@ -18,12 +19,16 @@ from typing import ClassVar
 
 import attrs
 
-from folkmoot.core.budget.compaction_estimate import CompactionEstimate
+from folkmoot.core.budget.compaction_estimate import (
+    covered_log_bytes,
+    effective_reserve,
+    snapshot_space,
+)
 from folkmoot.core.budget.reserve import Reserve, margin
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import StorageFull
-from folkmoot.core.protocol.space_shortage import Shortage, Supply
+from folkmoot.core.protocol.space_shortage import Supply
 from folkmoot.core.types import NodeId
 
 TRANSFER_LOG_RATIO = 1
@@ -31,16 +36,54 @@ TRANSFER_LOG_RATIO = 1
 stops growing when it has taken half of that space."""
 _RETAINED_PART = 4
 """A low disk retains log for followers up to its free space divided by this."""
-_MARGIN_STEPS = 8
-"""A low disk is measured this often per margin of log, so that a pause begins in time."""
 _THROTTLE_S = 8
 """Throttled commands would use their space in this long. The rate falls as the space shrinks."""
-_RESCUE_S = 32
-"""The same for the space held for a compaction, once that has turned out not to fit."""
-_QUORUM_S = 2
-"""A paused follower that the quorum needs spreads its spare space over this many seconds."""
 _SEGMENT_S = 1024
 """At the lowest rate, commands fill a segment in this long. Only deletes can end a shortage."""
+
+
+def _manifest_bytes(config: StorageConfig) -> int:
+    """Return a generous size for a manifest, or for the entries that a new leader appends."""
+    return min(config.segment_bytes // 8, 256 << 10)
+
+
+@attrs.frozen
+class DiskUsage:
+    """One measurement of a data directory and its disk."""
+
+    free_bytes: int
+    log_capacity_bytes: int
+    """The log that can be written before a write would fail."""
+    can_seal: bool = True
+    """Whether there is space to start a new segment."""
+    uncompacted_bytes: int = 0
+    """Log after the snapshot."""
+    state_bytes: int = 0
+    """The file that every compaction writes anew."""
+    snapshot_bytes: int = 0
+    retained_bytes: int = 0
+    """Log that the snapshot has replaced."""
+    dead_bytes: int = 0
+    """Superseded entries in the snapshot."""
+    temporary_bytes: int = 0
+    """Files that exist twice because of the running compaction."""
+
+
+@attrs.frozen
+class DiskFull(TraceEvent):
+    """This server has stopped storing entries, or has resumed."""
+
+    severity: ClassVar[str] = "warning"
+    is_full: bool
+    free_bytes: int
+
+    def __str__(self) -> str:
+        if not self.is_full:
+            return f"the disk is no longer full: {self.free_bytes} bytes are free"
+        return (
+            f"the disk is full: the {self.free_bytes} free bytes are needed for compaction, so "
+            "this member has stopped storing entries; free disk space or delete data"
+        )
 
 
 @attrs.frozen
@@ -84,8 +127,30 @@ class DiskSpace:
 
     @property
     def has_log_room(self) -> bool:
-        """Whether anything but the log may write. A failed log write stops the server."""
+        """Whether anything but the log may write."""
         return self.spare_bytes >= 0
+
+    @property
+    def has_manifest_room(self) -> bool:
+        """Whether the manifest can be replaced."""
+        return self._free_bytes >= _manifest_bytes(self._config)
+
+    def can_seal(self, next_bytes: int) -> bool:
+        """Return whether a new segment fits, of which `next_bytes` are already allocated."""
+        missing_bytes = max(self._config.segment_bytes - next_bytes, 0)
+        return self._free_bytes >= missing_bytes + _manifest_bytes(self._config)
+
+    def log_capacity(self, active_bytes: int, next_bytes: int) -> int:
+        """Return how much log can be written before a write would fail.
+
+        `active_bytes` are unused in the active segment, and `next_bytes` of the next are allocated.
+        """
+        if not self.can_seal(next_bytes):
+            return active_bytes
+        config = self._config
+        after_next_bytes = self._free_bytes + next_bytes - config.segment_bytes
+        # The unused end of a segment is released only after the next one is allocated.
+        return max(config.segment_bytes - _manifest_bytes(config), after_next_bytes // 2)
 
     def check_compaction(self, size_bytes: int = 0) -> None:
         """Raise StorageFull if a compaction that writes `size_bytes` must give way to the log."""
@@ -125,135 +190,90 @@ class DiskBudget(Reserve):
 
     def __init__(self, node_id: NodeId, config: StorageConfig) -> None:
         super().__init__(Supply.DISK, node_id, config.reserve_bytes)
-        self.compaction = CompactionEstimate(config)
         self._config = config
-        self._headroom_bytes = 0
-        self._quorum_bytes = 0
-        """Log that a paused follower can still accept and compact."""
+        self.allowance_bytes = self.capacity_bytes = 0
+        """How much more log may be stored before this member is full, and before it must stop."""
+        self.is_full = False
+        self.can_lead = self.can_trim = self.can_seal = self.can_compact = True
+        """Whether there is space for a term's first entries, a manifest, one segment, and two."""
+        self.data_bytes = self.data_capacity_bytes = 0
+        """The live data, and how much of it this disk can hold before it is low."""
+        self._headroom_bytes = self._slack_bytes = 0
+        """The free space beyond the reserve, and beyond what the next compaction needs."""
         self._has_warned = False
-        self.must_compact_now = False
-        """A late compaction still fits, with the segment that it seals, but soon would not."""
-        self.must_pause_appends = False
-        """As a follower, accept no entries: they would take the space of the next compaction."""
-        self.awaits_trim = self._was_reclaimed = False
-        self._observed_backlog_bytes = self.compaction.backlog_bytes
 
     def observe(
         self,
-        free_bytes: int,
+        usage: DiskUsage,
         *,
-        state_bytes: int = 0,
+        unwritten_bytes: int = 0,
         unacked_bytes: int = 0,
-        unapplied_bytes: int = 0,
-        is_compacting: bool = False,
-        is_replaying: bool = False,
+        refused_bytes: int = 0,
     ) -> list[TraceEvent]:
         """Take a measurement, and return the events to log.
 
-        `state_bytes` is the size of the file that every compaction rewrites. `unacked_bytes` are
-        answers and events that clients have not acknowledged. They count twice: every snapshot
-        holds them, and the log may grow by as much before the next one. `is_replaying` means that
-        the log found at startup is being applied, which starts a compaction without new entries.
+        `unwritten_bytes` of log are on their way to the disk. `unacked_bytes` are answers and
+        events that clients have not acknowledged, which the next snapshot holds. `refused_bytes`
+        is the size of an append that did not fit: the member is full until it does.
         """
-        self.compaction.unapplied_bytes = unapplied_bytes
-        usable_bytes = max(free_bytes - 2 * unacked_bytes, 0)
-        needed_bytes = self.compaction.needed_bytes(
-            usable_bytes, state_bytes, unacked_bytes, is_running=is_compacting
-        )
-        self.reserve_bytes = self._config.reserve_beside(needed_bytes)
-        self._headroom_bytes = usable_bytes - self.reserve_bytes
-        events = self._update(usable_bytes)
-        self._was_reclaimed, self._observed_backlog_bytes = False, self.compaction.backlog_bytes
-        self.must_compact_now = is_urgent = False
-        self._quorum_bytes = 0
-        if self.shortage is not None and self.shortage.is_spent:
-            space = DiskSpace(self._config, free_bytes - unacked_bytes)
-            slack_bytes = space.spare_bytes - needed_bytes
-            rate = self._command_rate(slack_bytes)
-            if self.compaction.did_not_fit:
-                rate = max(rate, (space.spare_bytes - self._margin_bytes) / _RESCUE_S)
-            self.shortage = attrs.evolve(self.shortage, command_bytes_per_s=rate)
-            is_urgent = self.compaction.backlog_bytes > 0 and slack_bytes < self._margin_bytes
-            self.must_compact_now = is_urgent and slack_bytes >= self._config.segment_bytes
-            # New log may allocate a segment, and is stored twice during its compaction.
-            left_bytes = slack_bytes - max(self.compaction.normal_log_bytes, 0)
-            self._quorum_bytes = min(left_bytes // 2, left_bytes - self._config.segment_bytes)
-        self.must_pause_appends = self.awaits_trim or (
-            is_urgent and (is_compacting or is_replaying)
-        )
+        config = self._config
+        free_bytes = max(usage.free_bytes + usage.temporary_bytes - unwritten_bytes, 0)
+        record_bytes = usage.state_bytes + unacked_bytes
+        log_bytes = usage.uncompacted_bytes + unwritten_bytes
+        self._slack_bytes = free_bytes - config.log_room_bytes - record_bytes - log_bytes
+        self._set_limits(usage, unwritten_bytes)
+        self.is_full = self.allowance_bytes < max(refused_bytes, 1)
+        self.reserve_bytes = effective_reserve(config, record_bytes, log_bytes)
+        self._headroom_bytes = free_bytes - self.reserve_bytes
+        self.data_bytes = usage.snapshot_bytes - usage.dead_bytes + usage.uncompacted_bytes
+        spare_bytes = self._headroom_bytes + usage.retained_bytes + usage.dead_bytes
+        self.data_capacity_bytes = max(self.data_bytes + spare_bytes, 0)
+        events = self._update(free_bytes, is_exhausted=self.is_full)
         if self.shortage is None:
             self._has_warned = False
-        elif not (self.can_compact or self._has_warned):
+            return events
+        rate = max(self._slack_bytes / 2 / _THROTTLE_S, config.segment_bytes / _SEGMENT_S)
+        self.shortage = attrs.evolve(self.shortage, is_spent=self.is_full, command_bytes_per_s=rate)
+        if not (self.can_compact or self._has_warned):
             self._has_warned = True
-            events.append(NoRoomToCompact(usable_bytes, self._config.log_room_bytes))
+            events.append(NoRoomToCompact(free_bytes, config.log_room_bytes))
         return events
 
-    @property
-    def is_stale(self) -> bool:
-        """Whether to measure at once: space was reclaimed, or much old log was replayed."""
-        replayed_bytes = self.compaction.backlog_bytes - self._observed_backlog_bytes
-        return self._was_reclaimed or replayed_bytes >= 2 * self.measure_bytes
+    def _set_limits(self, usage: DiskUsage, unwritten_bytes: int) -> None:
+        config = self._config
+        self.can_seal = usage.can_seal
+        self.can_trim = DiskSpace(config, usage.free_bytes).has_manifest_room
+        self.can_compact = DiskSpace(config, usage.free_bytes + usage.temporary_bytes).has_log_room
+        left_bytes = usage.log_capacity_bytes - unwritten_bytes
+        self.can_lead = left_bytes >= _manifest_bytes(config) // 2
+        self.capacity_bytes = left_bytes - _manifest_bytes(config)
+        # Even without a reserve, some log is left for keep-alives and deletes.
+        self.allowance_bytes = self.capacity_bytes - config.segment_bytes // 8
+        if config.reserve_bytes:  # new log takes its space twice until it is compacted
+            spare_bytes = self._slack_bytes - snapshot_space(config, usage.snapshot_bytes)
+            self.allowance_bytes = min(self.allowance_bytes, spare_bytes // 2)
 
-    @property
-    def next_measure_bytes(self) -> float:
-        """The log that may be written before the next measurement."""
-        if self.shortage is None:
-            return self.measure_bytes
-        return min(self.measure_bytes, self._margin_bytes / _MARGIN_STEPS)
+    def is_worth_compacting(self, log_bytes: int) -> bool:
+        """Return whether a low disk should seal a segment to compact this much log.
 
-    def compacted(self) -> None:
-        """Note a finished compaction. A pause lasts until the log that it replaces is removed."""
-        self.compaction.compacted()
-        self.awaits_trim = self.must_pause_appends
-
-    def snapshot_installed(self) -> None:
-        """Note a received snapshot. A low disk pauses until the files it replaces are removed."""
-        self.must_pause_appends = self.awaits_trim = self.shortage is not None
-
-    def reclaimed(self) -> None:
-        """Note that files were removed."""
-        self._was_reclaimed = True
-
-    def trimmed(self) -> None:
-        """Note that the removal which `awaits_trim` asks for is complete."""
-        self.awaits_trim, self._was_reclaimed = False, True
-
-    def admit_for_quorum(self, size_bytes: int, waited_s: float) -> bool:
-        """Take space for an append that a pause has kept uncommitted for `waited_s`, if it fits."""
-        if size_bytes > self._quorum_bytes * min(waited_s / _QUORUM_S, 1):
-            return False
-        self._quorum_bytes -= size_bytes
-        return True
-
-    def is_throttling(self, leader: Shortage | None) -> bool:
-        """Return whether a leader with this shortage, and the same settings, throttles commands."""
-        if leader is None or leader.supply is not Supply.DISK:
-            return False
-        return leader.free_bytes < leader.reserve_bytes - self._margin_bytes
-
-    def _command_rate(self, slack_bytes: int) -> float:
-        """Return the rate for commands, given the space that the log and compaction do not need.
-
-        They leave the margin, in which followers would pause, but may reach the next compaction.
+        The new segment must not take space that the compaction may need.
         """
-        normal_bytes = min(-self.compaction.backlog_bytes, slack_bytes)
-        allowed_bytes = max(slack_bytes - self._margin_bytes, normal_bytes)
-        return max(allowed_bytes / _THROTTLE_S, self._config.segment_bytes / _SEGMENT_S)
+        segment_bytes = self._config.segment_bytes
+        return log_bytes >= segment_bytes // 8 and self._slack_bytes >= segment_bytes // 2
 
-    @property
-    def can_compact(self) -> bool:
-        """Whether there is space to seal the active segment and start a compaction."""
-        low = self.shortage
-        return low is None or DiskSpace(self._config, low.free_bytes).has_log_room
+    def must_compact_now(self, log_bytes: int) -> bool:
+        """Return whether this much uncompacted log should not wait for its segment to fill."""
+        is_urgent = self.is_full or log_bytes >= self.allowance_bytes
+        return self.shortage is not None and is_urgent and self.is_worth_compacting(log_bytes)
 
     def must_compact_early(self, log_bytes: int) -> bool:
         """Return whether this much uncompacted log threatens the space for compacting it."""
-        return 2 * log_bytes >= self._headroom_bytes
+        return self.free_bytes is not None and 2 * log_bytes >= self._headroom_bytes
 
     @property
     def early_threshold_bytes(self) -> int:
         """The log after which an early compaction is due. It starts when that segment ends."""
-        return max(self.compaction.normal_log_bytes - self._config.segment_bytes, 1)
+        return max(covered_log_bytes(self._config) - self._config.segment_bytes, 1)
 
     def log_retention(self, *, for_snapshot: bool) -> tuple[int, int]:
         """Return the bytes of log to retain: always, and at most for a follower that needs it.
@@ -261,13 +281,16 @@ class DiskBudget(Reserve):
         `for_snapshot`: a follower is catching up from a snapshot, and would have to start again
         without the log.
         """
-        config, low = self._config, self.shortage
-        least = config.log_keep_bytes
-        most = max(least, config.log_keep_bytes_max)
-        if low is not None:
-            # Some is still retained: a member that restarts may have no space for a snapshot.
-            most = min(most, low.free_bytes // _RETAINED_PART)
-            least = 0 if low.is_spent else min(least, most)
-        elif for_snapshot:
-            most = max(most, TRANSFER_LOG_RATIO * (self._headroom_bytes - config.log_room_bytes))
-        return least, most
+        config = self._config
+        most = max(config.log_keep_bytes, config.log_keep_bytes_max)
+        if self.free_bytes is None:
+            return config.log_keep_bytes, most
+        spare_bytes = self._headroom_bytes - config.log_room_bytes
+        if for_snapshot:
+            most = max(most, TRANSFER_LOG_RATIO * spare_bytes)
+        # A low disk still retains some: a member that restarts may have no space for a snapshot.
+        most = min(most, max(spare_bytes, self.free_bytes // _RETAINED_PART))
+        is_spent = self._headroom_bytes < -self._margin_bytes
+        return (
+            (0, 0) if self.is_full else (0 if is_spent else min(config.log_keep_bytes, most), most)
+        )

@@ -4,7 +4,6 @@ Pure: no I/O, no clock, no randomness.
 
     reserve + margin    a shortage ends
     reserve             a shortage begins
-    reserve - margin    the reserve is spent
 """
 
 from __future__ import annotations
@@ -34,7 +33,8 @@ class ReserveChanged(TraceEvent):
         name = self.supply.name.lower()
         found = f"{self.free_bytes} bytes are free, the reserve is {self.reserve_bytes}"
         if self.low:
-            return f"the {name} is low: {found}; commands are refused while this server leads"
+            when = "writes need this server" if self.supply is Supply.DISK else "this server leads"
+            return f"the {name} is low: {found}; new data is refused while {when}"
         return f"the {name} is no longer low: {found}"
 
 
@@ -60,11 +60,11 @@ class Reserve:
         self._node_id = node_id
         self._margin_bytes = margin(reserve_bytes)
 
-    def _update(self, free_bytes: int) -> list[TraceEvent]:
+    def _update(self, free_bytes: int, *, is_exhausted: bool = False) -> list[TraceEvent]:
         was_low = self.shortage is not None
-        is_low = free_bytes < self.reserve_bytes + (self._margin_bytes if was_low else 0)
+        threshold_bytes = self.reserve_bytes + (self._margin_bytes if was_low else 0)
+        is_low = is_exhausted or free_bytes < threshold_bytes
         self.free_bytes = free_bytes
         found = free_bytes, self.reserve_bytes, self._supply
-        is_spent = free_bytes < self.reserve_bytes - self._margin_bytes
-        self.shortage = Shortage(self._node_id, *found, is_spent) if is_low else None
+        self.shortage = Shortage(self._node_id, *found) if is_low else None
         return [ReserveChanged(is_low, *found)] if is_low != was_low else []

@@ -11,6 +11,7 @@ import math
 import attrs
 
 from folkmoot.core.protocol.client_frames import DIRECTORY
+from folkmoot.core.types import NodeId
 
 CLEAR_FACTOR = 1.25
 """What is low stays so until this many times the reserve is free, lest it flutter."""
@@ -47,9 +48,9 @@ class Shortage:
     reserve_bytes: int
     supply: Supply = Supply.DISK
     is_spent: bool = attrs.field(default=False, eq=False)
-    """It is low by more than a quarter of the setting. Other servers are not told this."""
+    """The disk is full. Only the leader is told this."""
     command_bytes_per_s: float = attrs.field(default=math.inf, eq=False)
-    """The rate at which this server may propose commands. Also local to it."""
+    """The rate at which the leader may propose commands. Only the leader is told this."""
 
     def message(self) -> str:
         """What a client is told whose command is refused."""
@@ -60,3 +61,19 @@ class Shortage:
     def marker(self) -> list[object]:
         """The operation that stands in the log for one that was refused."""
         return [DIRECTORY, "no_room", [*attrs.astuple(self)[:3], int(self.supply)]]
+
+
+@attrs.frozen
+class SpaceReport:
+    """One member's disk, as it reports it to the others."""
+
+    node_id: NodeId
+    allowance_bytes: int
+    """How much more log it can store before it is full. Negative beyond that point."""
+    free_bytes: int
+    shortage: Shortage | None = None
+
+    @property
+    def is_full(self) -> bool:
+        """Whether it stores only entries that the cluster cannot commit without it."""
+        return self.shortage is not None and self.shortage.is_spent

@@ -102,7 +102,7 @@ class Elections:
         state = self._state
         if (
             state.role is Role.LEADER
-            or not state.may_campaign()
+            or not (state.has_log_space and state.may_campaign())
             or not state.effects.is_term_durable
         ):
             return math.inf

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from contextlib import suppress
 
 from folkmoot.core.errors import ConditionFailed, Overloaded, Unavailable
@@ -247,6 +247,20 @@ class LeaderState:
             p.match_index for p in self._reachable(now) if p.state is not ProgressState.SNAPSHOT
         ]
         return min(matches, default=None)
+
+    def reachable_matches(self, now: float) -> dict[NodeId, int]:
+        """Return the match index of each member heard from within an election timeout."""
+        return {p.peer: p.match_index for p in self._reachable(now)}
+
+    @property
+    def uncommitted_bytes(self) -> int:
+        """The size of the proposals that are not committed yet."""
+        return self._uncommitted_bytes
+
+    def set_full_followers(self, full: Set[NodeId]) -> None:
+        """Limit these followers to one append in flight."""
+        for peer, progress in self._replication.progress.items():
+            progress.is_full = peer in full
 
     def _reachable(self, now: float) -> list[FollowerProgress]:
         silent_since = now - self._state.config.election_timeout_s

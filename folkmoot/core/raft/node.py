@@ -26,7 +26,7 @@ Source: figure 3.1.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from random import Random
 from typing import Any
 
@@ -294,6 +294,15 @@ class Raft(RaftQueries):
         """Say whether clients wait on this server; its leader learns it by the next reply."""
         self._follower.wants_commit = interested
 
+    def set_may_lead(self, has_log_space: bool) -> None:
+        """Say whether the disk has space for a leader's first entries. Without it, no campaign."""
+        self.state.has_log_space = has_log_space
+
+    def set_full_followers(self, full: Set[NodeId]) -> None:
+        """Name the followers that drop appends for lack of space. They get one at a time."""
+        if self._leader is not None:
+            self._leader.set_full_followers(full)
+
     def log_read(self, peer: NodeId, batches: Sequence[Batch]) -> None:
         """Answer a Ready.log_reads: batches from its first_index on, or none if reading failed."""
         if self._leader is not None:
@@ -353,12 +362,13 @@ class Raft(RaftQueries):
 
     def _on_timeout_now(self, sender: NodeId, message: TimeoutNow) -> None:
         state = self.state
-        if sender == state.leader and state.configuration.may_lead(state.node_id):
+        may_lead = state.has_log_space and state.configuration.may_lead(state.node_id)
+        if sender == state.leader and may_lead:
             # §3.10: the leader has checked that this log is complete; no pre-vote, no waiting.
             state.transferred_at = state.now
             self._become_candidate(transfer=True)
         else:
-            event = MessageIgnored(sender, "TimeoutNow", "not from the leader, or not to a voter")
+            event = MessageIgnored(sender, "TimeoutNow", "not from the leader, or unable to lead")
             self._effects.trace.append(event)
 
     def _on_read_request(self, sender: NodeId, request: ReadIndexRequest) -> None:

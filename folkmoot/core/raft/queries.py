@@ -145,6 +145,15 @@ class RaftQueries:
         """
         return None if self._leader is None else self._leader.reachable_match(now)
 
+    def reachable_matches(self, now: float) -> dict[NodeId, int]:
+        """Return the match index of each member that this leader hears. Empty on a follower."""
+        return {} if self._leader is None else self._leader.reachable_matches(now)
+
+    @property
+    def uncommitted_bytes(self) -> int:
+        """The size of this leader's uncommitted proposals; 0 on a follower."""
+        return 0 if self._leader is None else self._leader.uncommitted_bytes
+
     # -- for operators -------------------------------------------------------------------------
 
     def status(self) -> dict[str, Any]:

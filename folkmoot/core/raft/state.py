@@ -61,6 +61,7 @@ class State:
         "config",
         "configuration",
         "effects",
+        "has_log_space",
         "leader",
         "log",
         "node_id",
@@ -104,6 +105,8 @@ class State:
         self.voted_for = hard_state.voted_for
         self.role = Role.FOLLOWER
         self.leader: NodeId | None = None
+        self.has_log_space = True
+        """Whether the disk could store the entries that a new leader appends."""
         self.transferred_at = -math.inf
         """When this server last began to hand leadership over, or was handed it (§3.10)."""
         self.unix_ms: Callable[[], int] = lambda: 0

@@ -6,8 +6,8 @@ Pure: no I/O, no clock, no randomness.
                does not lead, as they go into a batch. Each is decoded and checked before it is
                proposed, as a client's frame is: what is in the log is there for good. It carries
                no answer back: the forwarding server answers when it has applied the entry itself.
-    ROOM       a leader says whether its disk is low: on a change, to members that come up, and
-               again and again while it is (see core/replica/space_monitor.py)
+    SHORTAGE   the leader's announcement that the cluster is short of space, or no longer is
+    SPACE      a member's measurement of its disk (both: core/replica/cluster_space.py)
 
     INFO       what a member says of itself has changed (core/replica/membership/handshake.py)
     TRANSFER   an operator has asked a follower that leadership be handed over: term, and to whom
@@ -31,7 +31,7 @@ from folkmoot.core.protocol.client_frames import (
     check_count,
     decode_operations,
 )
-from folkmoot.core.protocol.space_shortage import Shortage, Supply
+from folkmoot.core.protocol.space_shortage import Shortage, SpaceReport, Supply
 from folkmoot.core.raft.messages import DECODERS, ENCODERS, MESSAGE_TYPES, Message
 from folkmoot.core.state.fault_votes import decode_findings
 from folkmoot.core.state.journal import decode_loss_report
@@ -41,6 +41,7 @@ from folkmoot.transport.frame import encode_frame
 
 FORWARD = 64
 SHORTAGE = 65
+SPACE = 90
 INFO = 80
 TRANSFER = 81
 DIGESTS = 82
@@ -66,7 +67,11 @@ _FROM_MEMBERS: dict[int, tuple[Callable[[bytes], object], int]] = {
 keep-alive may speak for all sessions of a server; its frame is its bound.
 """
 _SHORTAGE = struct.Struct("<QBQQ")
-"""Term, whether the disk is low, bytes free, bytes of the reserve (both 0 if it is not low)."""
+"""Term, supply, free bytes, reserve (the last three are 0 without a shortage). From feature level
+4, the ID of the low member follows; without it, that is the sender."""
+_NODE_ID = struct.Struct("<Q")
+_SPACE = struct.Struct("<qQ??QQ")
+"""Allowance, free bytes, is low, is full, reserve, command bytes per second."""
 
 
 def encode_consensus(message: Message) -> bytes:
@@ -182,23 +187,42 @@ def decode_digests(body: bytes) -> tuple[int, Digests]:
     return _INDEX.unpack_from(body)[0], dict(rows)
 
 
-def encode_shortage(term: int, shortage: Shortage | None) -> bytes:
-    """One frame in which the leader of `term` says what it is short of."""
+def encode_shortage(term: int, shortage: Shortage | None, *, names_member: bool = False) -> bytes:
+    """Return the frame in which the leader of `term` announces the cluster's shortage."""
     if shortage is None:
         return encode_frame(SHORTAGE, _SHORTAGE.pack(term, 0, 0, 0))
-    found = shortage.free_bytes, shortage.reserve_bytes
-    body = _SHORTAGE.pack(term, shortage.supply, *found)
-    return encode_frame(SHORTAGE, body)
+    body = _SHORTAGE.pack(term, shortage.supply, shortage.free_bytes, shortage.reserve_bytes)
+    return encode_frame(SHORTAGE, body + _NODE_ID.pack(shortage.node_id) if names_member else body)
 
 
 def decode_shortage(sender: NodeId, body: bytes) -> tuple[int, Shortage | None]:
-    """The term and what the sender is short of. Raises RemoteProtocolError, only that."""
-    if len(body) != _SHORTAGE.size:
-        raise RemoteProtocolError(f"ROOM: {len(body)} bytes, {_SHORTAGE.size} are needed")
-    term, supply, free_bytes, reserve_bytes = _SHORTAGE.unpack(body)
+    """Return the term and the shortage. Raises only RemoteProtocolError."""
+    node_id: int = sender
+    if len(body) == _SHORTAGE.size + _NODE_ID.size:
+        (node_id,) = _NODE_ID.unpack_from(body, _SHORTAGE.size)
+    elif len(body) != _SHORTAGE.size:
+        raise RemoteProtocolError(f"SHORTAGE: {len(body)} bytes, {_SHORTAGE.size} are needed")
+    term, supply, free_bytes, reserve_bytes = _SHORTAGE.unpack_from(body)
     if not supply:
         return term, None
     try:
-        return term, Shortage(sender, free_bytes, reserve_bytes, Supply(supply))
+        return term, Shortage(node_id, free_bytes, reserve_bytes, Supply(supply))
     except ValueError as error:
-        raise RemoteProtocolError(f"ROOM: {error}") from None
+        raise RemoteProtocolError(f"SHORTAGE: {error}") from None
+
+
+def encode_space(report: SpaceReport) -> bytes:
+    """Return the frame with this member's report."""
+    low = report.shortage
+    details = (0, 0) if low is None else (low.reserve_bytes, int(low.command_bytes_per_s))
+    sizes = report.allowance_bytes, report.free_bytes
+    return encode_frame(SPACE, _SPACE.pack(*sizes, low is not None, report.is_full, *details))
+
+
+def decode_space(sender: NodeId, body: bytes) -> SpaceReport:
+    """Return a member's report. Raises only RemoteProtocolError."""
+    if len(body) != _SPACE.size:
+        raise RemoteProtocolError(f"SPACE: {len(body)} bytes, {_SPACE.size} are needed")
+    allowance_bytes, free_bytes, is_low, is_full, reserve_bytes, rate = _SPACE.unpack(body)
+    low = Shortage(sender, free_bytes, reserve_bytes, Supply.DISK, is_full, max(rate, 1))
+    return SpaceReport(sender, allowance_bytes, free_bytes, low if is_low else None)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
+from folkmoot.core.budget.disk import DiskUsage
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import Write
 from folkmoot.core.raft import Configuration
@@ -28,6 +29,9 @@ class StoragePort(SnapshotPort, Protocol):
 
     def read(self, first_index: int, bytes_max: int) -> list[Batch]:
         """Batches from the one that holds `first_index`."""
+
+    def usage(self) -> DiskUsage:
+        """Measure the data directory and its disk."""
 
     def status(self) -> dict[str, Any]:
         """Plain data for operators."""

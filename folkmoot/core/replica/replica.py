@@ -23,19 +23,19 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.budget.disk import DiskBudget
-from folkmoot.core.budget.memory import MemoryBudget
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import Overloaded, RemoteProtocolError
-from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.raft import Raft, Ready
+from folkmoot.core.raft.messages import Append
 from folkmoot.core.raft.trace import Committed
 from folkmoot.core.replica.admin.dispatch import AdminRequests
 from folkmoot.core.replica.admin.member_requests import MemberRequests
 from folkmoot.core.replica.admin.session_requests import SessionRequests
 from folkmoot.core.replica.admin.status import StatusReport
+from folkmoot.core.replica.applier import Applier
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.maintenance.fault_reporter import FaultReporter
 from folkmoot.core.replica.maintenance.members import MemberMaintenance
@@ -48,12 +48,14 @@ from folkmoot.core.replica.member_frames import (
     FORWARD,
     INFO,
     SHORTAGE,
+    SPACE,
     TRANSFER,
     VERSION_DIGESTS,
     decode_consensus,
     decode_digests,
     decode_forward,
     decode_shortage,
+    decode_space,
     decode_transfer,
     encode_consensus,
     encode_forward,
@@ -63,7 +65,7 @@ from folkmoot.core.replica.membership.handshake import PeerHandshake
 from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
 from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.replica.membership.status import MemberStatus
-from folkmoot.core.replica.outstanding_commands import BATCH_BYTES_MIN, OutstandingCommands
+from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.ports import PeerPort, StoragePort
 from folkmoot.core.replica.process_watch import ProcessWatch
 from folkmoot.core.replica.routing import Counts, Router
@@ -79,20 +81,14 @@ from folkmoot.core.replica.serving.read_gate import ReadGate
 from folkmoot.core.replica.serving.read_queue import PendingRead, ReadQueue
 from folkmoot.core.replica.serving.sessions import ClientSessions
 from folkmoot.core.replica.space_monitor import SpaceMonitor
-from folkmoot.core.replica.timings import DELAY_MIN_S, Delay, Timings
+from folkmoot.core.replica.timings import Delay, Timings
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.snapshot.frames import is_snapshot
 from folkmoot.core.snapshot.snapshots import Snapshots
-from folkmoot.core.state.apply_results import Untaken
 from folkmoot.core.state.fault_votes import Findings
-from folkmoot.core.state.multiplexer import Applied, Multiplexer
+from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.types import NodeId
 
-APPLY_BYTES_PER_TURN = 1 << 20
-APPLY_ENTRIES_PER_TURN = 2048
-APPLY_S = 0.05
-"""A turn applies about this much, so that catching up never starves heartbeats (bug K1): entries
-may be tiny, and a few may be told to very many."""
 DEFER_ENTRIES = 32
 DEFER_S = 0.03
 """A busy follower without clients applies once per this many entries or seconds. Applying several
@@ -132,18 +128,24 @@ class Replica:
         self.outstanding = OutstandingCommands(
             limits.pending_bytes_max, limits.session_window_bytes, retry_s, timings=self.timings
         )
-        self.router = Router(
-            config, raft, multiplexer, self.outstanding, self.counts, peers.is_full
-        )
-        self.processes = ProcessWatch(self.local, self.outstanding)
-        memory = MemoryBudget(config.node_id, kept.memory_reserve_bytes)
-        self.reserves = SpaceMonitor(DiskBudget(config.node_id, kept), memory)
         self.free_memory: Callable[[], int | None] = lambda: None
         """Bytes of memory that this process may still take; None: unknown."""
+        self.space = SpaceMonitor(self.local, storage, self.timer, self._free_memory, self.post)
         known = multiplexer.known_faults
         self.findings = Findings(config.node_id, retry_s, multiplexer.index, known)
+        faults = FaultReporter(self.local, self.findings, self.outstanding)
+        self.router = Router(
+            self.local,
+            self.outstanding,
+            self.counts,
+            self.space,
+            peers.is_full,
+            faults.is_unsettled,
+        )
+        self.processes = ProcessWatch(self.local, self.outstanding)
         self.comparison = StateComparison(self.local, self.post)
-        self.compacting = CompactionPolicy(kept, raft, multiplexer, storage, self.reserves.disk)
+        disk, memory = self.space.disk, self.space.memory
+        self.compacting = CompactionPolicy(kept, raft, multiplexer, storage, disk, clock)
         self.snapshots = Snapshots(
             raft, self.compacting, storage, kept, memory, self._free_memory, self.post, self._trace
         )
@@ -163,18 +165,28 @@ class Replica:
         self.storage_tasks = StorageMaintenance(
             self.local,
             storage,
-            self.reserves,
+            self.space,
             self.compacting,
             self.snapshots,
             self.findings,
             self.comparison.versions,
-            self._free_memory,
-            self.post,
             self._replace_state,
         )
         self._create_membership(identity)
         self._create_client_side()
-        self._create_maintenance()
+        self._create_maintenance(faults)
+        self.applier = Applier(
+            self.local,
+            storage,
+            self.timer,
+            self.timings,
+            self.router,
+            self.sessions,
+            self.access_control,
+            self.compacting,
+            self.comparison,
+            self.maintenance,
+        )
 
     def _create_membership(self, identity: Identity) -> None:
         local, table = self.local, self.table
@@ -183,7 +195,12 @@ class Replica:
         )
         self.peer_handshake = PeerHandshake(local, self.lifecycle)
         self.member_changes = MemberChanges(
-            local, self.lifecycle, self.peer_handshake, self.member_types, self.snapshots.sender
+            local,
+            self.lifecycle,
+            self.peer_handshake,
+            self.member_types,
+            self.snapshots.sender,
+            self.space.cluster,
         )
         self.member_requests = MemberRequests(
             local, table, self.peer_handshake, self.member_changes, self.post
@@ -199,11 +216,11 @@ class Replica:
             table,
             self.reads,
             access,
-            self.reserves.memory,
+            self.space.memory,
             self.timings,
             self._continue_request,
         )
-        shortage = self.storage_tasks.shortage
+        shortage = self.space.cluster.shortage
         self.gate = CommandGate(
             local, table, outstanding, access, self.member_types, read_gate, shortage, meter
         )
@@ -252,13 +269,11 @@ class Replica:
         parts = self.report, self.session_requests, self.member_requests
         return AdminRequests(parts, snapshots.backups, self.access_control, read_gate, meter)
 
-    def _create_maintenance(self) -> None:
+    def _create_maintenance(self, faults: FaultReporter) -> None:
         local, on_changed = self.local, self.client_handshake.members_changed
         members = MemberMaintenance(
             local, self.lifecycle, self.member_changes, self.member_types, self.peers, on_changed
         )
-        faults = FaultReporter(local, self.findings, self.outstanding)
-        self.router.is_unsettled = faults.is_unsettled
         self.maintenance = Maintenance(
             local,
             self.timer,
@@ -285,7 +300,7 @@ class Replica:
         for connection in list(self.table.connections):
             connection.link.close("this server fell behind and installed a snapshot")
             self.table.closed(connection)
-        self.local.multiplexer = self.router.multiplexer = state
+        self.local.multiplexer = state
 
     @property
     def multiplexer(self) -> Multiplexer:
@@ -319,15 +334,21 @@ class Replica:
         """
         if frame_type < FORWARD:
             message = decode_consensus(frame_type, body)
-            is_paused = self.reserves.disk.must_pause_appends
-            if not (is_paused and self.storage_tasks.drops_while_paused(message, now)):
-                self.raft.step(sender, message, now)
+            if (
+                type(message) is Append
+                and message.batches
+                and not self.space.admit_append(message, now)
+            ):
+                return
+            self.raft.step(sender, message, now)
             return
         if frame_type == FORWARD:
             self.router.take_forwarded(sender, decode_forward(body))
             return
         if frame_type == SHORTAGE:
-            self.reserves.heard(*decode_shortage(sender, body), now)
+            self.space.cluster.heard_shortage(sender, *decode_shortage(sender, body), now)
+        elif frame_type == SPACE:
+            self.space.cluster.heard_report(decode_space(sender, body), now)
         elif frame_type == INFO:
             self.peer_handshake.heard_info(sender, body)
         elif frame_type == TRANSFER:
@@ -351,7 +372,7 @@ class Replica:
         self.member_types.heard(node_id, told.get("types", {}), told.get("calls"))
         self.comparison.peer_up(node_id, told.get("types", {}))
         self.router.peer_up(node_id)
-        self.reserves.peer_up()
+        self.space.cluster.peer_up(node_id, level_of(told.get("types", {}), PROGRAM))
         if self.peer_handshake.members() != self.raft.configuration.members:
             self.client_handshake.members_changed()
         self.timer.look()
@@ -360,6 +381,7 @@ class Replica:
         """The link to a member is down."""
         self.member_types.left(node_id)
         self.peer_handshake.lost(node_id)
+        self.space.cluster.peer_down(node_id)
         self.timer.look()
 
     def durable(self, number: int, now: float) -> None:
@@ -429,7 +451,8 @@ class Replica:
             self.raft.set_commit_interest(is_waited_for)
         # The leader waits for the sync: what no client waits for, `settle` applies behind that.
         if (is_waited_for or not self._defers_apply) and self._is_behind_log:
-            self._apply_committed(now)
+            self._defer_until = now + DEFER_S
+            self.applier.apply(self.applicable, now)
             if self.maintenance.awaits_office and self.raft.is_leader_ready:
                 self.timer.look()  # what has waited for that can be proposed
         if answers.ready or answers.unflushed or (reads.count and reads.are_near):
@@ -455,7 +478,7 @@ class Replica:
         )
 
     def _route(self, now: float, *, is_look: bool) -> None:
-        forward = self.router.route(now, self.reserves.shortage, is_look=is_look)
+        forward = self.router.route(now, is_look=is_look)
         if forward is not None:
             self.post(forward[0], encode_forward(forward[1]))
         if self.outstanding.check_at < self.timer.due_at:
@@ -479,13 +502,6 @@ class Replica:
                 encoded, frame = message, encode_consensus(message)
             self.post(node_id, frame)
         if ready.writes:
-            size_bytes = entries = 0
-            for write in ready.writes:
-                for batch in write.batches:
-                    size_bytes += len(batch.data)
-                    entries += batch.last_index - batch.first_index + 1
-            if self.reserves.wrote(size_bytes, entries):
-                self.timer.look()
             self._defers_apply = self.storage.submit(ready.writes)
         for read in ready.log_reads:
             batches = self.storage.read(read.first_index, read.bytes_max)
@@ -514,112 +530,6 @@ class Replica:
         outbox, self._outbox = self._outbox, {}
         for node_id, frames in outbox.items():
             self.peers.send(node_id, frames[0] if len(frames) == 1 else b"".join(frames))
-
-    # applying
-
-    def _apply_committed(self, now: float) -> None:
-        """Apply what is committed and durable here, at most so much that the turn stays short."""
-        commit_index, begin = self.applicable, self.local.multiplexer.index
-        applied_bytes, ends_at = 0, now + APPLY_S
-        self._defer_until = now + DEFER_S
-        compacting, maintenance, is_late = self.compacting, self.maintenance, False
-        log, applied_at = self.raft.state.log, now
-        while self.local.multiplexer.index < commit_index and not is_late:
-            next_one = log.get(self.local.multiplexer.index + 1)
-            batches = self._read_batches(commit_index) if next_one is None else (next_one,)
-            for batch in batches:
-                count = self.local.multiplexer.index - begin
-                is_late = count > 0 and (
-                    count >= APPLY_ENTRIES_PER_TURN
-                    or applied_bytes >= APPLY_BYTES_PER_TURN
-                    or self.local.clock() >= ends_at
-                )
-                if self.storage_tasks.is_compacting and not is_late:
-                    is_late = not self._prepare_compaction(batch, ends_at)
-                if is_late:
-                    break
-                applied = self.local.multiplexer.apply(batch)
-                batch.release()
-                applied_bytes += len(batch.data)
-                self.counts.entries_applied += batch.last_index - batch.first_index + 1
-                began, applied_at = applied_at, self.local.clock()
-                if applied_at - began >= DELAY_MIN_S:
-                    self.timings.delayed(Delay.APPLYING, began, applied_at)
-                if 2 * len(batch.data) >= BATCH_BYTES_MIN:  # the time of a small one says nothing
-                    self.outstanding.pace(len(batch.data), applied_at - began)
-                self._tell(applied, applied_at)
-                if batch.log_time >= self.comparison.due_at:
-                    self.comparison.take()
-                if compacting.applied(len(batch.data)):
-                    self.storage_tasks.is_compacting = True
-                    self.timer.look()
-                if self.local.multiplexer.is_pressing or maintenance.awaits_deadline:
-                    self.timer.look()
-            self.raft.applied(self.local.multiplexer.index)
-
-    def _prepare_compaction(self, batch: Batch, ends_at: float) -> bool:
-        """Freeze the state here, if it is time, and save what the next batch is going to change.
-
-        False: there was no time.
-        """
-        if self.compacting.is_due:
-            self.compacting.look()
-            self.timer.look()
-        if not self.compacting.is_slicing:
-            return True
-        return self.local.multiplexer.save_before(batch, lambda: self.local.clock() >= ends_at)
-
-    def _read_batches(self, commit_index: int) -> list[Batch]:
-        """Read back what comes next, which memory has no more."""
-        first = self.local.multiplexer.index + 1
-        found = self.storage.read(first, APPLY_BYTES_PER_TURN)
-        assert found, f"the log has no batch at {first}, committed is {commit_index}"
-        assert found[0].first_index == first, f"batch {found[0].first_index} for index {first}"
-        return [batch for batch in found if batch.last_index <= commit_index]
-
-    def _tell(self, applied: Applied, now: float) -> None:
-        sessions = self.sessions
-        if applied.audited:
-            self.access_control.applied(applied.audited)
-        for results in applied.results:
-            if results.untaken is not None:
-                self.timer.look()
-                self.router.forget(results.session_id)
-                if results.untaken is Untaken.FULL:
-                    self.outstanding.hold(results.session_id, now)
-                else:
-                    self.outstanding.route_again(results.session_id, now)
-                continue
-            last_sequence = results.first_sequence + len(results.values) - 1
-            self.outstanding.answered(results.session_id, last_sequence, now)
-            sessions.touched(results.session_id)
-        for session_id in applied.dirty:
-            sessions.touched(session_id)
-        for opened in applied.opened:
-            self.outstanding.forget_open(opened.secret_hash)
-            sessions.session_opened(opened)
-        for kept in applied.kept:
-            sessions.kept(kept)
-        if applied.failed or applied.found:
-            self.maintenance.compare(applied)
-        for ended in applied.ended:
-            self.router.forget(ended.session_id)
-            sessions.session_ended(ended)
-        if applied.opened or applied.ended:
-            self.timer.look()
-        if applied.ended or applied.leases_ended or applied.resyncs or applied.flooded:
-            self._count_losses(applied)
-
-    def _count_losses(self, applied: Applied) -> None:
-        """Only the leader counts, and not what it replays: else each restart raised an alarm."""
-        if self.raft.is_leader_ready:
-            self.counts.sessions_lost += sum(one.reason == "expired" for one in applied.ended)
-            self.counts.leases_expired += sum(
-                one.reason == "expired" for one in applied.leases_ended
-            )
-            self.counts.resyncs += applied.resyncs
-            if applied.flooded:
-                self.local.trace(applied.flooded)
 
     def _tell_leader(self, now: float) -> None:
         if self._told_leader is None:

@@ -13,17 +13,17 @@ from collections.abc import Callable
 
 import attrs
 
-from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import Overloaded, Unavailable
+from folkmoot.core.errors import Overloaded, StorageFull, Unavailable
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, FLAG_UNSETTLED, Group, Kind
 from folkmoot.core.protocol.space_shortage import Shortage
-from folkmoot.core.raft import Raft, Role
+from folkmoot.core.raft import Role
+from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_frames import check_forwarded
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.serving.command_throttle import CommandThrottle
 from folkmoot.core.replica.session_expiry import SessionExpiry
+from folkmoot.core.replica.space_monitor import SpaceMonitor
 from folkmoot.core.replica.storage_full import sift_late
-from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, encode_keep_alive
 from folkmoot.core.types import GATEWAY_NAME_PREFIX, NodeId
 
@@ -86,17 +86,22 @@ class Router:
 
     def __init__(
         self,
-        config: NodeConfig,
-        raft: Raft,
-        multiplexer: Multiplexer,
+        local: LocalMember,
         outstanding: OutstandingCommands,
         counts: Counts,
+        space: SpaceMonitor,
         is_full: Callable[[NodeId], bool],
+        is_unsettled: Callable[[float], bool],
     ) -> None:
-        """`is_full` says whether the link to a member has so much unsent that groups wait."""
-        self.config = config
-        self.raft = raft
-        self.multiplexer = multiplexer
+        """`is_full` says whether the link to a member has so much unsent that groups wait.
+
+        `is_unsettled` says whether a proposal gets FLAG_UNSETTLED.
+        """
+        self.config = local.config
+        self.raft = local.raft
+        self._local = local
+        self._space = space
+        self._is_unsettled = is_unsettled
         self.outstanding = outstanding
         self.counts = counts
         self.forwarded_bytes = 0
@@ -110,9 +115,7 @@ class Router:
         self._leading_term = 0
         self._peer_epochs: dict[NodeId, int] = {}
         self._throttle = CommandThrottle()
-        self._expiry = SessionExpiry(raft)
-        self.is_unsettled: Callable[[float], bool] = lambda now: False
-        """Whether what is proposed now is to have FLAG_UNSETTLED."""
+        self._expiry = SessionExpiry(local.raft)
         self.boot_id = b""
         """Identifies the origin of `now`, if that clock also runs while this server is stopped."""
         self.dead_origins: set[str] = set()
@@ -152,21 +155,21 @@ class Router:
 
     def deadline(self, now: float) -> float:
         """When a leader must propose something even if nothing arrives."""
-        return self._expiry.deadline(self.multiplexer, now)
+        return self._expiry.deadline(self._local.multiplexer, now)
 
     @property
     def is_ending_sessions(self) -> bool:
         """Whether sessions that are to end are on their way through the log."""
-        return self._expiry.is_under_way(self.multiplexer)
+        return self._expiry.is_under_way(self._local.multiplexer)
 
     @property
     def is_deadline_in_log(self) -> bool:
         """Whether an entry that is not applied yet will fire the machines' first deadline."""
-        return self._expiry.is_left_to_log(self.multiplexer)
+        return self._expiry.is_left_to_log(self._local.multiplexer)
 
     def keep_alive(self, session_id: int) -> None:
         """A sign of life of this session has come: say whether it can wait."""
-        session = self.multiplexer.sessions.get(session_id)
+        session = self._local.multiplexer.sessions.get(session_id)
         heartbeat_ms = 1000 * self.config.raft.heartbeat_s
         if session is None or session.timeout_ms < WAIT_SHARE * heartbeat_ms:
             self._is_hurried = True
@@ -180,12 +183,10 @@ class Router:
             self.counts.stalls += 1
             self._expiry.grant(now, late_s)
 
-    def route(
-        self, now: float, shortage: Shortage | None = None, *, is_look: bool = True
-    ) -> tuple[NodeId, list[Group]] | None:
+    def route(self, now: float, *, is_look: bool = True) -> tuple[NodeId, list[Group]] | None:
         """Propose what is to be proposed here; return what is to be forwarded, and to whom.
 
-        `shortage` is what this server is short of, if it is; `is_look`: sessions may have expired.
+        `is_look`: sessions may have expired.
         """
         raft, state = self.raft, self.raft.state
         if state.role is Role.LEADER:
@@ -195,7 +196,7 @@ class Router:
                 self._throttle = CommandThrottle()
                 self._expiry.begin_term()
             if raft.is_leader_ready:
-                self._lead(now, shortage, is_look=is_look)
+                self._lead(now, is_look=is_look)
             else:
                 self._wait_to_lead(now)
             return None
@@ -218,13 +219,15 @@ class Router:
         if self.forwarded_bytes > self.config.limits.pending_bytes_max:
             self.counts.groups_dropped += len(self._take_all_forwarded())  # it comes again
 
-    def _lead(self, now: float, shortage: Shortage | None, *, is_look: bool) -> None:
+    def _lead(self, now: float, *, is_look: bool) -> None:
         """Gather everything that came for the log in this turn into as few batches as the limits
         allow.
         """
         groups: list[Group] = []
         if self.dead_origins:
-            dead = [one for one in self.multiplexer.sessions if one.origin in self.dead_origins]
+            dead = [
+                one for one in self._local.multiplexer.sessions if one.origin in self.dead_origins
+            ]
             groups += [
                 encode_close(one.id)
                 for one in dead
@@ -243,20 +246,21 @@ class Router:
             self._keep_alives, self._is_hurried = [], False
             groups.append(encode_keep_alive(keep_alives))
         commands = filter(self._in_order, fresh)
+        shortage = self._space.cluster.own_shortage
         if shortage is not None:
-            admitted = self._throttle.admit(commands, shortage.command_bytes_per_s, now)
-            groups += [self._sifted(group, shortage) for group in admitted]
+            freeing = [self._sifted(group, shortage) for group in commands]
+            groups += self._throttle.admit(freeing, shortage.command_bytes_per_s, now)
         elif self._throttle.waiting:
             groups += self._throttle.admit(commands, math.inf, now)
         else:
             groups.extend(commands)
         due: list[Group] = []
         if is_look:
-            due = self._expiry.due(self.multiplexer, now, has_entries=bool(groups))
+            due = self._expiry.due(self._local.multiplexer, now, has_entries=bool(groups))
             groups.extend(due)
         if groups:
-            if self.boot_id and self.multiplexer.sessions.leases.by_number:
-                groups[:0] = self._expiry.anchor(self.multiplexer, now, self.boot_id)
+            if self.boot_id and self._local.multiplexer.sessions.leases.by_number:
+                groups[:0] = self._expiry.anchor(self._local.multiplexer, now, self.boot_id)
             self._propose(groups, now)
         if due:
             self._expiry.proposed()
@@ -264,7 +268,7 @@ class Router:
     def _sifted(self, group: Group, shortage: Shortage) -> Group:
         if group.kind != Kind.COMMANDS:
             return group
-        return sift_late(group, shortage, self.multiplexer)
+        return sift_late(group, shortage, self._local.multiplexer)
 
     def _in_order(self, group: Group) -> bool:
         """Whether a group may be proposed now: a session's commands go into the log in the order of
@@ -283,7 +287,7 @@ class Router:
         if first != expected:
             # More may be applied than was proposed since the log has last refused some: what lay
             # behind those in the log already, and is in order now that they have come again.
-            session = self.multiplexer.sessions.get(session_id)
+            session = self._local.multiplexer.sessions.get(session_id)
             expected = max(expected, 1 if session is None else session.sequence + 1)
         end = first + group.count
         if first > expected or (end <= expected and self._is_under_way(session_id, end - 1)):
@@ -294,23 +298,26 @@ class Router:
 
     def _is_under_way(self, session_id: int, sequence: int) -> bool:
         """Whether a command that was proposed in this term is still to be applied here."""
-        session = self.multiplexer.sessions.get(session_id)
+        session = self._local.multiplexer.sessions.get(session_id)
         return session is not None and session.sequence < sequence
 
     def _propose(self, groups: list[Group], now: float) -> None:
         limit = min(self.config.storage.batch_bytes_max, self.outstanding.batch_bytes)
-        at, flags = 0, FLAG_UNSETTLED if self.is_unsettled(now) else 0
+        at, flags = 0, FLAG_UNSETTLED if self._is_unsettled(now) else 0
         while at < len(groups):
             size_bytes, count, end = len(groups[at].payload), groups[at].count, at + 1
             while end < len(groups) and count + groups[end].count <= BATCH_ENTRIES_MAX:
-                size_bytes += len(groups[end].payload)
-                if size_bytes > limit:
+                grown_bytes = size_bytes + len(groups[end].payload)
+                if grown_bytes > limit:
                     break
-                count += groups[end].count
-                end += 1
+                size_bytes, count, end = grown_bytes, count + groups[end].count, end + 1
+            batch = groups[at:end]
             try:
-                self.raft.propose(groups[at:end], now, flags)
-            except (Overloaded, Unavailable):
+                shortage = self._space.admit_proposal(size_bytes, end - at, count, now)
+                if shortage is not None:
+                    batch = self._without_new_data(batch, shortage)
+                self.raft.propose(batch, now, flags)
+            except (Overloaded, StorageFull, Unavailable):
                 # Everything refused here is outstanding on the server that it came from, which
                 # routes it again.
                 self.counts.groups_dropped += len(groups) - at
@@ -318,6 +325,13 @@ class Router:
                 return
             self.counts.batches_proposed += 1
             at = end
+
+    def _without_new_data(self, groups: list[Group], shortage: Shortage) -> list[Group]:
+        """Replace the commands that add data. Raises StorageFull if not even the rest fits."""
+        groups = [self._sifted(group, shortage) for group in groups]
+        if not self._space.can_store(sum(len(group.payload) for group in groups), len(groups)):
+            raise StorageFull(shortage.message())
+        return groups
 
     def take_forwarded(self, sender: NodeId, groups: list[Group]) -> None:
         """Take groups of another member. Raises RemoteProtocolError, and takes none then."""

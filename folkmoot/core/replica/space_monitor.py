@@ -1,66 +1,151 @@
-"""When to measure free disk space and memory, and which shortage the leader has announced.
+"""Measures this server's free disk space and memory, and admits entries to its log.
 
 Pure: no I/O, no clock, no randomness. `core/budget/` interprets the measurements.
 
-Only the leader's shortage rejects commands, because all writes come from it. It announces the
-shortage after every measurement. An announcement expires, and a new leader uses its own budgets. So
-a lost frame can let commands through for a moment, but cannot keep them out.
+Every entry passes `admit` before it is appended. Space is measured once a second, and before an
+entry that the last measurement does not cover.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 
-from folkmoot.core.budget.disk import DiskBudget
+from folkmoot.core.budget.disk import DiskBudget, DiskFull
 from folkmoot.core.budget.memory import MemoryBudget
+from folkmoot.core.protocol.batch import BATCH_HEADER, GROUP_HEADER
 from folkmoot.core.protocol.space_shortage import Shortage
-from folkmoot.core.types import NodeId
+from folkmoot.core.raft.messages import Append
+from folkmoot.core.replica.cluster_space import MEASURE_S, ClusterSpace
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.maintenance_timer import MaintenanceTimer
+from folkmoot.core.replica.ports import Post, StoragePort
 
-MEASURE_S = 1.0
-"""The interval between measurements while little is written."""
-ANNOUNCEMENT_TTL_S = 5 * MEASURE_S
+_RECORD_BYTES = 64
+"""An upper bound on what the log adds to each batch: its frame, and a tag if it is encrypted."""
+_HEADERS_BYTES = BATCH_HEADER.size + _RECORD_BYTES
+_GROUP_BYTES = GROUP_HEADER.size
 
 
 class SpaceMonitor:
-    """This server's budgets, and the leader's shortage.
+    """This server's budgets, and the decision whether an entry may be stored."""
 
-    - An announcement counts for ANNOUNCEMENT_TTL_S, and only while its sender leads in that term.
-    """
+    def __init__(
+        self,
+        local: LocalMember,
+        storage: StoragePort,
+        timer: MaintenanceTimer,
+        free_memory: Callable[[], int | None],
+        post: Post,
+    ) -> None:
+        self._local = local
+        self._storage = storage
+        self._timer = timer
+        self._free_memory = free_memory
+        self.disk = DiskBudget(local.node_id, local.config.storage)
+        self.memory = MemoryBudget(local.node_id, local.config.storage.memory_reserve_bytes)
+        self.cluster = ClusterSpace(local, self.disk, self.memory, post)
+        self.measure_at = -math.inf
+        self._unmeasured_bytes = 0
+        """How much more may be appended before the next measurement."""
+        self._refused_bytes = 0
+        """The size of the last append, if this member refused it."""
 
-    def __init__(self, disk: DiskBudget, memory: MemoryBudget) -> None:
-        self.disk = disk
-        self.memory = memory
-        self.shortage: Shortage | None = None
-        """What is low on this server; the disk, if both are."""
-        self._measure_bytes = min(disk.next_measure_bytes, memory.measure_bytes)
-        self._measure_at = -math.inf
-        self._written_bytes = 0
-        self._must_announce = False
-        self._announced_term = 0
-        self._heard: Shortage | None = None
-        self._heard_term = 0
-        self._heard_until = -math.inf
+    @property
+    def is_low(self) -> bool:
+        """Whether this server is low on disk space or memory."""
+        return self.disk.shortage is not None or self.memory.shortage is not None
 
-    def wrote(self, size_bytes: int, entries: int) -> bool:
-        """Count a log write; return whether it makes a measurement due."""
-        self._written_bytes += size_bytes + self.memory.entry_bytes * entries
-        return self._written_bytes >= self._measure_bytes
+    def measure(self, now: float) -> None:
+        """Update both budgets, and report the result to the other members."""
+        local, disk = self._local, self.disk
+        raft, state = local.raft, local.multiplexer
+        events = disk.observe(
+            self._storage.usage(),
+            unwritten_bytes=self._log_bytes_after(raft.state.effects.durable_index),
+            unacked_bytes=state.sessions.kept.size_bytes,
+            refused_bytes=self._refused_bytes,
+        )
+        events += self.memory.observe(self._free_memory(), max(raft.last_index - state.index, 0))
+        for event in events:
+            local.trace(event)
+        raft.set_may_lead(disk.can_lead)
+        self.cluster.measured(now)
+        self.measure_at = now + MEASURE_S
+        self._unmeasured_bytes = min(
+            disk.measure_bytes, self.memory.measure_bytes, self.cluster.allowance_bytes
+        )
 
-    def is_due(self, now: float) -> bool:
-        """Return whether it is time to measure."""
-        return now >= self._measure_at or self._written_bytes >= self._measure_bytes
+    def _log_bytes_after(self, index: int) -> int:
+        """Return the size of the entries after `index`, which must not be applied yet."""
+        log, size_bytes = self._local.raft.log, 0
+        batch = log.get(max(index, log.start_index) + 1)
+        while batch is not None:
+            size_bytes += len(batch.data) + _RECORD_BYTES
+            batch = log.get(batch.last_index + 1)
+        return size_bytes
 
-    def measured(self, now: float) -> None:
-        """Note that both budgets have observed a new measurement."""
-        was_low = self.shortage is not None
-        self.shortage = self.disk.shortage or self.memory.shortage
-        self._measure_at, self._written_bytes = now + MEASURE_S, 0
-        self._measure_bytes = min(self.disk.next_measure_bytes, self.memory.measure_bytes)
-        self._must_announce = self._must_announce or was_low or self.shortage is not None
+    def admit_append(self, append: Append, now: float) -> bool:
+        """Return whether this follower may store the entries of an append.
 
-    def deadline(self) -> float:
-        """Return when an idle server must measure. It does so only during a shortage."""
-        return self._measure_at if self.shortage is not None else math.inf
+        A refused append is dropped like a lost message. The leader repeats it after a heartbeat.
+        """
+        size_bytes = 0
+        for batch in append.batches:
+            size_bytes += len(batch.data) + _RECORD_BYTES
+        entries = append.batches[-1].last_index - append.prev_index
+        cost_bytes = size_bytes + self.memory.entry_bytes * entries
+        log = self._local.raft.state.log
+        if cost_bytes > self._unmeasured_bytes or append.prev_index < log.last_index:
+            self.measure(now)
+            self._timer.look()
+            if not self._fits(append, size_bytes, now):
+                self._set_refused(size_bytes, now)
+                return False
+        self._unmeasured_bytes -= cost_bytes
+        if self._refused_bytes:
+            self._set_refused(0, now)
+        return True
+
+    def _fits(self, append: Append, size_bytes: int, now: float) -> bool:
+        raft, disk = self._local.raft, self.disk
+        new = [one for one in append.batches if not raft.has_entry(one.first_index, one.term)]
+        if not new or append.prev_index > raft.last_index:
+            return True  # Raft stores nothing of it
+        if new[0].first_index <= raft.last_index:
+            # It replaces entries, which could never be compacted. That starts a new segment.
+            return disk.can_seal and size_bytes <= disk.capacity_bytes
+        is_needed = append.commit_index <= raft.last_index and self.cluster.is_short_of_disk(now)
+        return size_bytes <= (disk.capacity_bytes if is_needed else disk.allowance_bytes)
+
+    def _set_refused(self, size_bytes: int, now: float) -> None:
+        was_refusing, self._refused_bytes = bool(self._refused_bytes), size_bytes
+        if was_refusing != bool(size_bytes):
+            self._local.trace(DiskFull(not was_refusing, self.disk.free_bytes or 0))
+            self.measure_at = now
+
+    def admit_proposal(
+        self, payload_bytes: int, groups: int, entries: int, now: float
+    ) -> Shortage | None:
+        """Take space for a batch on the leader. If it must add no data, return the reason.
+
+        The rest of such a batch may be proposed if `can_store` says so.
+        """
+        size_bytes = payload_bytes + _GROUP_BYTES * groups + _HEADERS_BYTES
+        cost_bytes = size_bytes + self.memory.entry_bytes * entries
+        if cost_bytes > self._unmeasured_bytes:
+            self._refused_bytes = 0
+            self.measure(now)
+            self._timer.look()
+            if (shortage := self.cluster.shortage_for(size_bytes)) is not None:
+                self._unmeasured_bytes -= cost_bytes
+                return shortage
+        self._unmeasured_bytes -= cost_bytes
+        return None
+
+    def can_store(self, payload_bytes: int, groups: int) -> bool:
+        """Return whether the disk has space for a batch, as of the last measurement."""
+        return payload_bytes + _GROUP_BYTES * groups + _HEADERS_BYTES <= self.disk.capacity_bytes
 
     def status(self) -> dict[str, object]:
         """Return both budgets as plain data for operators."""
@@ -68,30 +153,10 @@ class SpaceMonitor:
             "free_bytes": self.disk.free_bytes,
             "reserve_bytes": self.disk.reserve_bytes,
             "low": self.disk.shortage is not None,
+            "full": self.disk.is_full,
+            "data_bytes": self.disk.data_bytes,
+            "data_capacity_bytes": self.disk.data_capacity_bytes,
             "memory_free_bytes": self.memory.free_bytes,
             "memory_reserve_bytes": self.memory.reserve_bytes,
             "memory_low": self.memory.shortage is not None,
         }
-
-    def peer_up(self) -> None:
-        """Repeat the announcement for a member that has just connected."""
-        self._must_announce = self._must_announce or self.shortage is not None
-
-    def take_announcement(self, term: int) -> bool:
-        """Return, once, whether this server must announce its state as the leader of `term`."""
-        must = self._must_announce or (term != self._announced_term and self.shortage is not None)
-        self._must_announce, self._announced_term = False, term
-        return must
-
-    def heard(self, term: int, shortage: Shortage | None, now: float) -> None:
-        """Record the announcement of the leader of `term`, unless a later leader has made one."""
-        if term >= self._heard_term:
-            self._heard, self._heard_term = shortage, term
-            self._heard_until = now + ANNOUNCEMENT_TTL_S
-
-    def of_leader(self, leader: NodeId | None, term: int, now: float) -> Shortage | None:
-        """The shortage of another server that leads, if it is known to have one."""
-        heard = self._heard
-        if heard is None or now >= self._heard_until:
-            return None
-        return heard if (heard.node_id, self._heard_term) == (leader, term) else None

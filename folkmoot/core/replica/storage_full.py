@@ -1,4 +1,4 @@
-"""Which commands are accepted while the leader is low on disk space or memory.
+"""Which commands are accepted while the cluster is short of disk space or memory.
 
 Pure: no I/O, no clock, no randomness. `core/budget/` decides when there is a shortage.
 
@@ -7,8 +7,8 @@ free something (`frees` in core/state/machine.py). Reads, events, keep-alives, s
 continue: the reserve exists for them, and for the compaction that turns deletes into space.
 
 Commands accepted earlier may exceed the reserve, so the leader filters them again when it proposes
-them. Once the disk's reserve is spent it also rejects large commands that free, such as one that
-names a value to remove: their log would take the space of the compaction that they need.
+them. If a disk that the majority needs is full, it also rejects large commands that free, such as
+one that names a value to remove: their log would take the space of the compaction that they need.
 
 A frame of which nothing frees is refused as a whole. Nothing of it reaches the log and its
 sequences stay free, so a client that tries again and again does not make the log grow. Where some
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from folkmoot.core.state.multiplexer import Multiplexer
 
 SMALL_BYTES_MAX = 1 << 10
-"""While the reserve is spent, no command with larger arguments is taken."""
+"""While a needed disk is full, no command with larger arguments is taken."""
 
 
 def sift_late(group: Group, shortage: Shortage, state: Multiplexer) -> Group:

@@ -49,8 +49,7 @@ class DiskDriver:
         self.trim_target = store.trim_target
         self.wants_cleaning = store.wants_cleaning
         self.stale_index = store.stale_index
-        self.state_bytes = store.state_bytes
-        self.log_bytes_after = store.log_bytes_after
+        self.usage = store.usage
         self.post = self._housekeeping.post
         self.answers = self._housekeeping.done
         """Those to what was posted beside the log, until `take_answers`."""
@@ -87,10 +86,6 @@ class DiskDriver:
     def read(self, first_index: int, bytes_max: int) -> list[Batch]:
         """Batches from the one that holds `first_index`, about `bytes_max` bytes of them."""
         return self.store.read(first_index, bytes_max)
-
-    def free_bytes(self) -> int:
-        """Bytes that are free on its disk."""
-        return self.store.free_bytes()
 
     def status(self) -> dict[str, object]:
         """What an operator wants to know of the disk."""

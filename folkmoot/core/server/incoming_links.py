@@ -369,7 +369,7 @@ class IncomingLinks:
 
     def _weigh(self) -> None:
         """Close the clients with the largest unfinished frames while all have too many bytes."""
-        bytes_max = self.replica.reserves.memory.input_limit(UNFINISHED_BYTES_MAX)
+        bytes_max = self.replica.space.memory.input_limit(UNFINISHED_BYTES_MAX)
         if len(self.client_links) * self._limits.frame_bytes_max <= bytes_max:
             return
         weights = [(client.link.unfinished_bytes, client) for client in self.client_links]

@@ -301,7 +301,7 @@ class Server:
             self.replica.processes.running = ProofReader(config.data_dir).running
         self._check_members(raft.configuration)
         if config.storage.memory_reserve_bytes:
-            self.replica.free_memory = FreeMemory(self.replica.reserves.memory.plenty_bytes)
+            self.replica.free_memory = FreeMemory(self.replica.space.memory.plenty_bytes)
         self.replica.report.version, self.replica.report.self_report = (
             __version__,
             self._self_report,

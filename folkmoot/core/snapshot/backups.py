@@ -162,7 +162,7 @@ class Backups:
 
     def _is_covered(self, index: int) -> bool:
         """Whether a snapshot speaks for `index`; else see to it that one will."""
-        if self._compacting.want(max(index, 1)):
+        if self._compacting.request(max(index, 1)):
             return True
         if self._compacting.is_short_of_room:
             raise StorageFull(

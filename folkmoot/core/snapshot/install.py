@@ -184,7 +184,7 @@ class SnapshotInstall:
             self.phase = InstallState.STOPPING
             self._budget.end_restore(did_fit=True)
             self._receiver.hold()
-            self._compacting.is_stopped = True
+            self._compacting.stop()
             self._storage.stop_compaction(self._on_stopped)
         except StorageCorrupt as error:
             # Received damaged, or damaged since: nothing relies on it, so that part is sent anew.
@@ -207,7 +207,7 @@ class SnapshotInstall:
         raft, point, configuration = self._raft, self._point, self._configuration
         assert configuration is not None, "nothing was restored"
         if raft.has_entry(point.index, point.term) or raft.role is Role.LEADER:
-            self._compacting.is_stopped = False
+            self._compacting.resume()
             self._receiver.give_up()
             self._clear()
         elif raft.may_install(point.index, point.term):

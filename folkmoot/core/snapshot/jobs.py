@@ -156,7 +156,8 @@ class Trim:
 
     def run(self, store: StorePort) -> None:
         """Do it."""
-        store.trim(self.index)
+        if store.space().has_manifest_room:  # otherwise the next trim removes these segments
+            store.trim(self.index)
 
 
 @attrs.frozen

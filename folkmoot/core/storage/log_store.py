@@ -35,7 +35,7 @@ from typing import Any
 
 import attrs
 
-from folkmoot.core.budget.disk import DiskSpace
+from folkmoot.core.budget.disk import DiskSpace, DiskUsage
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageError
 from folkmoot.core.protocol.batch import Batch
@@ -96,21 +96,26 @@ class LogStore:
         """Whether the directory has an earlier format. The first write migrates it, so a start that
         fails before then leaves it usable by the release that wrote it.
         """
+        self._needs_renewal = bool(files.keyring.keys)
         if not self.needs_migration:
-            self._renew_encryption()
+            self._renew_if_it_fits()
 
     def migrate(self) -> None:
         """Lock out the earlier release, which would misread new entries. One rename does that."""
         self._log.replace_manifest(self._log.manifest)
-        self._renew_encryption()
+        self._renew_if_it_fits()
         self.needs_migration = False
 
+    def _renew_if_it_fits(self) -> None:
+        """On a full disk, renewal waits for the first append, so that the server can start."""
+        if self._needs_renewal and self.space().can_seal(self._log.next.made_bytes):
+            self._renew_encryption()
+
     def _renew_encryption(self) -> None:
-        if self._files.keyring.keys:
-            # Records that a crash has lost used the nonces behind the log's end, and there may be
-            # no trace of them. So nothing is ever appended with the key of an earlier life.
-            self._log.renew()
-            renew_known_faults(self._files)
+        """Start a new segment. Records lost in a crash may have used the old one's next nonces."""
+        self._log.renew()
+        renew_known_faults(self._files)
+        self._needs_renewal = False
 
     @classmethod
     def open(cls, files: Files, config: StorageConfig, identity: Identity | None) -> LogStore:
@@ -221,6 +226,8 @@ class LogStore:
             if one.truncate_after is not None:
                 self._log.truncate_after(one.truncate_after)
             if one.batches:
+                if self._needs_renewal:
+                    self._renew_encryption()
                 self._log.append(one.batches, state)
             self._written_number = one.number
         self._log.flush()
@@ -315,14 +322,25 @@ class LogStore:
             to_rewrite(files, self._config, allowance, merges=False, stale=stale, pinned=pinned)
         )
 
-    def log_bytes_after(self, index: int) -> int:
-        """Return the size of the log after `index`. Safe in any thread."""
-        later = (one for one in self._log.segments if one.last_index > index)
-        return sum(max(one.end - one.span(index + 1, 0)[0], 0) for one in later)
-
-    def state_bytes(self) -> int:
-        """Return the size of the file that each compaction writes anew. Safe in any thread."""
-        return self.snapshot.state_bytes
+    def usage(self) -> DiskUsage:
+        """Measure the directory and its disk. Safe in any thread."""
+        snapshot, log, index = self.snapshot, self._log, self.compaction.index
+        next_bytes, temporary_bytes = log.next.made_bytes, snapshot.temporary_bytes
+        active_bytes = 0 if self._needs_renewal else log.active.capacity - log.active.end
+        free_bytes, segments = self.free_bytes(), log.segments
+        space = DiskSpace(self._config, free_bytes)
+        dead_bytes = sum(one.total_bytes - one.live_bytes for one in snapshot.items_files)
+        return DiskUsage(
+            free_bytes=free_bytes,
+            log_capacity_bytes=space.log_capacity(active_bytes, next_bytes),
+            can_seal=space.can_seal(next_bytes),
+            uncompacted_bytes=sum(one.end for one in segments if one.last_index > index),
+            state_bytes=snapshot.state_bytes,
+            snapshot_bytes=snapshot.size_bytes,
+            retained_bytes=sum(one.end for one in segments if one.last_index <= index),
+            dead_bytes=dead_bytes,
+            temporary_bytes=min(temporary_bytes, snapshot.temporary_bytes),
+        )
 
     def stale_index(self) -> int:
         """Return the highest index of a file that lacks the current key, or 0. In any thread."""
@@ -379,7 +397,7 @@ class LogStore:
     def wants_prepare(self) -> bool:
         """Say whether `prepare` has something to do: the active segment is half full."""
         active = self._log.active
-        return active.end * 2 > active.capacity and not self._log.next.is_ready
+        return active.end * 2 > active.capacity and self._log.next.is_wanted
 
     def prepare(self) -> None:
         """Do one step of preallocating the next segment, so that sealing need not wait.
@@ -414,6 +432,7 @@ class LogStore:
     def check_compaction(self, size_bytes: int) -> None:
         """Raise StorageFull if a write of this size would take the space of the log."""
         self.space().check_compaction(size_bytes)
+        self.snapshot.temporary_bytes += size_bytes
 
     def status(self) -> dict[str, Any]:
         """Return what an operator wants to know, as plain data."""

@@ -27,6 +27,7 @@ from collections.abc import Sequence
 import attrs
 
 from folkmoot.core.config import StorageConfig
+from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage.files import Files
@@ -328,13 +329,15 @@ class NextSegment:
     - `made_bytes` zeros of it are allocated and durable; at 0 there is no file yet.
     """
 
-    __slots__ = ("_files", "_target", "made_bytes", "segment_id")
+    __slots__ = ("_files", "_target", "is_wanted", "made_bytes", "segment_id")
 
     def __init__(self, files: Files, segment_id: int, size_bytes: int) -> None:
         self._files = files
         self._target = size_bytes
         self.segment_id = segment_id
         self.made_bytes = 0
+        self.is_wanted = True
+        """Whether `step` has work. Once the disk was full, the rest is left to the seal."""
 
     @property
     def is_ready(self) -> bool:
@@ -342,8 +345,18 @@ class NextSegment:
         return self.made_bytes >= self._target
 
     def step(self) -> None:
-        """Allocate some more, up to the size of a segment."""
+        """Allocate some more, up to the size of a segment. A full disk removes the file again."""
         name = segment_name(self.segment_id)
+        try:
+            self._allocate(name)
+        except StorageFull:
+            self.made_bytes, self.is_wanted = 0, False
+            if name.rpartition("/")[2] in self._files.list(SUBDIR):
+                self._files.unlink(name)
+        else:
+            self.is_wanted = not self.is_ready
+
+    def _allocate(self, name: str) -> None:
         if not self.made_bytes:
             self._files.create(name)
             self._files.sync_dir(SUBDIR)
@@ -356,4 +369,4 @@ class NextSegment:
     def taken(self) -> None:
         """It has become a segment: go on to the one behind it."""
         self.segment_id += 1
-        self.made_bytes = 0
+        self.made_bytes, self.is_wanted = 0, True

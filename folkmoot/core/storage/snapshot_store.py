@@ -39,6 +39,8 @@ class SnapshotStore:
         self._doomed: set[str] = set()
         self._begun: list[str] = []
         """Files of a compaction under way, which MANIFEST does not list yet."""
+        self.temporary_bytes = 0
+        """The output of the running compaction, or the files that it has just replaced."""
         self.entries = manifest.files
         self.key_ids: dict[SnapshotFileEntry, str] = {}
         """The key of each listed file, empty for a plain one. Replaced, never changed in place."""
@@ -74,8 +76,11 @@ class SnapshotStore:
     def replace(self, entries: Sequence[SnapshotFileEntry], items_files: list[ItemsFile]) -> None:
         """Go over to the files that MANIFEST lists now; the others go with the next `sweep`."""
         kept = set(file_names(entries))
+        old = zip(file_names(self.entries), self.entries, strict=True)
+        replaced = {name: entry.end for name, entry in old if name not in kept}
         with self._lock:
-            self._doomed.update(name for name in file_names(self.entries) if name not in kept)
+            self._doomed.update(replaced)
+            self.temporary_bytes = sum(replaced[name] for name in replaced.keys() - self._pins)
         self.entries, self.items_files, self.is_loaded = tuple(entries), items_files, True
         self._begun.clear()
         self._find_keys()
@@ -133,6 +138,8 @@ class SnapshotStore:
         for name in free:
             if name in present:
                 self._files.unlink(name)
+        if not self._begun:
+            self.temporary_bytes = 0
 
     @property
     def size_bytes(self) -> int:

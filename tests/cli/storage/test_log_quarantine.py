@@ -120,7 +120,7 @@ def test_a_mark_on_one_member_alone_is_told_to_the_others_from_its_snapshot_too(
     world = small_cluster(count=3)
     member = next(world[n] for n in (1, 2, 3) if n != world.leader_id)
     index = member.replica.multiplexer.index
-    world.until(lambda: member.replica.compacting.want(index))
+    world.until(lambda: member.replica.compacting.request(index))
     (row,) = member.replica.multiplexer.query(0, [0, "list", ["shelf", "", 1]])
     member.kill()
     fault = Fault.of(row[1], row[1], "'put'", "").marked()

@@ -12,6 +12,7 @@ from folkmoot.core.config import LimitsConfig, NodeConfig
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.raft import Role
+from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.routing import Counts, Router
 from folkmoot.core.replica.session_expiry import GRANTED_MAX_S, SessionExpiry
@@ -44,9 +45,12 @@ class NewLeader:
 
 def new_router(raft: Any = None, state: Any = None) -> Router:
     raft = raft or NewLeader()
-    return Router(
-        CONFIG, raft, state, OutstandingCommands(1 << 20, 1 << 20, 1.0), Counts(), lambda _: False
+    local = LocalMember(CONFIG, CONFIG.node_id, raft, state, lambda: 0.0, 0.0)
+    space = SimpleNamespace(
+        cluster=SimpleNamespace(own_shortage=None), admit_proposal=lambda *sizes: None
     )
+    outstanding = OutstandingCommands(1 << 20, 1 << 20, 1.0)
+    return Router(local, outstanding, Counts(), space, lambda _: False, lambda _: False)
 
 
 def forward(router: Router, *sequences: int) -> list[int]:

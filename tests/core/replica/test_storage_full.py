@@ -3,25 +3,30 @@
 from __future__ import annotations
 
 import math
-from functools import partial
 from typing import Any
 
 import attrs
 import pytest
 
-from folkmoot.core.budget.disk import DiskBudget, NoRoomToCompact
+from folkmoot.core.budget.disk import NoRoomToCompact
 from folkmoot.core.budget.memory import MemoryBudget
-from folkmoot.core.budget.reserve import MEASURE_BYTES_MAX
-from folkmoot.core.config import StorageConfig
+from folkmoot.core.budget.reserve import MEASURE_BYTES_MAX, ReserveChanged
 from folkmoot.core.errors import RemoteProtocolError, StorageFull
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Group, Kind
 from folkmoot.core.protocol.client_frames import FrameType, decode_operations, encode_commands
-from folkmoot.core.protocol.space_shortage import Shortage, Supply
-from folkmoot.core.replica.member_frames import decode_shortage, encode_shortage
-from folkmoot.core.replica.space_monitor import ANNOUNCEMENT_TTL_S, MEASURE_S, SpaceMonitor
+from folkmoot.core.protocol.space_shortage import Shortage, SpaceReport, Supply
+from folkmoot.core.replica.cluster_space import MEASURE_S, REPORT_TTL_S
+from folkmoot.core.replica.member_frames import (
+    SHORTAGE,
+    decode_shortage,
+    decode_space,
+    encode_shortage,
+    encode_space,
+)
 from folkmoot.core.replica.storage_full import sift
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
+from tests.core.disks import leave_free
 from tests.core.members import STORAGE, Members
 from tests.core.replica.serving.test_backlog import Client
 
@@ -30,17 +35,26 @@ SHORT = Shortage(LEADER, 900, 1000)
 SHORT_OF_MEMORY = Shortage(LEADER, 900, 1000, Supply.MEMORY)
 
 
-def room(reserve_bytes: int = 1000, memory_reserve_bytes: int = 0) -> SpaceMonitor:
-    config = StorageConfig()
-    object.__setattr__(config, "reserve_bytes", reserve_bytes)  # round numbers below the minimum
-    object.__setattr__(config, "segment_bytes", 0)
-    return SpaceMonitor(DiskBudget(LEADER, config), MemoryBudget(LEADER, memory_reserve_bytes))
+def one_server(reserve_bytes=1 << 16, memory_reserve_bytes=1 << 16, count=1):
+    storage = attrs.evolve(
+        STORAGE, reserve_bytes=reserve_bytes, memory_reserve_bytes=memory_reserve_bytes
+    )
+    world = Members(count, storage=storage)
+    world.start()
+    return world, world.elect()
 
 
-def measure(monitor, disk_bytes, now, memory_bytes=None, coming=0):
-    events = monitor.disk.observe(disk_bytes) + monitor.memory.observe(memory_bytes, coming)
-    monitor.measured(now)
-    return events
+def measure(member, disk_bytes=1 << 30, memory_bytes=None):
+    """Measure with this much free, and return the events."""
+    leave_free(member, disk_bytes)
+    member.replica.free_memory = lambda: memory_bytes
+    member.trace.clear()
+    member.replica.space.measure(member.world.now)
+    return member.events(ReserveChanged)
+
+
+def shortage_of(member):
+    return member.replica.space.cluster.shortage(member.world.now)
 
 
 # here
@@ -48,12 +62,12 @@ def measure(monitor, disk_bytes, now, memory_bytes=None, coming=0):
 
 @pytest.mark.parametrize("supply", Supply)
 def test_it_is_low_below_the_reserve_and_until_it_has_a_quarter_more(supply: Supply) -> None:
-    here = room(1000, 1000)
+    _, member = one_server(100_000, 100_000)
     states = []
-    for free_bytes in (5000, 1000, 999, 1000, 1249, 1250, 1000, 0):
-        found = (free_bytes, 5000) if supply is Supply.DISK else (5000, free_bytes)
-        changed = measure(here, found[0], 0.0, found[1])
-        states.append((here.shortage is not None, bool(changed)))
+    for free_bytes in (500_000, 100_000, 99_999, 100_000, 124_999, 125_000, 100_000, 0):
+        found = (free_bytes, 500_000) if supply is Supply.DISK else (500_000, free_bytes)
+        changed = measure(member, *found)
+        states.append((shortage_of(member) is not None, bool(changed)))
     assert states == [
         (False, False),
         (False, False),
@@ -64,160 +78,117 @@ def test_it_is_low_below_the_reserve_and_until_it_has_a_quarter_more(supply: Sup
         (False, False),
         (True, True),
     ]
-    assert here.shortage == Shortage(LEADER, 0, 1000, supply)
+    assert shortage_of(member) == Shortage(LEADER, 0, 100_000, supply)
 
 
 def test_while_both_are_low_the_disk_is_told_and_either_keeps_commands_out() -> None:
-    here = room(1000, 1000)
-    assert len(measure(here, 900, 0.0, 900)) == 2
-    assert here.shortage == SHORT
-    measure(here, 5000, 1.0, 900)
-    assert here.shortage == SHORT_OF_MEMORY
-    assert here.deadline() == 1.0 + MEASURE_S
-    here.take_announcement(1)
-    measure(here, 5000, 2.0, 5000)
-    assert here.shortage is None
-    assert here.take_announcement(1), "there is room again"
+    _, member = one_server()
+    assert len(measure(member, 900, 900)) == 2
+    assert shortage_of(member).supply is Supply.DISK
+    measure(member, memory_bytes=900)
+    assert shortage_of(member).supply is Supply.MEMORY
+    measure(member, memory_bytes=1 << 30)
+    assert shortage_of(member) is None
 
 
-def test_a_reserve_that_has_grown_takes_no_more_to_end_a_shortage() -> None:
-    disk = room(1000).disk
-    changes = [bool(disk.observe(free, state_bytes=8250)) for free in (8999, 9249, 9250)]
-    assert disk.reserve_bytes == 9000
-    assert changes == [True, False, True]
-
-
-def test_without_a_reserve_nothing_is_low() -> None:
-    here = room(0)
-    assert measure(here, 0, 0.0, 0) == []
-    assert here.shortage is None
+def test_without_a_reserve_no_memory_is_too_little() -> None:
+    _, member = one_server(0, 0)
+    assert measure(member, memory_bytes=0) == []
 
 
 def test_memory_of_which_the_system_does_not_say_is_not_low() -> None:
-    here = room(1000, 1000)
-    assert measure(here, 5000, 0.0, None) == []
-    assert here.status()["memory_free_bytes"] is None
+    _, member = one_server()
+    assert measure(member) == []
+    assert member.replica.space.status()["memory_free_bytes"] is None
 
 
-def test_the_disk_is_looked_at_once_a_second_and_after_so_many_bytes() -> None:
-    here = room(1 << 30)
-    assert here.is_due(0.0), "nobody knows yet"
-    measure(here, 5000, 0.0)
-    assert not here.is_due(MEASURE_S - 0.01)
-    assert here.is_due(MEASURE_S)
-    here.wrote(MEASURE_BYTES_MAX - 1, 0)
-    assert not here.is_due(0.5)
-    here.wrote(1, 0)
-    assert here.is_due(0.5)
-    measure(here, 5000, 0.5)
-    assert not here.is_due(0.5)
-
-
-@pytest.mark.parametrize("reserves", [(8000, 0), (0, 8000), (1 << 30, 8000)])
-def test_a_small_reserve_is_not_written_away_between_two_looks(reserves: tuple[int, int]) -> None:
-    here = room(*reserves)
-    measure(here, 9000, 0.0)
-    here.wrote(999, 0)
-    assert not here.is_due(0.0)
-    here.wrote(1, 0)
-    assert here.is_due(0.0)
+@pytest.mark.parametrize(
+    ("reserves", "interval_bytes"),
+    [((0, 0), MEASURE_BYTES_MAX), ((80_000, 0), 10_000), ((1 << 28, 80_000), 10_000)],
+)
+def test_space_is_measured_once_a_second_and_after_so_many_bytes(reserves, interval_bytes) -> None:
+    world, member = one_server(*reserves)
+    space, now = member.replica.space, world.now
+    measure(member)
+    space.admit_proposal(interval_bytes - 200, 1, 0, now + 0.5)
+    assert space.measure_at == now + MEASURE_S
+    space.admit_proposal(200, 1, 0, now + 0.5)
+    assert space.measure_at == now + 0.5 + MEASURE_S
 
 
 def test_only_a_disk_that_is_low_is_watched_while_nothing_happens() -> None:
-    here = room()
-    measure(here, 5000, 3.0)
-    assert here.deadline() == math.inf
-    measure(here, 10, 3.0)
-    assert here.deadline() == 3.0 + MEASURE_S
+    world, member = one_server()
+    measure(member)
+    assert member.replica.storage_tasks.deadline(world.now) == math.inf
+    measure(member, 10)
+    assert member.replica.storage_tasks.deadline(world.now) == world.now + MEASURE_S
 
 
 def test_a_change_says_what_it_is_in_words_for_the_log() -> None:
-    here = room(1000, 500)
-    assert [str(change) for change in measure(here, 10, 0.0, 20)] == [
-        "the disk is low: 10 bytes are free, the reserve is 1000; "
-        "commands are refused while this server leads",
+    _, member = one_server(100_000, 500)
+    assert [str(change) for change in measure(member, 10, 20)] == [
+        "the disk is low: 10 bytes are free, the reserve is 100000; "
+        "new data is refused while writes need this server",
         "the memory is low: 20 bytes are free, the reserve is 500; "
-        "commands are refused while this server leads",
+        "new data is refused while this server leads",
     ]
-    assert [str(change) for change in measure(here, 2000, 1.0, 20)] == [
-        "the disk is no longer low: 2000 bytes are free, the reserve is 1000"
+    assert [str(change) for change in measure(member, 200_000, 20)] == [
+        "the disk is no longer low: 200000 bytes are free, the reserve is 100000"
     ]
 
 
 # among the servers
 
 
-def test_a_leader_that_has_room_says_nothing() -> None:
-    here = room()
-    measure(here, 5000, 0.0)
-    here.peer_up()
-    assert not here.take_announcement(1)
+def announcements(world, seconds):
+    """Run, and return what the leader announced to member 2."""
+    frames = []
+    world.pass_on = lambda one: frames.append(one) or [one]
+    world.run(seconds)
+    bodies = [one.body for one in frames if (one.frame_type, one.target) == (SHORTAGE, 2)]
+    return [decode_shortage(LEADER, body)[1] is not None for body in bodies]
 
 
-def test_a_leader_tells_of_a_change_and_repeats_while_it_is_low() -> None:
-    here = room()
-    measure(here, 10, 0.0)
-    assert here.take_announcement(1)
-    assert not here.take_announcement(1), "not in every turn"
-    measure(here, 10, 1.0)
-    assert here.take_announcement(1), "a frame may have been lost"
-    measure(here, 5000, 2.0)
-    assert here.take_announcement(1), "there is room again"
-    measure(here, 5000, 3.0)
-    assert not here.take_announcement(1)
-
-
-def test_a_new_leader_and_a_member_that_comes_up_are_reasons_to_tell() -> None:
-    here = room()
-    measure(here, 10, 0.0)
-    here.take_announcement(1)
-    assert here.take_announcement(2)
-    assert not here.take_announcement(2)
-    here.peer_up()
-    assert here.take_announcement(2)
-
-
-def test_a_follower_knows_what_its_leader_says() -> None:
-    there = room()
-    there.heard(3, SHORT, 10.0)
-    assert there.of_leader(LEADER, 3, 10.0) == SHORT
-    there.heard(3, None, 11.0)
-    assert there.of_leader(LEADER, 3, 11.0) is None
+def test_a_leader_announces_a_change_and_repeats_it_only_while_it_is_short() -> None:
+    world, leader = one_server(count=3)
+    assert announcements(world, 3) == []
+    measure(leader, memory_bytes=10)
+    assert announcements(world, 2.7) == [True] * 3, "a frame may have been lost"
+    assert shortage_of(world[2]) == shortage_of(leader)
+    measure(leader, memory_bytes=1 << 30)
+    assert announcements(world, 3) == [False]
+    assert shortage_of(world[2]) is None
 
 
 def test_what_a_leader_said_lapses_so_that_a_lost_all_clear_keeps_nobody_out() -> None:
-    there = room()
-    there.heard(3, SHORT, 10.0)
-    there.heard(3, SHORT, 11.0)
-    assert there.of_leader(LEADER, 3, 11.0 + ANNOUNCEMENT_TTL_S - 0.01) == SHORT
-    assert there.of_leader(LEADER, 3, 11.0 + ANNOUNCEMENT_TTL_S) is None
+    world, _ = one_server(count=3)
+    there, term = world[2].replica.space.cluster, world[2].replica.raft.term
+    there.heard_shortage(LEADER, term, SHORT, 10.0)
+    there.heard_shortage(LEADER, term, SHORT, 11.0)
+    assert there.shortage(11.0 + REPORT_TTL_S - 0.01) == SHORT
+    assert there.shortage(11.0 + REPORT_TTL_S) is None
+    assert REPORT_TTL_S >= 4 * MEASURE_S
 
 
-def test_a_leader_repeats_itself_often_enough_to_be_heard_through_losses() -> None:
-    assert ANNOUNCEMENT_TTL_S >= 4 * MEASURE_S
+def test_an_announcement_counts_only_while_its_sender_leads_in_that_term() -> None:
+    world, _ = one_server(count=3)
+    there, state = world[3].replica.space.cluster, world[3].replica.raft.state
+    there.heard_shortage(LEADER, 4, SHORT, 10.0)
+    there.heard_shortage(OTHER, 3, None, 10.0)  # late
+    found = []
+    for state.leader, state.term in ((OTHER, 3), (LEADER, 4), (None, 5), (OTHER, 5), (LEADER, 5)):
+        found.append(there.shortage(10.0))
+    assert found == [None, SHORT, None, None, None]
 
 
-def test_what_an_earlier_leader_said_does_not_hold_for_the_next() -> None:
-    there = room()
-    there.heard(3, SHORT, 10.0)
-    assert there.of_leader(OTHER, 4, 10.0) is None
-    assert there.of_leader(None, 4, 10.0) is None, "nobody leads: commands wait"
-    assert there.of_leader(LEADER, 4, 10.0) is None, "again it, and it has not looked yet"
-
-
-def test_a_word_of_an_earlier_term_that_comes_late_changes_nothing() -> None:
-    there = room()
-    newer = Shortage(OTHER, 5, 1000)
-    there.heard(4, newer, 10.0)
-    there.heard(3, None, 10.0)
-    assert there.of_leader(OTHER, 4, 10.0) == newer
-
-
-def test_a_word_that_comes_before_its_term_is_known_counts_from_then_on() -> None:
-    there = room()
-    there.heard(4, SHORT, 10.0)
-    assert there.of_leader(OTHER, 3, 10.0) is None
-    assert there.of_leader(LEADER, 4, 10.1) == SHORT
+@pytest.mark.parametrize("shortage", [None, Shortage(OTHER, 5, 9, Supply.DISK, True, 70)])
+def test_a_report_survives_its_frame(shortage) -> None:
+    ((_, _, body),) = FrameReader(1 << 10).feed(encode_space(SpaceReport(OTHER, -3, 5, shortage)))
+    assert attrs.astuple(decode_space(OTHER, body)) == attrs.astuple(
+        SpaceReport(OTHER, -3, 5, shortage)
+    )
+    with pytest.raises(RemoteProtocolError, match="SPACE: 33 bytes, 34 are needed"):
+        decode_space(OTHER, body[1:])
 
 
 @pytest.mark.parametrize("shortage", [None, SHORT, SHORT_OF_MEMORY])
@@ -228,12 +199,12 @@ def test_it_travels_in_a_frame_of_its_own(shortage: Shortage | None) -> None:
 
 @pytest.mark.parametrize("body", [b"", bytes(24), bytes(26)])
 def test_a_frame_of_another_length_is_refused(body: bytes) -> None:
-    with pytest.raises(RemoteProtocolError, match=r"ROOM: \d+ bytes, 25 are needed"):
+    with pytest.raises(RemoteProtocolError, match=r"SHORTAGE: \d+ bytes, 25 are needed"):
         decode_shortage(LEADER, body)
 
 
 def test_a_frame_about_an_unknown_supply_is_refused() -> None:
-    with pytest.raises(RemoteProtocolError, match="ROOM: 3 is not a valid Supply"):
+    with pytest.raises(RemoteProtocolError, match="SHORTAGE: 3 is not a valid Supply"):
         decode_shortage(LEADER, bytes(8) + b"\3" + bytes(16))
 
 
@@ -312,9 +283,8 @@ def test_what_was_taken_before_the_leader_ran_short_is_judged_again_when_it_is_p
     client = Client(world, other.node_id)
     client.send(client.commands([["m", "map", 1, {}], "set", ["a", b"1"]]))
     world.until(lambda: client.answered == 1)
-    leader.desk.free_bytes = lambda: 100  # the others have not heard of it
-    leader.replica.reserves._measure_at = 0.0
-    leader.replica.timer.look()
+    world.pass_on = lambda one: [] if one.frame_type == SHORTAGE else [one]
+    measure(leader, 50_000)
     resource = client.answers[1][0]
     client.send(client.commands([resource, "set", ["b", b"2"]], [resource, "delete", ["a"]]))
     world.until(lambda: client.answered == 3)
@@ -326,7 +296,7 @@ def test_what_was_taken_before_the_leader_ran_short_is_judged_again_when_it_is_p
 
 
 @pytest.mark.parametrize(
-    ("disk", "memory", "left"), [(50_000, None, 0), (48_000, None, 1), (1 << 30, 100, 0)]
+    ("disk", "memory", "left"), [(50_000, None, 0), (12_000, None, 1), (1 << 30, 100, 0)]
 )
 def test_large_commands_that_free_do_not_use_up_the_reserve(
     disk: int, memory: int | None, left: int
@@ -340,13 +310,14 @@ def test_large_commands_that_free_do_not_use_up_the_reserve(
     keys = "small", "x" * 1100
     client.send(client.commands(*([["m", "map", 1, {}], "set", [key, b"1"]] for key in keys)))
     world.until(lambda: client.answered == 2)
-    leader.desk.free_bytes = lambda: disk
+    for member in world.up:
+        leave_free(member, disk)
     leader.replica.free_memory = lambda: memory
     world.run(2 * MEASURE_S)
     resource = client.answers[1][0]
     client.send(client.commands(*([resource, "delete", [key]] for key in keys)))
     world.until(lambda: client.answered == 4)
-    assert leader.replica.storage_tasks.shortage(world.now)
+    assert leader.replica.space.cluster.shortage(world.now)
     assert leader.replica.multiplexer.query(0, [resource, "size", []]) == left
 
 
@@ -358,7 +329,7 @@ def test_a_disk_without_room_for_a_compaction_is_told_once_in_each_shortage() ->
     needed = STORAGE.log_room_bytes
     low, plenty = 1 << 19, 1 << 30
     for free_bytes, warnings in ((low, 0), (10, 1), (low, 1), (10, 1), (plenty, 1), (0, 2)):
-        member.desk.free_bytes = partial(int, free_bytes)
+        leave_free(member, free_bytes)
         world.run(3 * MEASURE_S)
         assert len(member.events(NoRoomToCompact)) == warnings
     text = str(member.events(NoRoomToCompact)[-1])
@@ -371,17 +342,18 @@ def test_a_disk_is_low_sooner_beside_large_records() -> None:
     member = world.elect()
     member.files.capacity_bytes = 1 << 20
     world.run(2 * MEASURE_S)
-    assert member.replica.storage_tasks.shortage(world.now) is None
-    member.desk.state_bytes = lambda: 1 << 20
-    world.until(lambda: member.replica.storage_tasks.shortage(world.now))
+    assert member.replica.space.cluster.shortage(world.now) is None
+    member.desk.usage = lambda: attrs.evolve(member.desk.store.usage(), state_bytes=1 << 20)
+    world.until(lambda: member.replica.space.cluster.shortage(world.now))
 
 
 def test_entries_that_are_still_to_be_applied_count_as_if_each_made_a_lock() -> None:
     """Small commands passed in thousands before the memory that they took was seen."""
-    found = room(0, 10 << 20)
-    measure(found, 1 << 40, 0.0, 20 << 20, coming=100)
-    assert found.shortage is None
-    measure(found, 1 << 40, 0.0, 20 << 20, coming=10_000)
-    assert found.shortage is not None
-    found.wrote(10, 1000)
-    assert found.is_due(0.0)
+    budget = MemoryBudget(LEADER, 10 << 20)
+    budget.observe(20 << 20, unapplied=100)
+    assert budget.shortage is None
+    budget.observe(20 << 20, unapplied=10_000)
+    assert budget.shortage is not None
+    world, member = one_server(0, 10 << 20)
+    member.replica.space.admit_proposal(10, 1, 1000, world.now + 0.5)
+    assert member.replica.space.measure_at == world.now + 0.5 + MEASURE_S

@@ -59,7 +59,7 @@ def test_the_machines_that_the_snapshot_needs_are_told_together() -> None:
     world.open()
     world.do([named("a"), "put", ["a", 1]], [named("t", "tally"), "put", ["a", 1]])
     index = world.leader.replica.multiplexer.index
-    world.until(lambda: world[1].replica.compacting.want(index))
+    world.until(lambda: world[1].replica.compacting.request(index))
     world[1].kill()
     world.registries[1] = BARE
     with pytest.raises(MachineMissing, match=r"shelf 'a' .*, tally 't' "):

@@ -31,7 +31,7 @@ def filled(*, compacted: bool) -> Members:
         world.put(f"k{at % 7}", at)
     if compacted:
         index = world.leader.replica.multiplexer.index
-        world.until(lambda: world.leader.replica.compacting.want(index))
+        world.until(lambda: world.leader.replica.compacting.request(index))
     world.take("k3")
     world.do([["tally", "tally", 1, {}], "put_many", [[["a", 1], ["b", 2]]]])
     return world
@@ -102,7 +102,7 @@ def test_a_snapshot_that_speaks_for_the_whole_log_stays_as_it_is() -> None:
     world = filled(compacted=False)
     member = world.leader
     index = member.replica.multiplexer.index
-    world.until(lambda: member.replica.compacting.want(index))
+    world.until(lambda: member.replica.compacting.request(index))
     member.desk.store.close()
     store = LogStore.open(OverlayFiles(member.files, MemoryFiles()), STORAGE, None)
     before = store.archive()

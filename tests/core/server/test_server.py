@@ -41,8 +41,8 @@ async def test_what_an_answer_of_the_disk_gives_to_do_is_done_in_the_same_turn()
         replica = server.replica
         while replica.timer.look_at <= NOW:
             await answer(server)
-        await answer(server, lambda: replica.reserves.wrote(1 << 40, 0))
-        assert not replica.reserves.is_due(NOW)
+        await answer(server, lambda: setattr(replica.space, "measure_at", NOW))
+        assert replica.space.measure_at > NOW
         await server.stop()
 
 

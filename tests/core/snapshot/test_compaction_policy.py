@@ -10,13 +10,14 @@ from unittest import mock
 import attrs
 import pytest
 
-from folkmoot.core.budget.disk import DiskBudget
+from folkmoot.core.budget.disk import DiskBudget, DiskUsage
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.snapshot_data import Frozen, RecordKind
 from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.snapshot import compaction_policy as compacting
-from folkmoot.core.snapshot.compaction_policy import RETRY_S, ROOM_S, TRIM_S, CompactionPolicy
+from folkmoot.core.snapshot.compaction_policy import RETRY_S, ROOM_S, CompactionPolicy
 from folkmoot.core.snapshot.jobs import Job, Roll, Sweep, Trim
+from folkmoot.core.snapshot.log_trimming import TRIM_S, LogTrimmer
 from folkmoot.core.snapshot.receiver import PAUSE_S
 from folkmoot.core.snapshot.sender import REST_S
 from tests.core.scratch import Client, Log
@@ -67,8 +68,6 @@ class FakeStorage:
         self.asked: list[tuple[int, int, int | None]] = []
         self.target: int | None = None
         self.is_unclean = False
-        self.state_bytes = lambda: 0
-        self.log_bytes_after = lambda index: 0
         self.then: Callable[[int | None], None] = lambda _: None
 
     def boundary_from(self, index: int) -> int | None:
@@ -102,16 +101,19 @@ class Bench:
     raft: Any = attrs.field(factory=FakeRaft)
     storage: Any = attrs.field(factory=FakeStorage)
     config: StorageConfig = CONFIG
+    now: float = 10.0
 
     def __attrs_post_init__(self) -> None:
         self.budget = DiskBudget(1, self.config)
         self.policy = CompactionPolicy(
-            self.config, self.raft, self.log.mux, self.storage, self.budget
+            self.config, self.raft, self.log.mux, self.storage, self.budget, lambda: self.now
         )
+        self.trimmer = LogTrimmer(self.raft, self.storage, self.budget, self.policy)
         self.client: Client = self.log.client()
 
     budget: DiskBudget = attrs.field(init=False)
     policy: CompactionPolicy = attrs.field(init=False)
+    trimmer: LogTrimmer = attrs.field(init=False)
     client: Client = attrs.field(init=False)
 
     @property
@@ -121,24 +123,29 @@ class Bench:
     def apply(self, size_bytes: int) -> None:
         """Look, as the loop does between two batches, then apply one of that size."""
         if self.policy.is_due:
-            self.policy.look()
+            self.policy.maybe_start()
         self.log.tick()
         self.policy.applied(size_bytes)
 
     def turn(self, now: float = 10.0, *, low_bytes: int | None = None, sending: Any = None) -> None:
         """Do what the loop does at the end of a turn."""
+        self.now = now
         if self.policy.is_due:
-            self.policy.look()
+            self.policy.maybe_start()
         if self.policy.is_slicing:
             self.policy.slice()
-        self.budget.shortage = None if low_bytes is None else Shortage(1, low_bytes, 0)
-        self.policy.tick(now, sending=sending)
+        if low_bytes is not None or self.budget.shortage is not None:
+            self.measure(1 << 30 if low_bytes is None else low_bytes)
+            self.budget.shortage = None if low_bytes is None else Shortage(1, low_bytes, 0)
+        if now >= self.trimmer.deadline():
+            self.trimmer.trim(now, sending=sending)
+        self.policy.tick(now)
 
-    def reserve(self, usable_bytes: int) -> int:
-        """Measure a disk with this much usable space, and return the effective reserve."""
-        self.storage.free_bytes = lambda: usable_bytes + 2 * self.log.mux.sessions.kept.size_bytes
-        self.policy.measure_disk()
-        return self.budget.reserve_bytes
+    def deadline(self, now: float) -> float:
+        return max(min(self.policy.deadline(now), self.trimmer.deadline()), now)
+
+    def measure(self, free_bytes: int, state_bytes: int = 0) -> None:
+        self.budget.observe(DiskUsage(free_bytes, 1 << 30, state_bytes=state_bytes))
 
     def freeze(self) -> Frozen:
         """Bring it to a boundary with enough applied, and to hand over."""
@@ -224,7 +231,7 @@ def test_a_turn_serialises_a_slice(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_what_is_wanted_is_sealed_for() -> None:
     bench = Bench()
     bench.apply(1)
-    assert not bench.policy.want(bench.index)
+    assert not bench.policy.request(bench.index)
     bench.turn()
     bench.turn()
     assert bench.storage.jobs == [Roll()], "once"
@@ -237,7 +244,7 @@ def test_what_is_wanted_is_sealed_for() -> None:
     bench.turn()
     assert bench.storage.frozen[0].index == bench.index
     bench.storage.then(1)
-    assert bench.policy.want(bench.index - 1)
+    assert bench.policy.request(bench.index - 1)
     assert not bench.policy.is_due
 
 
@@ -251,7 +258,7 @@ def test_after_a_full_disk_it_is_tried_again_at_the_same_index_without_a_new_seg
     bench.storage.then(None)
     assert bench.policy.is_short_of_room
     bench.turn(10.0)
-    assert bench.policy.deadline(10.0) == 10.0 + RETRY_S
+    assert bench.deadline(10.0) == 10.0 + RETRY_S
     bench.turn(10.0 + RETRY_S - 0.1)
     assert len(bench.storage.frozen) == 1
     for attempt in (1, 2, 3):
@@ -264,7 +271,7 @@ def test_after_a_full_disk_it_is_tried_again_at_the_same_index_without_a_new_seg
         assert not bench.policy.is_short_of_room
         bench.storage.then(None)
         bench.turn(10.0 + attempt * RETRY_S)
-    assert not bench.policy.want(bench.index + 1)
+    assert not bench.policy.request(bench.index + 1)
     bench.turn(10.0 + 3 * RETRY_S)
     assert len(bench.storage.frozen) == 4, "what is wanted does not make it try without a pause"
     bench.apply(1)
@@ -281,7 +288,7 @@ def test_what_is_wanted_is_not_tried_again_in_every_turn_while_the_disk_is_full(
     """Reproduces a server that froze and compacted in each turn, for a backup that waited."""
     bench = Bench()
     frozen = bench.freeze()
-    bench.policy.want(frozen.index)
+    bench.policy.request(frozen.index)
     bench.storage.then(None)
     for at in range(10):
         bench.turn(10.0 + at * 0.1)
@@ -310,15 +317,15 @@ def test_a_freeze_takes_the_place_of_another_try() -> None:
 def test_nothing_is_begun_and_nothing_is_due_while_it_is_stopped() -> None:
     bench = Bench()
     bench.freeze()
-    bench.policy.is_stopped = True
+    bench.policy.stop()
     bench.storage.then(None)
     bench.apply(5000)
     bench.storage.boundaries.append(bench.index)
     for now in (10.0, 20.0, 30.0):
         bench.turn(now)
-        assert bench.policy.deadline(now) == math.inf, "or the loop would turn round and round"
+        assert bench.deadline(now) == math.inf, "or the loop would turn round and round"
     assert len(bench.storage.frozen) == 1
-    bench.policy.is_stopped = False
+    bench.policy.resume()
     bench.turn(40.0)
     assert len(bench.storage.frozen) == 2
 
@@ -326,7 +333,7 @@ def test_nothing_is_begun_and_nothing_is_due_while_it_is_stopped() -> None:
 def test_another_servers_state_begins_anew() -> None:
     bench = Bench()
     bench.freeze()
-    bench.policy.is_stopped = True
+    bench.policy.stop()
     bench.storage.then(None)
     bench.apply(5000)
     other = Log()
@@ -363,15 +370,15 @@ def test_log_is_given_up_by_consensus_first() -> None:
 
 def test_it_looks_once_a_second_and_only_where_there_is_something() -> None:
     bench = compacted()
-    assert bench.policy.deadline(10.0) == 0.0, "at once"
+    assert bench.deadline(10.0) == 10.0, "at once"
     bench.turn(10.0)
     bench.turn(10.0 + TRIM_S / 2)
     assert len(bench.storage.asked) == 1
-    assert bench.policy.deadline(10.0) == 10.0 + TRIM_S
+    assert bench.deadline(10.0) == 10.0 + TRIM_S
     bench.turn(10.0 + TRIM_S)
     assert len(bench.storage.asked) == 2
     bench.raft.start_index = bench.policy.index
-    assert bench.policy.deadline(20.0) == math.inf
+    assert bench.deadline(20.0) == math.inf
     bench.turn(20.0)
     assert len(bench.storage.asked) == 2
 
@@ -386,7 +393,7 @@ def test_it_looks_once_a_second_and_only_where_there_is_something() -> None:
         (None, 60, None, (100, 500, 60)),
         (None, None, 200, (50, 50, None)),
         (70, 60, 1000, (100, 250, 60)),
-        (70, 60, 9000, (100, 500, 60)),
+        (70, None, 9000, (100, 500, 70)),
     ],
 )
 def test_what_is_kept_for_whom(
@@ -399,13 +406,6 @@ def test_what_is_kept_for_whom(
     bench.raft.reachable = reachable
     bench.turn(10.0, low_bytes=low, sending=sending)
     assert bench.storage.asked[0] == expected
-
-
-def test_on_a_disk_whose_reserve_is_spent_log_is_kept_only_for_who_answers() -> None:
-    bench = compacted()
-    bench.budget.shortage = Shortage(1, 1000, 9000, is_spent=True)
-    bench.policy.tick(10.0, sending=None)
-    assert bench.storage.asked[0] == (0, 250, None)
 
 
 def test_no_less_is_kept_at_most_than_always() -> None:
@@ -422,7 +422,7 @@ def test_no_less_is_kept_at_most_than_always() -> None:
 
 def test_while_the_disk_is_low_what_was_deleted_becomes_room() -> None:
     bench = Bench()
-    bench.apply(10)  # far below the threshold
+    bench.apply(CONFIG.segment_bytes // 8)  # below the threshold
     bench.turn(10.0, low_bytes=None)
     assert bench.storage.jobs == []
     bench.turn(11.0, low_bytes=20_000)
@@ -450,11 +450,9 @@ def test_while_the_disk_is_low_what_was_freed_in_records_becomes_room(how: str) 
     bench = Bench()
     changes, session = bench.log.mux._changes, next(iter(bench.log.mux.sessions))
     resource = mock.Mock(id=1, touched=0)
-    bench.apply(10)
-    bench.storage.boundaries.append(bench.index)
-    for _ in range(2):
-        bench.turn(11.0, low_bytes=20_000)
+    bench.freeze()
     bench.storage.then(1)
+    bench.turn(11.0, low_bytes=20_000)
     bench.apply(10)
     {
         "changed": lambda: changes.touch_resource(resource),
@@ -484,60 +482,40 @@ def test_a_compaction_that_found_no_room_gives_way_to_one_that_has_less_to_keep(
     assert bench.storage.frozen[-1].index == bench.index > left.index
 
 
-def test_the_reserve_has_room_for_the_records_that_a_compaction_writes_anew() -> None:
-    """Reproduces a disk full of lists on which no compaction fitted any more."""
+def test_a_filling_disk_is_compacted_before_the_log_is_as_large_as_the_records() -> None:
     bench = Bench(config=attrs.evolve(CONFIG, reserve_bytes=40_000))
-    policy = bench.policy
-    bench.storage.state_bytes = lambda: 10_000
-    assert bench.reserve(10**6) == 40_000, "the reserve itself has room for these"
-    bench.storage.state_bytes = lambda: 100_000
-    assert bench.reserve(10**6) == 130_000
     bench.freeze()
     bench.storage.then(100_000)
     bench.apply(5000)
-    bench.reserve(140_001)
-    assert not policy.is_due
-    bench.reserve(140_000)
-    assert policy.is_due, "later on the records may have grown by more than there is room for"
-    assert CONFIG.reserve_beside(100_000) == 0
+    for free_bytes, is_due in ((140_001, False), (140_000, True)):
+        bench.measure(free_bytes, state_bytes=100_000)
+        bench.turn()
+        assert bench.policy.is_due is is_due
 
 
-def test_what_comes_during_a_compaction_does_not_take_its_room_nor_that_of_the_next() -> None:
-    """Reproduces writers that filled the disk while one ran, so that none fitted ever again."""
+def test_a_full_member_compacts_without_waiting_for_the_end_of_its_segment() -> None:
     bench = Bench(config=attrs.evolve(CONFIG, reserve_bytes=40_000))
-    policy = bench.policy
-    bench.storage.state_bytes = lambda: 100_000
-    bench.apply(120)  # with the freeze's 5000, as much as is ordinary
-    assert bench.reserve(305_000) == 130_000
-    bench.freeze()
-    assert bench.reserve(300_000 - 60_000) == 70_000, "what it has written it needs no more"
-    bench.apply(50_000)
-    assert bench.reserve(300_000 - 60_000 - 50_000) == 120_000
-    bench.storage.then(None)
-    assert bench.reserve(250_000) == 180_000
-    policy.tick(20.0, sending=None)
-    policy.tick(20.0 + RETRY_S, sending=None)
-    bench.storage.then(100_000)
-    assert bench.reserve(250_000) == 180_000 - 5120
+    bench.measure(12_000)
+    assert bench.budget.is_full
+    bench.policy.tick(10.0)
+    bench.apply(CONFIG.segment_bytes // 8)
+    bench.policy.tick(10.1)
+    bench.policy.maybe_start()
+    assert bench.storage.jobs == [Roll()]
 
 
 def test_events_that_were_read_since_become_room() -> None:
     """Reproduces a disk that stayed low after watchers had lagged."""
-    bench = Bench(config=attrs.evolve(CONFIG, reserve_bytes=40_000))
+    bench = Bench()
     kept = bench.log.mux.sessions.kept
     bench.apply(10)
     kept.size_bytes += 100_000
-    bench.storage.boundaries.append(bench.index)
-    for _ in range(2):
-        bench.turn(11.0, low_bytes=20_000)
-    bench.storage.state_bytes = lambda: 100_000
+    bench.freeze()
     bench.storage.then(100_000)
-    assert bench.reserve(10**6) == 40_000
     bench.apply(10)
     bench.turn(11.0 + ROOM_S, low_bytes=20_000)
     assert not bench.policy.is_due
     kept.size_bytes -= 100_000
-    assert bench.reserve(10**6) == 130_000, "their weight may have hidden records"
     bench.turn(11.0 + 2 * ROOM_S, low_bytes=20_000)
     assert bench.policy.is_due
 
@@ -588,25 +566,27 @@ def test_what_has_died_meanwhile_is_frozen_before_more_is_rewritten() -> None:
     assert len(bench.storage.frozen) == 1
 
 
-def test_another_servers_snapshot_is_not_cleaned_with_what_was_frozen_here() -> None:
+def test_another_servers_snapshot_is_rewritten_at_its_own_index() -> None:
     bench = Bench()
     bench.freeze()
     bench.storage.then(1)
     bench.storage.is_unclean = True
+    bench.apply(10)
+    bench.policy.stop()
     bench.policy.replaced(bench.log.mux)
     bench.turn(20.0, low_bytes=20_000)
-    assert len(bench.storage.frozen) == 1
+    assert [one.index for one in bench.storage.frozen] == [bench.index - 1, bench.index]
 
 
 def test_a_roll_for_which_there_is_no_room_is_tried_again_later() -> None:
     bench = Bench()
     bench.apply(1)
-    bench.policy.want(bench.index)
+    bench.policy.request(bench.index)
     bench.turn(10.0)
     bench.storage.rolled(False)
     bench.turn(10.5)
     assert (bench.policy.is_short_of_room, bench.storage.jobs) == (True, [Roll()])
-    assert bench.policy.deadline(10.5) == 11.0
+    assert bench.deadline(10.5) == 11.0
     bench.turn(11.0)
     bench.turn(11.0)
     assert (bench.policy.is_short_of_room, bench.storage.jobs) == (False, [Roll(), Roll()])
@@ -614,7 +594,7 @@ def test_a_roll_for_which_there_is_no_room_is_tried_again_later() -> None:
 
 def test_extra_log_is_retained_until_the_receiver_of_a_snapshot_has_caught_up() -> None:
     bench = compacted()
-    bench.reserve(CONFIG.log_room_bytes + 9000)
+    bench.measure(CONFIG.log_room_bytes + 9000)
     steps = (0, None), (None, 0), (0, None), (bench.index, None), (0, None)
     for now, (reachable, sending) in enumerate(steps, 10):
         bench.raft.reachable = reachable
@@ -628,8 +608,9 @@ def test_a_low_disk_compacts_a_received_snapshot_although_nothing_has_died() -> 
     bench.storage.then(1)
     bench.apply(10)
     bench.turn(11.0, low_bytes=20_000)
+    bench.policy.stop()
     bench.policy.replaced(bench.log.mux)
-    bench.apply(10)
+    bench.apply(CONFIG.segment_bytes // 8)
     assert not bench.policy.is_due
     bench.turn(11.0 + ROOM_S, low_bytes=20_000)
     assert bench.policy.is_due

@@ -295,7 +295,7 @@ def test_so_it_is_after_a_compaction_that_has_spared_the_files_on_offer() -> Non
         world.take(f"key {number}")
     world.run(1)
     index = leader.replica.multiplexer.index
-    leader.replica.compacting.want(index)
+    leader.replica.compacting.request(index)
     leader.replica.timer.look()
     world.until(lambda: leader.replica.compacting.index >= index)
     world.until(lambda: follower.events(SnapshotTaken), seconds=20)
@@ -335,7 +335,7 @@ def test_the_pause_after_that_ends_only_for_a_smaller_one(is_smaller: bool) -> N
     for number in range(60 if is_smaller else 1):
         world.take(f"key {number}")
     world.run(1)
-    leader.replica.compacting.want(leader.replica.multiplexer.index)
+    leader.replica.compacting.request(leader.replica.multiplexer.index)
     leader.replica.timer.look()
     world.run(25)
     assert bool(follower.events(SnapshotTaken)) == is_smaller
@@ -501,7 +501,7 @@ def check_snapshot(world: Members, one: OneMember) -> None:
     """Compact up to the end: exactly what is there lives, and nothing else."""
     replica = one.replica
     index = replica.multiplexer.index
-    world.until(lambda: replica.compacting.want(index))
+    world.until(lambda: replica.compacting.request(index))
     machines = [one.machine for one in replica.multiplexer.directory.resources.values()]
     things = sum(len(getattr(machine, "things", ())) for machine in machines)
     assert one.desk.store.snapshot.status()["live_entries"] == things

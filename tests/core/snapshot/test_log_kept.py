@@ -7,7 +7,8 @@ from typing import Any
 import attrs
 
 from folkmoot.core.errors import StorageFull
-from folkmoot.core.snapshot.compaction_policy import RETRY_S, TRIM_S
+from folkmoot.core.snapshot.compaction_policy import RETRY_S
+from folkmoot.core.snapshot.log_trimming import TRIM_S
 from folkmoot.core.snapshot.trace import SnapshotTaken
 from tests.core.members import STORAGE, Members, OneMember
 from tests.core.transfers import isolated

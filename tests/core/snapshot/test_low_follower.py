@@ -51,7 +51,7 @@ def delete(world, keys):
 def compact(world):
     world.settle()
     for one in world.up:
-        one.replica.compacting.want(one.replica.multiplexer.index)
+        one.replica.compacting.request(one.replica.multiplexer.index)
         one.replica.timer.look()
     world.run(2)
 
@@ -79,7 +79,7 @@ def refuse_snapshot(world, follower):
     """Bring an absent follower back, two segments short of the space for the snapshot."""
     put(world, ["late"] * 10)
     leader = world.leader
-    leader.replica.compacting.want(leader.replica.multiplexer.index)
+    leader.replica.compacting.request(leader.replica.multiplexer.index)
     world.run(3)
     if not follower.is_up:
         follower.start()
@@ -172,18 +172,6 @@ def test_restarts_do_not_grow_the_log_of_a_low_follower(backlog):
         follower.kill()
 
 
-def test_log_counts_towards_the_next_compaction_before_it_is_applied(backlog):
-    world, follower = backlog
-    follower.start()
-    follower.turn()
-    follower.desk.holds_compactions = True
-    estimate = follower.replica.reserves.disk.compaction
-    before = estimate.backlog_bytes
-    world.settle()
-    world.run(1.5)
-    assert before == pytest.approx(estimate.backlog_bytes, rel=0.05)
-
-
 def test_a_low_follower_does_not_append_between_two_compactions(backlog):
     world, follower = backlog
     last_index = follower.replica.raft.last_index
@@ -205,25 +193,6 @@ def test_a_low_follower_helps_to_commit_the_log_that_it_recovered(backlog):
     world.settle()
 
 
-def test_a_paused_follower_keeps_the_quorum_while_its_compaction_fits(backlog):
-    world, follower = backlog
-    leave_free(follower, int(8.8 * SEGMENT))
-    follower.start()
-    follower.desk.holds_compactions = True
-    world.run(2)
-    assert follower.replica.reserves.disk.must_pause_appends
-    next(one for one in world.up if one not in (follower, world.leader)).kill()
-    began = world.now
-    put(world, ["first"])
-    assert world.now - began < 1
-    with pytest.raises(AssertionError, match="did not come to hold"):
-        put(world, range(100, 120))
-    store = follower.desk.store
-    assert store.space().spare_bytes >= store.log_bytes_after(store.compaction.index)
-    follower.desk.holds_compactions = False
-    world.settle()
-
-
 @pytest.mark.parametrize("count", [1, 3])
 def test_deleted_data_is_reclaimed_although_the_shortage_ends_first(monkeypatch, count):
     monkeypatch.setattr(members, "STEP_S", 0.04)
@@ -234,7 +203,7 @@ def test_deleted_data_is_reclaimed_although_the_shortage_ends_first(monkeypatch,
     member = world.leader
     leave_free(member, 6 * SEGMENT)
     compact(world)
-    assert member.replica.reserves.disk.shortage is not None
+    assert member.replica.space.disk.shortage is not None
     delete(world, range(20))
     leave_free(member, 100 * SEGMENT)
     world.run(ROOM_S)

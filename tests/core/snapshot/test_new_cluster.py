@@ -49,7 +49,7 @@ def compacted(world: Members) -> Backup:
     """Have the leader compact all that there is, and save it."""
     leader = world.leader
     index = leader.replica.multiplexer.index
-    world.until(lambda: leader.replica.compacting.want(index))
+    world.until(lambda: leader.replica.compacting.request(index))
     return backup_of(leader.desk.store)
 
 

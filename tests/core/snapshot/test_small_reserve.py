@@ -30,7 +30,7 @@ def world(monkeypatch):
 
 
 def is_low(world):
-    return world[1].replica.storage_tasks.shortage(world.now) is not None
+    return world[1].replica.space.cluster.shortage(world.now) is not None
 
 
 @pytest.mark.parametrize("stride", [1, 2], ids=["oldest", "alternate"])

@@ -334,7 +334,7 @@ def test_a_machine_that_cannot_say_its_state_is_not_asked_again_at_once_on_a_low
     world.do([BAD, "add", [1]])
     world.pass_on = lambda one: [] if one.frame_type == FORWARD else [one]  # nobody hears of it
     follower = next(one for one in world.up if one is not world.leader)
-    follower.replica.compacting.want(follower.replica.multiplexer.index)  # as a backup does
+    follower.replica.compacting.request(follower.replica.multiplexer.index)  # as a backup does
     world.run(5.0)
     assert len(follower.events(NotSaved)) == 1
     world.pass_on = lambda one: [one]

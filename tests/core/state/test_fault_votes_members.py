@@ -127,7 +127,7 @@ def test_a_member_that_starts_again_does_not_repeat_what_the_log_has(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """However long it takes to come there."""
-    monkeypatch.setattr("folkmoot.core.replica.replica.APPLY_ENTRIES_PER_TURN", 1)
+    monkeypatch.setattr("folkmoot.core.replica.applier.APPLY_ENTRIES_PER_TURN", 1)
     world = cluster()
     world.do([BAD, "fault", ["raise"]])
     settle(world)

@@ -47,7 +47,7 @@ class ServedSoon(Checker):
             return  # frames that are late, lost or overtaken are faults without an end
         now, leader = world.scheduler.now, world.leader()
         state = self._circumstances(leader)
-        if state != self._state or (options.disk_bytes and self._is_quorum_compacting(leader)):
+        if state != self._state:
             self._state, self._since = state, now
         served = client.core.state is ConnectionState.CONNECTED
         if served:
@@ -85,17 +85,6 @@ class ServedSoon(Checker):
         led = None if leader is None else (leader.raft.term, leader.raft.configuration.index)
         is_misled = world.strangers.present is not None
         return world.network.changes, is_misled, members, clients, disturbances, led
-
-    def _is_quorum_compacting(self, leader: Member | None) -> bool:
-        """Whether no majority takes entries, as followers must first make space (docs/limits.md).
-
-        That does not excuse a stall under a leader that throttles commands itself.
-        """
-        if leader is None or ((low := leader.replica.reserves.disk.shortage) and low.is_spent):
-            return False
-        current = [one for one in self.world.up if not self._lags(one, leader.multiplexer.index)]
-        paused = sum(one.replica.reserves.disk.must_pause_appends for one in current)
-        return paused > 0 and 2 * (len(current) - paused) <= len(self.world.members)
 
     @staticmethod
     def _lags(member: Member, index: int) -> bool:

@@ -36,6 +36,7 @@ from folkmoot.core.errors import (
 from folkmoot.core.protocol.levels import Calls, Levels, higher, lacking
 from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.raft.membership import MemberInfo
+from folkmoot.core.replica.cluster_space import ClusterSpace
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_progress import MemberProgress
 from folkmoot.core.replica.membership.handshake import PeerHandshake
@@ -95,8 +96,10 @@ class MemberChanges:
         peer_handshake: PeerHandshake,
         member_types: MemberTypes,
         sender: SnapshotSender,
+        space: ClusterSpace,
     ) -> None:
         self._local = local
+        self._space = space
         self._lifecycle = lifecycle
         self._peer_handshake = peer_handshake
         self._member_types = member_types
@@ -141,12 +144,17 @@ class MemberChanges:
         if self._local.node_id not in members:
             return False  # it has left, and hands over anyway
         own = members[self._local.node_id].rank
-        if all(one.rank <= own for one in members.values()):
+        wanted = self._space.better_leaders(self._local.node_id, now) or {
+            node_id
+            for node_id, one in members.items()
+            if one.rank > own and not self._space.better_leaders(node_id, now)
+        }
+        if not wanted:
             return False
         better = [
             (members[node_id].rank, known["match_index"], node_id)
             for node_id, known in raft.status()["progress"].items()
-            if node_id in members and members[node_id].rank > own
+            if node_id in members and node_id in wanted
             if raft.configuration.may_lead(node_id) and self._is_close(known)
         ]
         if not better or now < raft.transferred_at + rest_s:

@@ -8,7 +8,7 @@ client resends from that point. Frames that would only make the log grow are ref
 
     beyond the window of unacknowledged answers        Overloaded
     too many pending bytes, from a held session        Overloaded
-    frees nothing while the leader is short of space   StorageFull
+    frees nothing while the cluster is short of space  StorageFull
     values that are not in the recorded codec          CodecMismatch
 
 A single command that is invalid in every state is replaced by a marker (admission.py). So is a

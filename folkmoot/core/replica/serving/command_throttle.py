@@ -1,4 +1,4 @@
-"""Delays commands on a leader whose log would otherwise fill its disk.
+"""Delays commands on a leader whose log would otherwise fill a disk that the majority needs.
 
 Pure: no I/O, no clock, no randomness. `DiskBudget` sets the rate, and `routing.py` drives it.
 

@@ -6,19 +6,20 @@ from collections.abc import Callable
 from typing import Any
 from unittest import mock
 
+import attrs
 import pytest
 
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import FrameType, encode, encode_commands
-from folkmoot.core.replica import replica as module
+from folkmoot.core.replica import applier
 from folkmoot.core.replica.member_frames import encode_shortage
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.state.apply_results import Applied, Results, Untaken
 from folkmoot.core.state.sessions import encode_open
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
-from tests.core.members import STEP_S, Members
+from tests.core.members import STEP_S, STORAGE, Members
 from tests.core.replica.serving.test_backlog import ADD, Client
 
 ROOMY = StorageConfig(segment_bytes=1 << 18, reserve_bytes=1 << 20)
@@ -46,7 +47,7 @@ def hear(replica: Replica, data: bytes, now: float) -> None:
 def refuse(replica: Replica, why: Untaken, now: float) -> None:
     """The log did not take a command of a client here."""
     results = Results(replica.raft.last_index, 1, 1, [None], None, untaken=why)
-    replica._tell(Applied(results=[results]), now)
+    replica.applier._dispatch(Applied(results=[results]), now)
 
 
 @pytest.mark.parametrize(
@@ -161,7 +162,7 @@ def test_what_is_due_before_the_next_heartbeat_is_not_overlooked() -> None:
 
 
 def test_what_one_turn_does_not_apply_the_next_one_does(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "APPLY_ENTRIES_PER_TURN", 1)
+    monkeypatch.setattr(applier, "APPLY_ENTRIES_PER_TURN", 1)
     world = started(1)
     quiet(world)
     assert take(world, Group(Kind.TICK, 1, b""), Group(Kind.TICK, 1, b"")) == 0.0
@@ -183,16 +184,14 @@ def test_a_compaction_that_is_due_begins_between_two_batches_and_goes_on_at_once
 
 
 def test_room_for_what_clients_leave_unacknowledged_is_taken() -> None:
-    """A snapshot has it, and the log may grow by as much: else both would use up the reserve."""
-    world = Members(1)
+    """The next snapshot holds it."""
+    world = Members(1, attrs.evolve(STORAGE, reserve_bytes=40_000))
     world.start()
     replica = quiet(world)
-    replica.storage.free_bytes = lambda: 1000  # type: ignore[method-assign]
-    before = replica.multiplexer.sessions.kept.size_bytes
-    for kept_bytes, free_bytes in ((0, 1000), (300, 400), (600, 0)):
-        replica.multiplexer.sessions.kept.size_bytes = before + kept_bytes
-        replica.storage_tasks._measure(world.now)
-        assert replica.reserves.disk.free_bytes == free_bytes - 2 * before
+    for kept_bytes, reserve_bytes in ((0, 40_000), (100_000, 130_000)):
+        replica.multiplexer.sessions.kept.size_bytes = kept_bytes
+        replica.space.measure(world.now)
+        assert replica.space.disk.reserve_bytes == reserve_bytes
 
 
 @pytest.mark.parametrize("ttl_ms", range(200, 300, 20))  # a heartbeat in between would hide it

@@ -16,7 +16,7 @@ from folkmoot.core.protocol.client_frames import (
     encode,
     encode_commands,
 )
-from folkmoot.core.replica.replica import APPLY_ENTRIES_PER_TURN
+from folkmoot.core.replica.applier import APPLY_ENTRIES_PER_TURN
 from folkmoot.core.replica.serving.backlog import SHARE, TURN, TURN_S
 from folkmoot.core.replica.serving.command_gate import ACKNOWLEDGE_S
 from folkmoot.core.replica.serving.connection import ClientConnection

@@ -12,7 +12,7 @@ from folkmoot.core.errors import Overloaded
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.replica.admin import dispatch as admin_requests
 from folkmoot.core.replica.admin.dispatch import ADMIN_WORK
-from folkmoot.core.replica.replica import APPLY_S
+from folkmoot.core.replica.applier import APPLY_S
 from folkmoot.core.replica.serving import output as client_output
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.output import TURN_BYTES, TURN_S
@@ -98,7 +98,7 @@ def test_beyond_the_limit_for_all_who_has_not_read_for_the_longest_is_sent_away(
     """
     world = served(unsent_bytes_max=1 << (28 if is_memory_low else 20))
     if is_memory_low:
-        memory = world[1].replica.reserves.memory
+        memory = world[1].replica.space.memory
         memory.reserve_bytes = 8 << 20
         memory.observe(7 << 20)
     clients = [Client(world) for _ in range(4)]
@@ -244,7 +244,7 @@ def test_large_records_that_one_frame_touches_are_saved_over_several_turns(
     client.send(client.commands(*([name, "do", []] for name in names)))
     world.until(lambda: client.answered == 50)
     replica = member.replica
-    replica.compacting.want(replica.multiplexer.index)
+    replica.compacting.request(replica.multiplexer.index)
     world.until(lambda: replica.compacting.is_slicing)
     client.send(client.commands(*([name, "do", []] for name in names)))
     most = 0

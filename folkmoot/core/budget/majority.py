@@ -1,0 +1,68 @@
+"""The disk space of a cluster: that of its leader and of the roomiest majority around it.
+
+Pure: no I/O, no clock, no randomness.
+
+Writes need a majority, so one small or full disk does not stop them. They stop once every majority
+that the leader can reach includes a member that is low.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence, Set
+
+from folkmoot.core.protocol.space_shortage import Shortage, SpaceReport
+from folkmoot.core.types import NodeId
+
+Quorums = Sequence[Set[NodeId]]
+"""The voter sets, each of which needs a majority."""
+
+
+def _room(report: SpaceReport) -> tuple[bool, int]:
+    return report.shortage is None, report.allowance_bytes
+
+
+def limiting_report(
+    leader: NodeId, reports: Mapping[NodeId, SpaceReport], lagging: Set[NodeId], quorums: Quorums
+) -> SpaceReport:
+    """Return the report of the member that limits what the leader may propose.
+
+    `reports` are those of the leader and the members that it reaches. Members in `lagging` cannot
+    help to commit, however much space they have, so they are counted last.
+    """
+    needed = [reports[leader]]
+    for voters in quorums:
+        others = sorted(
+            (one for one in sorted(voters) if one != leader and one in reports),
+            key=lambda one: (one not in lagging, _room(reports[one])),
+            reverse=True,
+        )
+        count = len(voters) // 2 + 1 - (leader in voters)
+        needed += [reports[one] for one in others[:count]]
+    return min(needed, key=_room)
+
+
+def refusal(report: SpaceReport, excess_bytes: int) -> Shortage:
+    """Return the shortage that a batch would cause which exceeds a member's allowance."""
+    return Shortage(report.node_id, report.free_bytes, report.free_bytes + 2 * excess_bytes)
+
+
+def better_leaders(
+    leader: SpaceReport, others: Mapping[NodeId, SpaceReport], quorums: Quorums, margin_bytes: int
+) -> set[NodeId]:
+    """Return the members that should lead instead of one with this report.
+
+    A leader stores every entry, so a low one limits the cluster. It gives way to a majority with
+    clearly more space. The margin keeps members with equal disks from passing the role around.
+    """
+    if leader.shortage is None:
+        return set()
+    least_bytes = leader.allowance_bytes + margin_bytes
+    roomier = {one for one, report in others.items() if report.allowance_bytes > least_bytes}
+    is_majority = all(2 * len(roomier & voters) > len(voters) for voters in quorums)
+    return roomier if is_majority else set()
+
+
+def majority_capacity(capacities: Iterable[int], voters: int) -> int | None:
+    """Return how much data a majority of this many voters can hold; None if too few are known."""
+    ranked = sorted(capacities, reverse=True)
+    return ranked[voters // 2] if len(ranked) > voters // 2 else None

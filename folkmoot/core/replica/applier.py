@@ -1,0 +1,157 @@
+"""Applies committed entries to the replicated state, and passes the results to the other parts.
+
+Pure: no I/O and no randomness.
+"""
+
+from __future__ import annotations
+
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.maintenance.scheduler import Maintenance
+from folkmoot.core.replica.maintenance.state_comparison import StateComparison
+from folkmoot.core.replica.maintenance_timer import MaintenanceTimer
+from folkmoot.core.replica.outstanding_commands import BATCH_BYTES_MIN
+from folkmoot.core.replica.ports import StoragePort
+from folkmoot.core.replica.routing import Router
+from folkmoot.core.replica.serving.access_control import AccessControl
+from folkmoot.core.replica.serving.sessions import ClientSessions
+from folkmoot.core.replica.timings import DELAY_MIN_S, Delay, Timings
+from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
+from folkmoot.core.state.apply_results import Applied, Untaken
+
+APPLY_BYTES_PER_TURN = 1 << 20
+APPLY_ENTRIES_PER_TURN = 2048
+APPLY_S = 0.05
+"""The limits of one turn, so that catching up never starves heartbeats (bug K1). All three are
+needed: entries can be tiny, and one entry can notify many sessions."""
+
+
+class Applier:
+    """Applies entries in log order, in bounded steps."""
+
+    def __init__(
+        self,
+        local: LocalMember,
+        storage: StoragePort,
+        timer: MaintenanceTimer,
+        timings: Timings,
+        router: Router,
+        sessions: ClientSessions,
+        access_control: AccessControl,
+        compacting: CompactionPolicy,
+        comparison: StateComparison,
+        maintenance: Maintenance,
+    ) -> None:
+        self._local = local
+        self._storage = storage
+        self._timer = timer
+        self._timings = timings
+        self._router = router
+        self._outstanding = router.outstanding
+        self._counts = router.counts
+        self._sessions = sessions
+        self._access_control = access_control
+        self._compacting = compacting
+        self._comparison = comparison
+        self._maintenance = maintenance
+
+    def apply(self, commit_index: int, now: float) -> None:
+        """Apply entries up to `commit_index`, which must be durable here, or up to the limits."""
+        local, compacting = self._local, self._compacting
+        state, log = local.multiplexer, local.raft.state.log
+        first_index, applied_bytes, ends_at = state.index, 0, now + APPLY_S
+        applied_at, is_late = now, False
+        while state.index < commit_index and not is_late:
+            cached = log.get(state.index + 1)
+            for batch in self._read_batches(commit_index) if cached is None else (cached,):
+                count = state.index - first_index
+                is_late = count > 0 and (
+                    count >= APPLY_ENTRIES_PER_TURN
+                    or applied_bytes >= APPLY_BYTES_PER_TURN
+                    or local.clock() >= ends_at
+                )
+                if compacting.acts_between_batches and not is_late:
+                    is_late = not self._prepare_compaction(batch, ends_at)
+                if is_late:
+                    break
+                applied = state.apply(batch)
+                batch.release()
+                size_bytes = len(batch.data)
+                applied_bytes += size_bytes
+                self._counts.entries_applied += batch.last_index - batch.first_index + 1
+                began, applied_at = applied_at, local.clock()
+                if applied_at - began >= DELAY_MIN_S:
+                    self._timings.delayed(Delay.APPLYING, began, applied_at)
+                if 2 * size_bytes >= BATCH_BYTES_MIN:  # a small batch says nothing about speed
+                    self._outstanding.pace(size_bytes, applied_at - began)
+                self._dispatch(applied, applied_at)
+                if batch.log_time >= self._comparison.due_at:
+                    self._comparison.take()
+                is_due = compacting.applied(size_bytes)
+                if is_due or state.is_pressing or self._maintenance.awaits_deadline:
+                    self._timer.look()
+            local.raft.applied(state.index)
+
+    def _prepare_compaction(self, batch: Batch, ends_at: float) -> bool:
+        """Freeze the state if that is due, and save the records that `batch` will change.
+
+        Returns False if the turn's time ran out first.
+        """
+        if self._compacting.is_due:
+            self._compacting.maybe_start()
+            self._timer.look()
+        if not self._compacting.is_slicing:
+            return True
+        return self._local.multiplexer.save_before(batch, lambda: self._local.clock() >= ends_at)
+
+    def _read_batches(self, commit_index: int) -> list[Batch]:
+        """Read the next batches from disk, because they are no longer cached."""
+        first = self._local.multiplexer.index + 1
+        found = self._storage.read(first, APPLY_BYTES_PER_TURN)
+        assert found, f"the log has no batch at {first}, committed is {commit_index}"
+        assert found[0].first_index == first, f"batch {found[0].first_index} for index {first}"
+        return [batch for batch in found if batch.last_index <= commit_index]
+
+    def _dispatch(self, applied: Applied, now: float) -> None:
+        """Pass the outcome of one batch to the parts that wait for it."""
+        sessions, outstanding = self._sessions, self._outstanding
+        if applied.audited:
+            self._access_control.applied(applied.audited)
+        for results in applied.results:
+            if results.untaken is not None:
+                self._timer.look()
+                self._router.forget(results.session_id)
+                if results.untaken is Untaken.FULL:
+                    outstanding.hold(results.session_id, now)
+                else:
+                    outstanding.route_again(results.session_id, now)
+                continue
+            last_sequence = results.first_sequence + len(results.values) - 1
+            outstanding.answered(results.session_id, last_sequence, now)
+            sessions.touched(results.session_id)
+        for session_id in applied.dirty:
+            sessions.touched(session_id)
+        for opened in applied.opened:
+            outstanding.forget_open(opened.secret_hash)
+            sessions.session_opened(opened)
+        for kept in applied.kept:
+            sessions.kept(kept)
+        if applied.failed or applied.found:
+            self._maintenance.compare(applied)
+        for ended in applied.ended:
+            self._router.forget(ended.session_id)
+            sessions.session_ended(ended)
+        if applied.opened or applied.ended:
+            self._timer.look()
+        if applied.ended or applied.leases_ended or applied.resyncs or applied.flooded:
+            self._count_losses(applied)
+
+    def _count_losses(self, applied: Applied) -> None:
+        """Count on the leader only, and not during replay, or every restart would raise alerts."""
+        if self._local.raft.is_leader_ready:
+            counts = self._counts
+            counts.sessions_lost += sum(one.reason == "expired" for one in applied.ended)
+            counts.leases_expired += sum(one.reason == "expired" for one in applied.leases_ended)
+            counts.resyncs += applied.resyncs
+            if applied.flooded:
+                self._local.trace(applied.flooded)

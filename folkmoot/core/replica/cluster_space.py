@@ -1,0 +1,184 @@
+"""The members' reports of disk space, and the shortage that the leader derives from them.
+
+Pure: no I/O, no clock, no randomness.
+
+Every member reports each measurement to all others, so a new leader already knows them. The leader
+announces the cluster's shortage, and every server then rejects commands that add data. Reports and
+announcements expire: a lost frame can let commands through for a moment, but cannot keep them out.
+"""
+
+from __future__ import annotations
+
+import math
+
+from folkmoot.core.budget.disk import DiskBudget
+from folkmoot.core.budget.majority import better_leaders, limiting_report, refusal
+from folkmoot.core.budget.memory import MemoryBudget
+from folkmoot.core.protocol.space_shortage import Shortage, SpaceReport, Supply
+from folkmoot.core.raft import Role
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.member_frames import encode_shortage, encode_space
+from folkmoot.core.replica.ports import Post
+from folkmoot.core.types import NodeId
+
+MEASURE_S = 1.0
+"""The interval between measurements while little is written."""
+REPORT_TTL_S = 5 * MEASURE_S
+REPORTS_LEVEL = 4
+"""The feature level from which a member understands reports."""
+_UNLIMITED_BYTES = 1 << 62
+"""A member that has not reported is assumed to have space."""
+
+
+class ClusterSpace:
+    """What this server knows of the space in its cluster.
+
+    - An announcement counts for REPORT_TTL_S, and only while its sender leads in that term.
+    """
+
+    def __init__(
+        self, local: LocalMember, disk: DiskBudget, memory: MemoryBudget, post: Post
+    ) -> None:
+        self._local = local
+        self._disk = disk
+        self._memory = memory
+        self._post = post
+        self.own_shortage: Shortage | None = None
+        """The shortage that this server enforces while it leads."""
+        self.allowance_bytes = 0
+        """How much more log this server may accept, or propose if it leads."""
+        self._limit = self._own_report
+        self._listeners: set[NodeId] = set()
+        """Members that understand reports."""
+        self._reports: dict[NodeId, tuple[SpaceReport, float]] = {}
+        """Each member's last report, and when it arrived."""
+        self._low_since = math.inf
+        self._commit_marks = [(-math.inf, 0)] * 2
+        """The last two of the commit indexes that are noted once per MEASURE_S, with their time."""
+        self._announced: tuple[int, Shortage | None] = (0, None)
+        self._heard: tuple[NodeId | None, int, Shortage | None] = (None, 0, None)
+        """The sender, term and content of the last announcement."""
+        self._heard_until = -math.inf
+
+    # -- inputs ----------------------------------------------------------------------------------
+
+    def peer_up(self, node_id: NodeId, level: int) -> None:
+        """Note the feature level that a member supports."""
+        self.peer_down(node_id)
+        if level >= REPORTS_LEVEL:
+            self._listeners.add(node_id)
+
+    def peer_down(self, node_id: NodeId) -> None:
+        """Forget a member, which may return with another version."""
+        self._listeners.discard(node_id)
+        self._reports.pop(node_id, None)
+
+    def heard_report(self, report: SpaceReport, now: float) -> None:
+        """Record another member's measurement."""
+        self._reports[report.node_id] = report, now
+
+    def heard_shortage(
+        self, sender: NodeId, term: int, shortage: Shortage | None, now: float
+    ) -> None:
+        """Record the announcement of the leader of `term`, unless a later leader has made one."""
+        if term >= self._heard[1]:
+            self._heard, self._heard_until = (sender, term, shortage), now + REPORT_TTL_S
+
+    def measured(self, now: float) -> None:
+        """Report this server's new measurement."""
+        self._low_since = math.inf if self._disk.shortage is None else min(self._low_since, now)
+        members = self._local.raft.configuration.members
+        for node_id in sorted(self._listeners & members.keys()):
+            self._post(node_id, encode_space(self._own_report))
+        self._announced = 0, self._announced[1]  # a shortage is repeated before it expires
+        self.update(now)
+
+    # -- the leader's decision -------------------------------------------------------------------
+
+    @property
+    def is_any_low(self) -> bool:
+        """Whether the shortage can change without a new measurement, as members come and go."""
+        if self.own_shortage is not None:
+            return True
+        return any(report.shortage is not None for report, _ in self._reports.values())
+
+    def update(self, now: float) -> None:
+        """Decide what limits the log. A leader announces the result if it has changed."""
+        local, raft = self._local, self._local.raft
+        if now >= self._commit_marks[1][0] + MEASURE_S:
+            self._commit_marks = [self._commit_marks[1], (now, raft.commit_index)]
+        matches = raft.reachable_matches(now)
+        reports = {
+            one: self._report(one, now) or SpaceReport(one, _UNLIMITED_BYTES, _UNLIMITED_BYTES)
+            for one in (local.node_id, *matches)
+        }
+        lagging = {one for one, match in matches.items() if match < self._commit_marks[0][1]}
+        limit = limiting_report(local.node_id, reports, lagging, raft.configuration.quorums)
+        self._limit, self.own_shortage = limit, limit.shortage or self._memory.shortage
+        in_flight_bytes = 0 if limit.node_id == local.node_id else raft.uncommitted_bytes
+        self.allowance_bytes = min(
+            self._disk.allowance_bytes, limit.allowance_bytes - in_flight_bytes
+        )
+        if raft.role is Role.LEADER:
+            raft.set_full_followers({one for one in matches if reports[one].is_full})
+            self._announce(raft.term)
+
+    def _announce(self, term: int) -> None:
+        shortage, before = self.own_shortage, self._announced
+        self._announced = term, shortage
+        if before == self._announced or (shortage is None and before[1] is None):
+            return
+        for node_id in sorted(self._local.raft.configuration.members):
+            if node_id != self._local.node_id:
+                frame = encode_shortage(term, shortage, names_member=node_id in self._listeners)
+                self._post(node_id, frame)
+
+    def shortage_for(self, size_bytes: int) -> Shortage | None:
+        """Return why the leader may not add this much data, if it may not."""
+        if self.own_shortage is not None or size_bytes <= self.allowance_bytes:
+            return self.own_shortage
+        limit = self._own_report if size_bytes > self._disk.allowance_bytes else self._limit
+        return refusal(limit, size_bytes - self.allowance_bytes)
+
+    # -- queries ---------------------------------------------------------------------------------
+
+    def shortage(self, now: float) -> Shortage | None:
+        """Return the cluster's shortage. During one, only commands that free space are accepted."""
+        state = self._local.raft.state
+        if state.role is Role.LEADER:
+            return self.own_shortage
+        sender, term, shortage = self._heard
+        is_current = now < self._heard_until and sender == state.leader and term == state.term
+        return shortage if is_current else None
+
+    def is_short_of_disk(self, now: float) -> bool:
+        """Return whether the leader rejects new data and throttles the other commands."""
+        shortage = self.shortage(now)
+        return shortage is not None and shortage.supply is Supply.DISK
+
+    def better_leaders(self, node_id: NodeId, now: float) -> set[NodeId]:
+        """Return the members that should lead instead of this one, because of its disk."""
+        report, local = self._report(node_id, now), self._local
+        if report is None or report.shortage is None:
+            return set()
+        # Members may share a disk, so a report from before the shortage says nothing.
+        since = self._low_since if node_id == local.node_id else -math.inf
+        others = {local.node_id: self._own_report}
+        for one in local.raft.reachable_matches(now):
+            if (theirs := self._report(one, now)) is not None and self._reports[one][1] > since:
+                others[one] = theirs
+        margin_bytes = 2 * local.config.storage.segment_bytes
+        return better_leaders(report, others, local.raft.configuration.quorums, margin_bytes)
+
+    @property
+    def _own_report(self) -> SpaceReport:
+        disk = self._disk
+        return SpaceReport(
+            self._local.node_id, disk.allowance_bytes, disk.free_bytes or 0, disk.shortage
+        )
+
+    def _report(self, node_id: NodeId, now: float) -> SpaceReport | None:
+        if node_id == self._local.node_id:
+            return self._own_report
+        report, heard_at = self._reports.get(node_id, (None, -math.inf))
+        return report if now < heard_at + REPORT_TTL_S else None

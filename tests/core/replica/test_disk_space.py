@@ -1,0 +1,319 @@
+"""The rules of disk space, with equal and unequal disks.
+
+A failed log write raises StorageFull out of `Members.step`, so every test also checks that no
+server stops.
+"""
+
+import attrs
+import pytest
+
+from folkmoot.core.budget.disk import DiskFull
+from folkmoot.core.protocol.batch import Group, Kind
+from folkmoot.core.protocol.client_frames import encode_commands
+from folkmoot.core.raft import Role
+from folkmoot.core.replica.member_frames import SHORTAGE, SPACE
+from folkmoot.core.snapshot.compaction_policy import RETRY_S
+from folkmoot.core.storage.keyring import Key, Keyring
+from tests.core.disks import (
+    LARGE,
+    MAP,
+    SEGMENT,
+    SMALL,
+    STORAGE,
+    VALUE,
+    Writer,
+    cluster,
+    leave_free,
+    status,
+)
+from tests.core.members import Members
+
+
+def with_full_follower():
+    """The cluster holds more than the whole disk of member 3."""
+    world = cluster(LARGE, LARGE, SMALL)
+    writer = Writer(world)
+    for key in range(SMALL // len(VALUE) + 5):
+        assert writer.set(key) is None, "the majority has space"
+    world.run(2)
+    return world, writer
+
+
+def restart(world, member):
+    member.kill()
+    member.start()
+    world.run(3)
+
+
+# -- one small disk ------------------------------------------------------------------------------
+
+
+def test_a_full_follower_stops_storing_and_reports_it():
+    world, _ = with_full_follower()
+    small = world[3]
+    assert small.replica.raft.last_index < world.leader.replica.raft.last_index
+    assert small.replica.raft.leader == 1
+    assert (status(small)["low"], status(small)["full"]) == (True, True)
+    assert "free disk space or delete data" in str(small.events(DiskFull)[0])
+    assert not status(world[2])["low"]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("remedy", ["delete data", "add space"])
+def test_a_full_follower_recovers(remedy, restarts):
+    world, writer = with_full_follower()
+    if restarts:
+        restart(world, world[3])
+    if remedy == "add space":
+        world[3].files.capacity_bytes = LARGE
+    else:
+        assert writer.clear() is None
+    world.settle(60)
+    writer.set("later")
+    world.settle()
+    world.run(2)
+    assert not status(world[3])["full"]
+
+
+def test_a_full_follower_is_sent_one_append_at_a_time():
+    world = cluster(LARGE, LARGE, LARGE, log_keep_bytes=LARGE, log_keep_bytes_max=LARGE)
+    writer = Writer(world)
+    leave_free(world[3], 0)
+    world.run(2)
+    for key in range(30):
+        writer.set(key, b"")
+        assert world.leader.replica.raft.status()["progress"][3]["inflight_batches"] < 30
+    progress = world.leader.replica.raft._leader._replication.progress[3]
+    assert progress.is_full
+    world.until(lambda: progress.inflight_batches)
+    assert not progress.may_send_batches(256, LARGE)
+
+
+def test_a_full_follower_replaces_entries_that_were_never_committed():
+    world = cluster(LARGE, LARGE, LARGE, log_keep_bytes=LARGE, log_keep_bytes_max=LARGE)
+    world.open()
+    old = world.leader
+    world.pass_on = lambda one: [] if old.node_id in (one.sender, one.target) else [one]
+    for sequence in range(1, 9):
+        body = encode_commands(world.session, sequence, 0, 0, [[MAP, "set", ["k", VALUE]]])
+        old.replica.raft.propose([Group(Kind.COMMANDS, 1, body)], world.now)
+    world.step()
+    leave_free(old, 6 * SEGMENT)
+    world.until(lambda: world.leader_id not in (0, old.node_id) and status(old)["full"])
+    world.pass_on = lambda one: [one]
+    world.settle(5)
+
+
+# -- a majority that runs short ------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "disks", [(LARGE, SMALL, SMALL), (SMALL, SMALL, LARGE), (SMALL, SMALL, SMALL), (SMALL,)]
+)
+def test_writes_are_refused_before_a_majority_is_full(disks):
+    world = cluster(*disks)
+    writer = Writer(world)
+    count, error = writer.fill()
+    assert count > 10
+    assert not any(status(one)["full"] for one in world.up)
+    named = int(error.partition("disk of server ")[2][0])
+    assert disks[named - 1] == SMALL
+    assert Writer(world, len(disks)).set("through a follower") is not None
+    assert writer.clear() is None
+    writer.wait_for_space()
+    world.settle()
+
+
+def test_a_low_follower_counts_once_the_majority_needs_it():
+    world = cluster(LARGE, LARGE, LARGE)
+    writer = Writer(world)
+    leave_free(world[3], 12 * SEGMENT)
+    world.run(2)
+    assert writer.set("a", b"") is None
+    world[2].kill()
+    world.run(1)
+    assert "disk of server 3" in writer.set("b", b"")
+    world[2].start()
+    writer.wait_for_space()
+
+
+def test_a_member_that_lags_does_not_make_up_for_a_low_one():
+    world = cluster(LARGE, LARGE, LARGE)
+    writer = Writer(world)
+    world[2].write = lambda: None  # its disk hangs, but it answers heartbeats
+    writer.set("a", b"")
+    leave_free(world[3], 12 * SEGMENT)
+    world.run(4)
+    assert "disk of server 3" in writer.set("b", b"")
+
+
+def test_a_burst_that_could_not_be_compacted_is_refused():
+    world = cluster(SMALL)
+    writer = Writer(world)
+    writer.set("first", b"")
+    assert "not applied" in writer.do(*([MAP, "set", [str(key), VALUE]] for key in range(40)))
+    assert writer.set("small") is None
+
+
+def test_a_flood_of_deletes_is_slowed_to_what_the_followers_can_store():
+    world = cluster(LARGE, LARGE, LARGE)
+    writer = Writer(world)
+    writer.set("first", b"")
+    for member in (world[2], world[3]):
+        leave_free(member, 12 * SEGMENT)
+        member.desk.holds_compactions = True
+    world.run(2)
+    for _ in range(60):
+        writer.send(writer.commands(*[[MAP, "delete", ["?" * 900]]] * 4))
+    world.run(3)
+    assert world.leader.replica.raft.uncommitted_bytes < SEGMENT
+    assert not any(status(one)["full"] for one in world.up)
+
+
+@pytest.mark.parametrize("filled", [(1, 2, 3), (2, 3)])
+def test_sessions_and_deletes_continue_when_other_files_fill_the_disks(filled):
+    world = cluster(LARGE, LARGE, LARGE)
+    writer = Writer(world)
+    writer.set("first", b"")
+    for node_id in filled:
+        leave_free(world[node_id], 0)
+    world.run(2)
+    assert all(status(world[node_id])["full"] for node_id in filled)
+    assert writer.set("refused", b"") is not None
+    assert writer.clear() is None
+    Writer(world)  # opening a session needs a commit, as a keep-alive does
+
+
+def test_deletes_rescue_a_compaction_that_does_not_fit():
+    world = cluster(LARGE)
+    member, writer = world[1], Writer(world)
+    items = ["items", "list", 1, {}]
+    for _ in range(20):
+        writer.do([items, "insert", [None, [VALUE]]])
+    world.run(1)
+    leave_free(member, 5 * SEGMENT)
+    member.replica.compacting.request(member.replica.multiplexer.index)
+    world.until(lambda: member.replica.compacting.is_short_of_room)
+    world.run(2 * RETRY_S)
+    assert writer.do([items, "clear", []]) is None
+    world.until(lambda: member.desk.store.snapshot.size_bytes < len(VALUE))
+
+
+# -- who leads -----------------------------------------------------------------------------------
+
+
+def test_a_low_leader_gives_way_to_a_majority_with_space():
+    world = cluster(LARGE, LARGE, LARGE)
+    world[1].kill()
+    config = world.configs[0]
+    world[1].where = {"members": world.configs, "priority": 10}
+    world[1].start()
+    world.until(lambda: world.leader_id == config.node_id)
+    leave_free(world[1], 12 * SEGMENT)
+    world.until(lambda: world.leader_id not in (0, 1))
+    term = world.elect().replica.raft.term
+    assert Writer(world, world.leader_id).set("accepted") is None
+    world.run(15)
+    assert world.leader.replica.raft.term == term, "its priority does not bring it back"
+    world[1].files.capacity_bytes = LARGE
+    world.until(lambda: world.leader_id == 1)
+
+
+def test_members_that_share_a_disk_keep_their_leader():
+    world = cluster(LARGE, LARGE, LARGE)
+    world.run(10)
+    term = world.leader.replica.raft.term
+    for member in world.up:
+        leave_free(member, 12 * SEGMENT)
+    world[1].replica.space.measure(world.now)  # the leader notices first
+    world.run(10)
+    assert world.leader.replica.raft.term == term
+
+
+# -- no space at all -----------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("encrypts", [False, True])
+@pytest.mark.parametrize("reserve", [0, STORAGE.reserve_bytes])
+def test_a_server_runs_and_starts_without_any_free_space(reserve, encrypts):
+    world = Members(1, attrs.evolve(STORAGE, reserve_bytes=reserve, log_keep_bytes=LARGE))
+    member = world[1]
+    if encrypts:
+        member.files.keyring = Keyring([Key(bytes(32))])
+    world.start()
+    world.elect()
+    writer = Writer(world)
+    for key in range(5):
+        writer.set(key)
+    world.run(2)
+    leave_free(member, 0)
+    world.run(2)
+    for _ in range(400):  # more ticks than the active segment holds
+        member.replica.outstanding.add_findings(Group(Kind.TICK, 1, b""))
+        world.step()
+    assert member.replica.space.disk.capacity_bytes < 200
+    for _ in range(20):  # each term begins with an entry
+        member.kill()
+        member.start()
+        world.run(0.1)
+    assert member.replica.raft.role is not Role.LEADER
+    assert status(member)["full"]
+    member.files.capacity_bytes = LARGE
+    world.elect()
+    assert Writer(world).set("again") is None
+
+
+def test_preallocation_survives_a_full_disk():
+    world = cluster(LARGE)
+    member, writer = world[1], Writer(world)
+    writer.set("half a segment", bytes(9000))
+    store = member.desk.store
+    leave_free(member, 100)
+    assert store.wants_prepare
+    store.prepare()
+    assert not store.wants_prepare
+    member.files.capacity_bytes = LARGE
+    for key in range(3):
+        assert writer.set(key) is None
+
+
+# -- measurements and reports --------------------------------------------------------------------
+
+
+def test_the_output_of_a_running_compaction_does_not_make_the_disk_low():
+    world = cluster(LARGE, compaction_log_bytes=LARGE)
+    member, writer = world[1], Writer(world)
+    for key in range(20):
+        writer.set(key)
+    member.desk.holds_compactions = True
+    member.replica.compacting.request(member.replica.multiplexer.index)
+    world.run(2)
+    leave_free(member, status(member)["reserve_bytes"] + SEGMENT)
+    store = member.desk.store
+    for _ in store.compact(member.desk.frozen, store.check_compaction).steps():
+        world.run(1.1)
+        assert not status(member)["low"]
+    assert member.files.free_bytes() < status(member)["reserve_bytes"] - 4 * SEGMENT
+
+
+def test_the_capacity_is_what_the_disk_then_holds():
+    world = cluster(2 * SMALL)
+    writer = Writer(world)
+    capacity = status(world[1])["data_capacity_bytes"]
+    count, _ = writer.fill()
+    assert status(world[1])["data_bytes"] == pytest.approx(count * len(VALUE), rel=0.1)
+    assert capacity == pytest.approx(count * len(VALUE), rel=0.1)
+
+
+def test_a_member_of_an_earlier_release_gets_only_frames_that_it_knows():
+    world = cluster(LARGE, LARGE, LARGE)
+    for member in (world[1], world[2]):
+        member.replica.peer_up(3, {"types": {"": 3}})
+        leave_free(member, 12 * SEGMENT)
+    world.step()
+    frames = []
+    world.pass_on = lambda one: frames.append(one) or [one]
+    world.run(3)
+    assert {one.target for one in frames if one.frame_type == SPACE and one.sender != 3} == {1, 2}
+    sizes = {(one.target, len(one.body)) for one in frames if one.frame_type == SHORTAGE}
+    assert sizes == {(2, 33), (3, 25)}
