@@ -6,8 +6,10 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.testing import simulate
+from tests.core.replica.serving.test_access_control import ANN, SECRET, Caller, cluster
 
 
 def test_holder_waiters_and_log_name_the_operator(caplog):
@@ -44,3 +46,16 @@ def test_holder_waiters_and_log_name_the_operator(caplog):
         assert "ended by an operator" in text
         assert "expired" not in text
     assert [one.cause for one in errors if isinstance(one, folkmoot.LockLost)] == ["expired"]
+
+
+def test_client_that_was_disconnected_learns_the_reason_with_its_secret():
+    world = cluster()
+    session = Caller(world, ANN).open()[0]
+    world.members.do([0, "end_session", [session]])
+    world.members.settle()
+
+    def reason(secret):
+        return Caller(world, ANN).ask(FrameType.RESUME_SESSION, session, secret, 0, 1)[1]
+
+    assert reason(SECRET) == "ended by an operator"
+    assert reason(bytes(16)) == "unknown"

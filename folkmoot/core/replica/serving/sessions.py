@@ -131,9 +131,12 @@ class ClientSessions:
             or not session.is_of(connection.identity, connection.token_hash)
             or not hmac.compare_digest(session.secret_hash, secret_hash)
         ):
-            connection.send(
-                FrameType.SESSION_ENDED, session_id, "unknown", self._local.multiplexer.index
-            )
+            state = self._local.multiplexer
+            ended = state.journal.ended.get(session_id)
+            reason = "unknown"
+            if ended is not None and hmac.compare_digest(ended.secret_hash, secret_hash):
+                reason = ended.why
+            connection.send(FrameType.SESSION_ENDED, session_id, reason, state.index)
             return
         if first_sequence <= session.low_water:
             text = f"RESUME_SESSION {session_id} from sequence {first_sequence}"
