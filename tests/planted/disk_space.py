@@ -22,9 +22,9 @@ _admit = CommandThrottle.admit
 
 
 @plants(SpaceMonitor, "admit_append", test="test_a_full_follower_stops_storing_and_reports_it")
-def follower_outruns_its_compaction(self: SpaceMonitor, *args: Any) -> bool:
+def follower_outruns_its_compaction(self: SpaceMonitor, append: Any, now: float) -> Any:
     """A follower takes the leader's log until its own disk is full."""
-    return True
+    return append
 
 
 @plants(ClusterSpace, "heard_report", test="test_writes_are_refused_before_a_majority_is_full")

@@ -148,9 +148,10 @@ class DiskSpace:
         if not self.can_seal(next_bytes):
             return active_bytes
         config = self._config
-        after_next_bytes = self._free_bytes + next_bytes - config.segment_bytes
-        # The unused end of a segment is released only after the next one is allocated.
-        return max(config.segment_bytes - _manifest_bytes(config), after_next_bytes // 2)
+        # The unused end of a segment is released only after the next one is allocated, and headers
+        # take up to an eighth of the smallest segments.
+        whole_bytes = (self._free_bytes + next_bytes - config.log_room_bytes) * 7 // 8
+        return max(config.segment_bytes, whole_bytes) - _manifest_bytes(config)
 
     def check_compaction(self, size_bytes: int = 0) -> None:
         """Raise StorageFull if a compaction that writes `size_bytes` must give way to the log."""

@@ -334,12 +334,11 @@ class Replica:
         """
         if frame_type < FORWARD:
             message = decode_consensus(frame_type, body)
-            if (
-                type(message) is Append
-                and message.batches
-                and not self.space.admit_append(message, now)
-            ):
-                return
+            if type(message) is Append and message.batches:
+                admitted = self.space.admit_append(message, now)
+                if admitted is None:
+                    return
+                message = admitted
             self.raft.step(sender, message, now)
             return
         if frame_type == FORWARD:

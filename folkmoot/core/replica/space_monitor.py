@@ -10,6 +10,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from itertools import accumulate
+
+import attrs
 
 from folkmoot.core.budget.disk import DiskBudget, DiskFull
 from folkmoot.core.budget.memory import MemoryBudget
@@ -46,6 +49,8 @@ class SpaceMonitor:
         self.memory = MemoryBudget(local.node_id, local.config.storage.memory_reserve_bytes)
         self.cluster = ClusterSpace(local, self.disk, self.memory, post)
         self.measure_at = -math.inf
+        self.refusals = 0
+        """How many appends this member has refused."""
         self._unmeasured_bytes = 0
         """How much more may be appended before the next measurement."""
         self._refused_bytes = 0
@@ -85,38 +90,44 @@ class SpaceMonitor:
             batch = log.get(batch.last_index + 1)
         return size_bytes
 
-    def admit_append(self, append: Append, now: float) -> bool:
-        """Return whether this follower may store the entries of an append.
+    def admit_append(self, append: Append, now: float) -> Append | None:
+        """Return the part of an append that this follower may store, if any.
 
-        A refused append is dropped like a lost message. The leader repeats it after a heartbeat.
+        The rest is dropped like a lost message, and the leader repeats it after a heartbeat.
         """
-        size_bytes = 0
+        cost_bytes = self.memory.entry_bytes * (append.batches[-1].last_index - append.prev_index)
         for batch in append.batches:
-            size_bytes += len(batch.data) + _RECORD_BYTES
-        entries = append.batches[-1].last_index - append.prev_index
-        cost_bytes = size_bytes + self.memory.entry_bytes * entries
-        log = self._local.raft.state.log
-        if cost_bytes > self._unmeasured_bytes or append.prev_index < log.last_index:
-            self.measure(now)
-            self._timer.look()
-            if not self._fits(append, size_bytes, now):
-                self._set_refused(size_bytes, now)
-                return False
+            cost_bytes += len(batch.data) + _RECORD_BYTES
+        follows_log = append.prev_index == self._local.raft.state.log.last_index
+        if follows_log and cost_bytes <= self._unmeasured_bytes and not self._refused_bytes:
+            self._unmeasured_bytes -= cost_bytes
+            return append
+        if append.prev_index > self._local.raft.last_index:
+            return append  # Raft rejects it, and tells the leader where to continue
+        self.measure(now)
+        self._timer.look()
         self._unmeasured_bytes -= cost_bytes
-        if self._refused_bytes:
+        count = self._count_fitting(append, now)
+        if count == len(append.batches):
             self._set_refused(0, now)
-        return True
+            return append
+        self.refusals += 1
+        self._set_refused(len(append.batches[count].data) + _RECORD_BYTES, now)
+        return attrs.evolve(append, batches=append.batches[:count]) if count else None
 
-    def _fits(self, append: Append, size_bytes: int, now: float) -> bool:
+    def _count_fitting(self, append: Append, now: float) -> int:
+        """Return how many of the append's batches are stored already, or fit."""
         raft, disk = self._local.raft, self.disk
         new = [one for one in append.batches if not raft.has_entry(one.first_index, one.term)]
-        if not new or append.prev_index > raft.last_index:
-            return True  # Raft stores nothing of it
-        if new[0].first_index <= raft.last_index:
-            # It replaces entries, which could never be compacted. That starts a new segment.
-            return disk.can_seal and size_bytes <= disk.capacity_bytes
-        is_needed = append.commit_index <= raft.last_index and self.cluster.is_short_of_disk(now)
-        return size_bytes <= (disk.capacity_bytes if is_needed else disk.allowance_bytes)
+        if new and new[0].first_index <= raft.last_index:
+            # It replaces entries that could never be compacted, which starts a new segment.
+            limit_bytes = disk.capacity_bytes if disk.can_seal else 0
+        elif append.commit_index <= raft.last_index and self.cluster.is_short_of_disk(now):
+            limit_bytes = disk.capacity_bytes  # the majority needs this member
+        else:
+            limit_bytes = disk.allowance_bytes
+        totals = accumulate(len(one.data) + _RECORD_BYTES for one in new)
+        return len(append.batches) - sum(total > limit_bytes for total in totals)
 
     def _set_refused(self, size_bytes: int, now: float) -> None:
         was_refusing, self._refused_bytes = bool(self._refused_bytes), size_bytes

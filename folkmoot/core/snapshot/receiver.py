@@ -215,9 +215,9 @@ class SnapshotReceiver:
             self._log_end = None
             self._storage.post(DiscardReceived(), _nothing)
 
-    def make_room(self) -> None:
-        """The disk is low: give up what was received, if the log has gone on since."""
-        if self._log_end != self._raft.last_index and not self._is_held:
+    def make_room(self, *, has_refused_log: bool) -> None:
+        """The disk is low: discard what was received, if the leader now sends log instead."""
+        if (has_refused_log or self._log_end != self._raft.last_index) and not self._is_held:
             self.give_up()
 
     def damaged(self) -> None:

@@ -151,7 +151,8 @@ def test_a_burst_that_could_not_be_compacted_is_refused():
     world = cluster(SMALL)
     writer = Writer(world)
     writer.set("first", b"")
-    assert "not applied" in writer.do(*([MAP, "set", [str(key), VALUE]] for key in range(40)))
+    error = writer.do(*([MAP, "set", [str(key), VALUE]] for key in range(40)))
+    assert "not applied" in str(error)
     assert writer.set("small") is None
 
 

@@ -395,9 +395,10 @@ def test_what_was_received_gives_way_to_the_log_on_a_low_disk(free_bytes: int) -
     assert bool(follower.files.list("incoming")) is has_room_for_the_log
     if has_room_for_the_log:
         world[2].start()
-        world.settle()
-        world.run(3)
+        world.run(6)
         assert bool(follower.files.list("incoming")) is (free_bytes > 1 << 20)
+        follower.desk.holds_compactions = False
+        world.settle()
 
 
 def test_what_is_about_to_be_installed_does_not_give_way() -> None:
@@ -405,7 +406,7 @@ def test_what_is_about_to_be_installed_does_not_give_way() -> None:
     hold_in(world, "stopping")
     receiver = world[3].replica.snapshots.receiver
     receiver._log_end = -1
-    receiver.make_room()
+    receiver.make_room(has_refused_log=True)
     assert receiver.is_complete
 
 
@@ -485,12 +486,12 @@ def test_a_compaction_that_was_stopped_for_nothing_is_done_later(
         assert world.sequence < 500, "nothing was frozen"
         world.put(f"key {world.sequence % 20}", [world.sequence, "!" * 100])
     policy = one.replica.compacting
-    policy.is_stopped = True
+    policy.stop()
     one.desk.stop_compaction(lambda _: None)
     world.run(1)
     for _ in range(40):
         world.put(f"key {world.sequence % 20}", [world.sequence, "?" * 100])
-    policy.is_stopped = False
+    policy.resume()
     one.desk.holds_compactions = False
     world.run(12)
     assert policy.index > 0
@@ -615,3 +616,18 @@ def test_neither_a_backup_nor_a_transfer_takes_the_room_of_the_log(lacking_bytes
     assert Roll().run(leave(1, 0)) is not bool(lacking_bytes)
     answer = BeginReceiving(archive.encoded).run(leave(3, archive.table.size_bytes))
     assert isinstance(answer, StorageFull) is bool(lacking_bytes)
+
+
+def test_a_partial_snapshot_that_keeps_the_log_out_is_removed() -> None:
+    world = Members(disks=disks_with_a_whole_log_at_2())
+    world.storage[2] = WHOLE_LOG
+    world.storage[3] = attrs.evolve(STORAGE, reserve_bytes=1 << 20)
+    world.start(1, 3)
+    follower = world[3]
+    halfway(world)
+    world[1].kill()
+    world.run(1)
+    follower.files.capacity_bytes = used_bytes(follower) + STORAGE.log_room_bytes
+    assert follower.files.list("incoming")
+    world[2].start()
+    world.until(lambda: not follower.files.list("incoming"))

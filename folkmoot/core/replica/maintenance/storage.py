@@ -47,6 +47,7 @@ class StorageMaintenance:
         self.is_installing = False
         """A snapshot is replacing the log, so its remaining entries will never be applied."""
         self._is_exchanging = False
+        self._seen_refusals = 0
 
     def before(self, now: float) -> None:
         """Measure free space, if that is due."""
@@ -59,8 +60,10 @@ class StorageMaintenance:
     def after(self, now: float, applicable: int) -> None:
         """Advance snapshots and compaction. `applicable` is the last committed, durable index."""
         snapshots, is_disk_low = self._snapshots, self._space.disk.shortage is not None
-        if is_disk_low:
-            snapshots.receiver.make_room()
+        refusals, self._seen_refusals = self._seen_refusals, self._space.refusals
+        has_refused_log = refusals != self._seen_refusals
+        if is_disk_low or has_refused_log:
+            snapshots.receiver.make_room(has_refused_log=has_refused_log)
         self._is_exchanging = not snapshots.is_idle
         if self._is_exchanging:
             snapshots.turn(self._local.multiplexer, now, is_disk_low=is_disk_low)

@@ -128,8 +128,7 @@ def test_a_new_leader_takes_another_turn_for_what_has_waited_for_it(count: int) 
 def test_the_disk_is_looked_at_when_much_is_written() -> None:
     world = started()
     replica = quiet(world)
-    replica.raft.propose([Group(Kind.COMMANDS, 1, bytes(1 << 17))], world.now)
-    replica.settle(world.now)
+    replica.space.admit_proposal(1 << 17, 1, 1, world.now)
     assert replica.timer.look_at <= world.now
 
 

@@ -14,7 +14,7 @@ from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.raft.messages import VoteRequest
-from folkmoot.core.replica.member_frames import decode_consensus
+from folkmoot.core.replica.member_frames import FORWARD, decode_consensus
 from folkmoot.core.replica.membership.changes import GIVE_UP_S, TRANSFER_REST, MemberChanges
 from folkmoot.core.replica.membership.lifecycle import SPOKEN_TO_S
 from folkmoot.core.types import NodeId
@@ -505,7 +505,8 @@ def test_a_leader_that_nobody_takes_over_from_tries_seldom() -> None:
 
 
 def is_vote_request(one: Wired) -> bool:
-    return isinstance(decode_consensus(one.frame_type, one.body), VoteRequest)
+    is_consensus = one.frame_type < FORWARD
+    return is_consensus and isinstance(decode_consensus(one.frame_type, one.body), VoteRequest)
 
 
 def test_a_newcomer_is_not_given_up_while_it_is_sent_a_snapshot(
