@@ -94,7 +94,8 @@ sim: $(STAMP) ## simulate clusters: SEEDS=m or SECONDS=s runs many, SEED=n one, 
 
 programs: $(STAMP) ## random programs over the proxies: SEEDS=m or SECONDS=s runs many, SEED=n one
 	$(BIN)/python -m tests.programs $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) \
-		$(if $(FIRST),--first $(FIRST)) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(STEP),--step $(STEP))
+		$(if $(FIRST),--first $(FIRST)) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(STEP),--step $(STEP)) \
+		$(if $(BLOCKING),--blocking)
 
 fuzz: $(STAMP) ## say anything to servers: SECONDS=3600 goes on for so long, SEED=n replays one
 	$(BIN)/python -m tests.fuzz $(if $(SEED),--seed $(SEED)) $(if $(SECONDS),--seconds $(SECONDS)) \
