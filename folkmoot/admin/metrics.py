@@ -88,6 +88,9 @@ PLAIN = (
     Plain("disk_free_bytes", "storage.free_bytes", "Free space on the data disk."),
     Plain("disk_reserve_bytes", "storage.reserve_bytes", "Disk space kept in reserve."),
     Plain("disk_low", "storage.low", "1 while free disk space is below the reserve."),
+    Plain("disk_full", "storage.full", "1 while the member has no space to store entries."),
+    Plain("data_bytes", "storage.data_bytes", "Live data, with the log not yet compacted."),
+    Plain("data_capacity_bytes", "storage.data_capacity_bytes", "The data that the disk can hold."),
     Plain("memory_free_bytes", "storage.memory_free_bytes", "Memory available to the process."),
     Plain("memory_low", "storage.memory_low", "1 while free memory is below the reserve."),
     Plain(

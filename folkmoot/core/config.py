@@ -173,9 +173,9 @@ class StorageConfig:
     """Syncs run directly on the event loop if recent syncs were faster than this and no other
     work is waiting."""
     reserve_bytes: int = _number(128 << 20, 0, 1 << 40)
-    """Minimum free disk space on the leader. Below it, commands fail with `StorageFull` unless
-    they free space. Must be at least 4 segments, or 0 for no reserve. A full disk stops the
-    server."""
+    """Minimum free disk space. Unless a majority has it, commands that add data fail with
+    `StorageFull`. Must be at least 4 segments, or 0 to use the disk up to its last segment, which
+    may leave no space for compaction."""
     memory_reserve_bytes: int = _number(0, 0, 1 << 40)
     """Minimum memory available to the leader, reserved for restarts and compaction. Enforced
     like `reserve_bytes`; 0 disables it. `folkmoot server` defaults to 256 MiB, or a quarter of

@@ -398,8 +398,7 @@ class StorageFull(StorageError):
     """A server is out of disk space or memory, or nearly so. The command was not applied.
 
     After a rejected command, the session, reads and commands that free space continue to work. The
-    message names the server and what it lacks. If a full disk stops a server, everything that it
-    acknowledged is durable.
+    message names the server and what it lacks.
     """
 
     code = "storage_full"

@@ -49,7 +49,7 @@ def of_settings(settings: Mapping[str, Any]) -> Iterator[Finding]:
         text = "storage.fsync is off: a power cut loses acknowledged writes"
         yield judged("settings", text, "Remove that setting.", fails=True)
     if not storage["reserve_bytes"]:
-        text = "storage.reserve_bytes is 0: a full disk stops the server"
+        text = "storage.reserve_bytes is 0: a full disk may be impossible to compact"
         yield judged("settings", text, "Remove that setting.", warns=True)
     if tls["insecure"] and not tls["directory"]:
         text = "tls.insecure: anyone who can reach the ports has full access"
@@ -66,6 +66,8 @@ def of_health(view: ClusterView) -> Iterator[tuple[int, Finding]]:
         yield 0, Finding(state, "health", text, advice)
     if not problems_of(view, MEASURES):
         yield 0, Finding(State.OK, "health", "all members serve; disks and certificates last")
+    if view.data_in_words:
+        yield 0, Finding(State.OK, "data", view.data_in_words)
     for reading in readings_of(view):
         measure = MEASURES[reading.name]
         if measure.topic:
@@ -130,7 +132,7 @@ def of_descriptors(room: int, wanted: int) -> Finding:
 def of_space(free_bytes: int, reserve_bytes: int) -> Finding:
     """Judge the room on a disk."""
     text = f"{size(free_bytes)} free, with a reserve of {size(reserve_bytes)}"
-    advice = "Free some space or enlarge the disk: a leader rejects writes below its reserve."
+    advice = "Free some space or enlarge the disk: writes need a majority above the reserve."
     warns, fails = is_disk_tight(free_bytes, reserve_bytes), not fits(reserve_bytes, free_bytes)
     return judged("disk space", text, advice, warns=warns, fails=fails)
 

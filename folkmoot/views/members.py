@@ -8,6 +8,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core.budget.host import majority_capacity
 from folkmoot.core.errors import FolkmootError, UsageError
 from folkmoot.core.types import STALL_S
 from folkmoot.views.units import size
@@ -69,9 +70,9 @@ class MemberView:
 
     @property
     def shortage(self) -> str | None:
-        """ "disk low" or "memory low" where less is free than the reserve."""
+        """ "disk full", or "disk low" or "memory low" where less is free than the reserve."""
         if self.storage.get("low"):
-            return "disk low"
+            return "disk full" if self.storage.get("full") else "disk low"
         return "memory low" if self.storage.get("memory_low") else None
 
     @property
@@ -177,6 +178,7 @@ class MemberView:
             "version": status.get("version"),
             "free_bytes": self.storage.get("free_bytes"),
             "disk_low": bool(self.storage.get("low")),
+            "disk_full": bool(self.storage.get("full")),
             "memory_low": bool(self.storage.get("memory_low")),
             "drained": bool(status.get("drained")),
             "stalled_s": self.stalled_s,
@@ -227,6 +229,32 @@ class ClusterView:
         return 2 * sum(one.is_stalled for one in voters) >= len(voters) > 0
 
     @property
+    def shortage(self) -> str | None:
+        """ "disk low" or "memory low" while the leader refuses new data."""
+        storage = self.leader.storage if self.leader else {}
+        if storage.get("low") or storage.get("cluster_shortage") == "disk":
+            return "disk low"
+        return "memory low" if storage.get("memory_low") else None
+
+    @property
+    def data_bytes(self) -> int | None:
+        """How much data the cluster holds; None for servers before 0.5.0."""
+        found: int | None = self.best.get("storage", {}).get("data_bytes")
+        return found
+
+    @property
+    def data_capacity_bytes(self) -> int | None:
+        """How much data a majority of the voters can hold; None if too few have answered."""
+        found = [one.storage.get("data_capacity_bytes") for one in self.members if one.voter]
+        return majority_capacity([one for one in found if one is not None], len(found))
+
+    @property
+    def data_in_words(self) -> str:
+        """Such as "12 MiB of 9.8 GiB used"; empty if the capacity is unknown or unlimited."""
+        capacity = size(self.data_capacity_bytes)
+        return "" if capacity == "-" else f"{size(self.data_bytes)} of {capacity} used"
+
+    @property
     def up(self) -> int:
         """How many members answered."""
         return sum(member.status is not None for member in self.members)
@@ -237,14 +265,14 @@ class ClusterView:
 
         "healthy", "catching up" (a member is far behind), "degraded" (a member is down, cut off or
         stalled), "stalled" (no quorum stores entries), "no leader", "down", or "disk low" or
-        "memory low" (the leader's: writes are refused).
+        "memory low" (writes are refused).
         """
         if not self.up:
             return "down"
         if self.leader is None:
             return "no leader"
-        if self.leader.shortage is not None:
-            return self.leader.shortage
+        if self.shortage is not None:
+            return self.shortage
         if self.is_stalled:
             return "stalled"
         if not all(one.is_storing for one in self.members):
@@ -266,6 +294,8 @@ class ClusterView:
             "sessions": best.get("sessions"),
             "leases": best.get("leases"),
             "resources": best.get("resources"),
+            "data_bytes": self.data_bytes,
+            "data_capacity_bytes": self.data_capacity_bytes,
             "members": [member.row() for member in self.members],
             "configuration": best.get("configuration"),
         }

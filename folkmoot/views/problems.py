@@ -150,7 +150,8 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
         yield State.CRITICAL, text, "Check whether they are down, or their disks hang or are full."
     for one in up:
         if one.shortage:
-            state = State.CRITICAL if one is view.leader else State.WARNING
+            is_cause = view.shortage == "disk low" and one.storage.get("low")
+            state = State.CRITICAL if one is view.leader or is_cause else State.WARNING
             yield state, f"member {one.node_id}: {one.shortage}", "Delete data, or add capacity."
         if one.is_drained:
             advice = f"Stop it, or: `folkmoot drain {one.node_id} --undo`."

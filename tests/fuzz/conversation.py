@@ -203,7 +203,9 @@ class Conversation:
         """Let all disks seem almost full, or have room again."""
         self.is_low, self.was_low = is_low, self.was_low or is_low
         for member in self.members.up:
-            member.desk.free_bytes = lambda: 100 if self.is_low else 1 << 40
+            member.desk.usage = lambda store=member.desk.store: attrs.evolve(
+                store.usage(), free_bytes=100 if self.is_low else 1 << 40
+            )
 
     def _serve(self, rng: Random) -> None:
         """Have the regular client write, from a new connection."""

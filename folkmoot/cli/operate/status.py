@@ -239,6 +239,8 @@ def render(
     parts += [(f"{best[key]} {key}", "") for key in ("sessions", "resources") if best]
     if best.get("leases"):
         parts.append((f"{best['leases']} leases", ""))
+    if view.data_in_words:
+        parts.append((view.data_in_words, ""))
     if best.get("broken"):
         parts.append((f"{best['broken']} of them broken: {typed('folkmoot ls')}", "bold red"))
     if any(one.status and one.status.get("differing") for one in view.members):

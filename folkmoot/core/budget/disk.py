@@ -56,6 +56,8 @@ class DiskUsage:
     """The log that can be written before a write would fail."""
     can_seal: bool = True
     """Whether there is space to start a new segment."""
+    allocated_bytes: int = 0
+    """The unused part of the active segment, which no other program can take."""
     uncompacted_bytes: int = 0
     """Log after the snapshot."""
     state_bytes: int = 0
@@ -194,6 +196,8 @@ class DiskBudget(Reserve):
         self._config = config
         self.allowance_bytes = self.capacity_bytes = 0
         """How much more log may be stored before this member is full, and before it must stop."""
+        self.unmeasured_bytes = 0
+        """How much log may follow without a new measurement. One precedes every new segment."""
         self.is_full = False
         self.can_lead = self.can_trim = self.can_seal = self.can_compact = True
         """Whether there is space for a term's first entries, a manifest, one segment, and two."""
@@ -243,6 +247,7 @@ class DiskBudget(Reserve):
     def _set_limits(self, usage: DiskUsage, unwritten_bytes: int) -> None:
         config = self._config
         self.can_seal = usage.can_seal
+        self.unmeasured_bytes = min(self.measure_bytes, usage.allocated_bytes - unwritten_bytes)
         self.can_trim = DiskSpace(config, usage.free_bytes).has_manifest_room
         self.can_compact = DiskSpace(config, usage.free_bytes + usage.temporary_bytes).has_log_room
         left_bytes = usage.log_capacity_bytes - unwritten_bytes

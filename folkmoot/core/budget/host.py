@@ -5,6 +5,8 @@ Pure: no I/O, no clock, no randomness.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 DISK_HEADROOM_MIN_BYTES = 500_000_000
 MEMORY_MIN_BYTES = 256 << 20
 MEMORY_RESERVE_BYTES = 256 << 20
@@ -18,6 +20,12 @@ def fits(size_bytes: int, free_bytes: int) -> bool:
 def headroom(free_bytes: int, reserve_bytes: int) -> int:
     """Return the bytes left before writes are rejected; negative below the reserve."""
     return free_bytes - reserve_bytes
+
+
+def majority_capacity(capacities: Iterable[int], voters: int) -> int | None:
+    """Return how much data a majority of this many voters can hold; None if too few are known."""
+    ranked = sorted(capacities, reverse=True)
+    return ranked[voters // 2] if len(ranked) > voters // 2 else None
 
 
 def is_disk_tight(free_bytes: int, reserve_bytes: int) -> bool:

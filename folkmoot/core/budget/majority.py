@@ -8,7 +8,7 @@ that the leader can reach includes a member that is low.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Mapping, Sequence, Set
 
 from folkmoot.core.protocol.space_shortage import Shortage, SpaceReport
 from folkmoot.core.types import NodeId
@@ -60,9 +60,3 @@ def better_leaders(
     roomier = {one for one, report in others.items() if report.allowance_bytes > least_bytes}
     is_majority = all(2 * len(roomier & voters) > len(voters) for voters in quorums)
     return roomier if is_majority else set()
-
-
-def majority_capacity(capacities: Iterable[int], voters: int) -> int | None:
-    """Return how much data a majority of this many voters can hold; None if too few are known."""
-    ranked = sorted(capacities, reverse=True)
-    return ranked[voters // 2] if len(ranked) > voters // 2 else None

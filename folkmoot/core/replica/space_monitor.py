@@ -78,7 +78,7 @@ class SpaceMonitor:
         self.cluster.measured(now)
         self.measure_at = now + MEASURE_S
         self._unmeasured_bytes = min(
-            disk.measure_bytes, self.memory.measure_bytes, self.cluster.allowance_bytes
+            disk.unmeasured_bytes, self.memory.measure_bytes, self.cluster.allowance_bytes
         )
 
     def _log_bytes_after(self, index: int) -> int:
@@ -160,7 +160,9 @@ class SpaceMonitor:
 
     def status(self) -> dict[str, object]:
         """Return both budgets as plain data for operators."""
+        shortage = self.cluster.shortage(self._local.clock())
         return {
+            "cluster_shortage": shortage and shortage.supply.name.lower(),
             "free_bytes": self.disk.free_bytes,
             "reserve_bytes": self.disk.reserve_bytes,
             "low": self.disk.shortage is not None,

@@ -334,6 +334,7 @@ class LogStore:
             free_bytes=free_bytes,
             log_capacity_bytes=space.log_capacity(active_bytes, next_bytes),
             can_seal=space.can_seal(next_bytes),
+            allocated_bytes=active_bytes,
             uncompacted_bytes=sum(one.end for one in segments if one.last_index > index),
             state_bytes=snapshot.state_bytes,
             snapshot_bytes=snapshot.size_bytes,

@@ -3,7 +3,8 @@
 import pytest
 
 from folkmoot.core.budget.disk import DiskBudget, DiskSpace, DiskUsage
-from folkmoot.core.budget.majority import better_leaders, limiting_report, majority_capacity
+from folkmoot.core.budget.host import majority_capacity
+from folkmoot.core.budget.majority import better_leaders, limiting_report
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.space_shortage import Shortage, SpaceReport
 

@@ -264,6 +264,18 @@ def test_a_server_runs_and_starts_without_any_free_space(reserve, encrypts):
     assert Writer(world).set("again") is None
 
 
+def test_space_is_measured_before_each_new_segment():
+    world = cluster(LARGE, LARGE, LARGE, reserve_bytes=0)
+    writer = Writer(world)
+    writer.set("first", b"")
+    world.run(2)
+    world[3].replica.space.measure(world.now)
+    leave_free(world[3], 0)
+    for key in range(4):  # well within a second
+        assert writer.set(key) is None
+    assert world[3].events(DiskFull)
+
+
 def test_preallocation_survives_a_full_disk():
     world = cluster(LARGE)
     member, writer = world[1], Writer(world)

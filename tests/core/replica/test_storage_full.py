@@ -108,6 +108,7 @@ def test_memory_of_which_the_system_does_not_say_is_not_low() -> None:
 )
 def test_space_is_measured_once_a_second_and_after_so_many_bytes(reserves, interval_bytes) -> None:
     world, member = one_server(*reserves)
+    member.desk.usage = lambda: attrs.evolve(member.desk.store.usage(), allocated_bytes=1 << 30)
     space, now = member.replica.space, world.now
     measure(member)
     space.admit_proposal(interval_bytes - 200, 1, 0, now + 0.5)

@@ -150,18 +150,18 @@ def disk_low(bed: Testbed, servers: list[Server]) -> Iterator[None]:
 
 
 def disk_full(bed: Testbed, servers: list[Server]) -> Iterator[None]:
-    """A follower stops. A leader may live on, because it refuses what would make its log grow."""
+    """A follower stops storing, stays up, and catches up once there is space."""
     victim = next(server for server in servers if server.status()["role"] == "follower")
 
-    def has_run_out() -> bool:
-        victim.disk.fill()  # again and again, because compaction makes room
-        return victim.has_ended()
+    def is_full() -> bool:
+        victim.disk.fill(leave_bytes=32 << 10)  # again, because compaction frees space
+        return victim.status()["storage"]["full"]
 
-    wait_until(f"{victim.name} stops on its full disk", has_run_out, limit_s=60)
-    victim.expect_end(ExitCode.STORAGE, saying="No space left")
+    wait_until(f"{victim.name} reports its full disk", is_full, limit_s=60)
     yield
+    if victim.has_ended():
+        raise CellFailed(f"{victim.name} stopped on its full disk")
     victim.disk.make_room()
-    victim.start()
 
 
 def slow_disk(bed: Testbed, servers: list[Server]) -> Iterator[None]:

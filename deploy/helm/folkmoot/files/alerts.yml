@@ -74,7 +74,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full."
-          description: "Free some space. A leader rejects writes until then."
+          description: "Free some space. Writes need a majority of members with space."
       - alert: FolkmootMemoryLow
         expr: folkmoot_memory_low == 1
         for: 1m
