@@ -18,6 +18,7 @@ from folkmoot.core.errors import ConfigError, FolkmootError, NotAMember, Storage
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState
+from folkmoot.core.replica.membership import changes
 from folkmoot.core.server import joining
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.hard_state import HardStateFile
@@ -104,6 +105,12 @@ def remove(nodes: list[Node], node_id: int) -> bool:
             )
             return change is not None
     return False
+
+
+async def abandon(leader: Node) -> None:
+    """Let the leader run out of patience with the joining member 2."""
+    with mock.patch.object(changes, "GIVE_UP_S", 0.0):
+        await until(lambda: 2 in leader.server.replica.raft.committed_configuration.abandoned)
 
 
 def voters(node: Node) -> list[int]:
@@ -202,8 +209,7 @@ async def test_who_has_heard_a_leader_and_got_no_data_asks_again(
     HardStateFile.load(machines.disks[2]).replace(HardState(1))
     first = await machines.start(1)
     if meanwhile == "given up":
-        await until(lambda: remove([first], 2))
-        await until(lambda: has_settled(first, [1]))
+        await abandon(first)
     join = "m9:2" if meanwhile == "address gone" else "m1:2"
     with anyio.fail_after(20):
         second = await machines.start(5 if meanwhile == "moved" else 2, join, disk=2)
@@ -221,8 +227,7 @@ async def test_who_was_given_up_asks_until_the_cluster_is_back(
     await machines.start(2, "m1:2")
     await machines.stop(2)
     HardStateFile.load(machines.disks[2]).replace(HardState(1))
-    await until(lambda: remove([first], 2))
-    await until(lambda: has_settled(first, [1]))
+    await abandon(first)
     await machines.stop(1)
     asked = mock.AsyncMock(wraps=joining.ask_server)
     monkeypatch.setattr(joining, "ask_server", asked)
@@ -360,7 +365,7 @@ async def test_an_abandoned_join_is_reported_at_once(machines):
     second = await machines.start(2, "m1:2")
     await anyio.sleep(3 * QUICK.election_timeout_s)
     assert 2 in machines.scopes, "it waits for as long as it is a member"
-    await until(lambda: remove([first], 2))
+    await abandon(first)
     await until(lambda: 2 not in machines.scopes)
     assert "the join was abandoned" in str(second.server.replica.lifecycle.not_a_member)
 

@@ -54,6 +54,11 @@ MEMBERS_MAX = 1024
 LEVELS_MAX = 4096
 """The same for levels: one for each type of machine."""
 
+ABANDONED_MAX = 64
+"""The latest abandoned joins that are remembered. An older one counts as a removal."""
+ABANDONED_LEVEL = 4
+"""The program level from which they are recorded."""
+
 _SETS = ("voters", "outgoing", "learners", "witnesses")
 
 
@@ -146,6 +151,8 @@ class Configuration:
     """The highest id that any member has had: none is given twice."""
     former: Mapping[NodeId, str] = attrs.field(factory=dict)
     """The certificates of members that have left, in that order; the last MEMBERS_MAX are kept."""
+    abandoned: tuple[NodeId, ...] = ()
+    """Former members whose join was abandoned. Unlike removed ones, they may join again."""
     levels: Levels = attrs.field(factory=dict)
     """What all members know (core/protocol/levels.py). It never falls."""
     calls: Calls = attrs.field(factory=dict, repr=False)
@@ -207,6 +214,12 @@ class Configuration:
             if node_id not in staying and one.certificate and not one.is_new
         ]
         return dict([*self.former.items(), *leaving][-MEMBERS_MAX:])
+
+    def abandoning(self, node_ids: Iterable[NodeId]) -> Configuration:
+        """Return it with these members' joins recorded as abandoned, if the level allows that."""
+        if level_of(self.levels, PROGRAM) < ABANDONED_LEVEL:
+            return self
+        return evolve(self, abandoned=(*self.abandoned, *node_ids)[-ABANDONED_MAX:])
 
     def may_lead(self, node_id: NodeId) -> bool:
         """Return whether `node_id` may campaign: a voter that keeps machines."""
@@ -272,6 +285,8 @@ class Configuration:
             data["last_id"] = self.last_id
         if self.former:
             data["former"] = [list(one) for one in self.former.items()]
+        if self.abandoned:
+            data["abandoned"] = list(self.abandoned)
         if self.levels:
             data["levels"] = dict(sorted(self.levels.items()))
         if self.calls:
@@ -297,7 +312,9 @@ class Configuration:
             last_id = _node_id(data["last_id"]) if "last_id" in data else 0
             former = {_node_id(i): _text(name) for i, name in data.get("former", ())}
             calls = _calls(data.get("calls", {}))
-            more = data.keys() - {*names, "members", "last_id", "former", "levels", "calls"}
+            abandoned = tuple(_node_ids(data.get("abandoned", [])))
+            known = {*names, "members", "last_id", "former", "abandoned", "levels", "calls"}
+            more = data.keys() - known
             if more or len(members) > MEMBERS_MAX:
                 raise ValueError(f"unknown fields {sorted(more)}, {len(members)} members")
             if (sets["voters"] | sets["outgoing"]) & sets["learners"]:
@@ -308,7 +325,7 @@ class Configuration:
                 raise ValueError("a member that is demoted, and is no voter that is being left")
         except (KeyError, TypeError, ValueError) as error:
             raise RemoteProtocolError(f"configuration of entry {index}: {error}") from error
-        parts: dict[str, Any] = {**sets, "levels": levels, "calls": calls}
+        parts: dict[str, Any] = {**sets, "abandoned": abandoned, "levels": levels, "calls": calls}
         return cls(**parts, members=members, last_id=last_id, former=former, index=index)
 
     def to_payload(self) -> bytes:

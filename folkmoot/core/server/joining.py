@@ -8,7 +8,9 @@ whichever server answers, and of the leader that one names.
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any
 
 import anyio
@@ -30,8 +32,9 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.protocol.identity import Identity
-from folkmoot.core.protocol.levels import Calls, Levels
+from folkmoot.core.protocol.levels import PROGRAM, Calls, Levels, level_of
 from folkmoot.core.raft import Configuration
+from folkmoot.core.raft.membership import ABANDONED_LEVEL
 from folkmoot.core.server.peer import Absence
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.types import NodeId
@@ -46,6 +49,19 @@ ANSWER_S = 2.0
 ANSWER_BYTES_MAX = 256 << 10
 PAUSE_S = 0.05
 """Between two questions, while the leader has not committed the entry that names the newcomer."""
+
+
+class Standing(enum.Enum):
+    """What has become of a server that was admitted to a cluster."""
+
+    MEMBER = enum.auto()
+    """No server that was asked knows that it has left."""
+    ABANDONED = enum.auto()
+    """The leader abandoned its join, so it never voted, and may join again."""
+    REMOVED = enum.auto()
+    """An operator removed it."""
+    LEFT = enum.auto()
+    """One of the two, in a cluster whose feature level does not record which."""
 
 
 class Elsewhere(Exception):
@@ -142,10 +158,13 @@ async def join(
     levels: Levels,
     calls: Calls,
     gives_up: Callable[[], bool] = lambda: False,
+    *,
+    before: Identity | None = None,
 ) -> Identity:
     """Have a cluster take this server in, and return what its data directory begins with.
 
-    Asks until it is answered. Raises NotAMember where the cluster refuses it.
+    Asks until it is answered. Raises NotAMember where the cluster refuses it, or has removed
+    the member that this server was `before`.
     """
     own, wanted = config.member(), config.join
     given = [one.strip() for one in wanted.addresses.split(",")]
@@ -166,6 +185,8 @@ async def join(
     address, cluster_id = given[0], b""
     while True:
         try:
+            if before and await _standing_at(transport, address, before) is Standing.REMOVED:
+                raise removed(before)
             answers = await ask_server(transport, address, question, cluster_id)
         except Elsewhere as error:  # from here, that address may lead to another cluster
             address, cluster_id = error.leader
@@ -199,7 +220,7 @@ async def join_again(
     listener = await transport.listen(address, callers.accept, frame_bytes_max=ANSWER_BYTES_MAX)
     try:
         return await join(
-            transport, config, own.directory_id, levels, calls, callers.greeted.is_set
+            transport, config, own.directory_id, levels, calls, callers.greeted.is_set, before=own
         )
     except _NoAnswer:
         return None
@@ -237,22 +258,44 @@ async def check_alone(transport: Transport, config: NodeConfig, cluster_id: byte
             continue  # it may have left long ago
 
 
-async def was_removed(transport: Transport, config: NodeConfig, own: Identity) -> bool:
-    """Return whether a server at a join address knows that this member has been removed.
+async def ask_standing(transport: Transport, config: NodeConfig, own: Identity) -> Standing:
+    """Ask the join addresses, once each, whether this server is still a member.
 
-    IDs are never reused, so even a lagging server's answer is reliable.
+    IDs are never reused, so even a lagging server's report that it has left is reliable.
     """
     for address in config.join.addresses.split(","):
-        try:
-            answers = await ask_server(transport, address.strip(), ("status",), own.cluster_id)
-        except (Elsewhere, FolkmootError):
-            continue
-        present = answers.result["configuration"]
-        members = {one["node_id"] for one in answers.result["members"]}
-        was_member = own.node_id <= present.get("last_id", 0)  # 0.3.0 does not report it
-        if members and present["committed"] and was_member and own.node_id not in members:
-            return True
-    return False
+        with suppress(Unavailable):
+            standing = await _standing_at(transport, address.strip(), own)
+            if standing is not Standing.MEMBER:
+                return standing
+    return Standing.MEMBER
+
+
+async def _standing_at(transport: Transport, address: str, own: Identity) -> Standing:
+    """Ask one server. Raises Unavailable if it may know more later."""
+    try:
+        status = (await ask_server(transport, address, ("status",), own.cluster_id)).result
+    except Unavailable:
+        raise
+    except (Elsewhere, FolkmootError):
+        return Standing.MEMBER
+    present, members = status["configuration"], {one["node_id"] for one in status["members"]}
+    was_member = own.node_id <= present.get("last_id", 0)  # 0.3.0 does not report it
+    if not members or not was_member or own.node_id in members:
+        return Standing.MEMBER
+    if not present["committed"]:
+        raise Unavailable(f"the removal of member {own.node_id} is not committed yet")
+    if level_of(present["levels"], PROGRAM) < ABANDONED_LEVEL:
+        return Standing.LEFT
+    return Standing.ABANDONED if own.node_id in present["abandoned"] else Standing.REMOVED
+
+
+def removed(own: Identity) -> NotAMember:
+    """Return the error that stops a joining server that an operator has removed."""
+    return NotAMember(
+        f"member {own.node_id} was removed from the cluster before it had finished joining. To "
+        "join again, start this server on an empty directory"
+    )
 
 
 async def ask_server(

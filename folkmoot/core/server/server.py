@@ -52,7 +52,15 @@ from folkmoot.core.server.boot_id import boot_id
 from folkmoot.core.server.disk_driver import DiskDriver
 from folkmoot.core.server.free_memory import FreeMemory
 from folkmoot.core.server.incoming_links import IncomingLinks
-from folkmoot.core.server.joining import check_alone, check_free, join, join_again, was_removed
+from folkmoot.core.server.joining import (
+    Standing,
+    ask_standing,
+    check_alone,
+    check_free,
+    join,
+    join_again,
+    removed,
+)
 from folkmoot.core.server.migration import check_log, replace_log
 from folkmoot.core.server.peer import LEAVE_TIMEOUTS, Peers
 from folkmoot.core.server.progress_report import Progress, Reporter, of_snapshot
@@ -68,7 +76,7 @@ from folkmoot.core.storage import manifest
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.recovery import has_no_log, is_unused
+from folkmoot.core.storage.recovery import discard_log, has_no_log, is_unused
 from folkmoot.core.types import NodeId
 from folkmoot.core.version import __version__
 from folkmoot.transport.address import check_reachable
@@ -150,8 +158,9 @@ class Server:
         finally:  # also where closing the log fails: `stop` waits for this, shielded
             self._stopped.set()
 
-    async def _serve(self, task_status: TaskStatus[None]) -> None:
-        self.wakeup = Wakeup()
+    async def _open(self) -> None:
+        """Open the data directory and recover. After an abandoned join, join again."""
+        given = self.config
         store = LogStore.open(self._files, self.config.storage, await self._identity())
         self.config = self.config.as_node(store.identity.node_id)
         in_memory = isinstance(self._files, MemoryFiles)
@@ -160,9 +169,28 @@ class Server:
             if self.config.data_dir and not (in_memory or self.config.is_embedded):
                 self.disk.watch(self.config.data_dir)
             await self._recover(store)
+            is_abandoned = store.last_index > 0 and await self._was_abandoned()
         except BaseException:
             self.disk.close()
             raise
+        if is_abandoned:
+            log.info("the join of member %d was abandoned: starting over", self.config.node_id)
+            self.disk.close()
+            discard_log(self._files, given.storage, store.identity)
+            self.config = given
+            await self._open()
+
+    async def _was_abandoned(self) -> bool:
+        """Ask the cluster, unless the log shows that this server has finished joining."""
+        own = self.replica.raft.configuration.members.get(self.config.node_id)
+        if not self.config.join.addresses or (own is not None and not own.is_new):
+            return False
+        standing = await ask_standing(self.transport, self.config, self.replica.lifecycle.identity)
+        return standing is Standing.ABANDONED
+
+    async def _serve(self, task_status: TaskStatus[None]) -> None:
+        self.wakeup = Wakeup()
+        await self._open()
         listeners: list[Listener] = []
         trail = None
         try:
@@ -208,7 +236,10 @@ class Server:
         if config.join.addresses and (directory_id := self._joins_as(identity.directory_id)):
             await check_free(self.transport, config)
             if found is None or directory_id == identity.directory_id:
-                return await join(self.transport, config, directory_id, levels, calls)
+                before = found if found is not None and found.is_founded else None
+                return await join(
+                    self.transport, config, directory_id, levels, calls, before=before
+                )
             if joined := await join_again(self.transport, config, found, levels, calls):
                 return joined
         if found is None or found.is_blank:
@@ -242,10 +273,13 @@ class Server:
         shelter_task()
         lifecycle = self.replica.lifecycle
         while lifecycle.is_joining and lifecycle.not_a_member is None:
-            is_led = self.replica.raft.is_led(self.clock())
-            if not is_led and await was_removed(self.transport, self.config, lifecycle.identity):
-                lifecycle.join_abandoned(f"the cluster has removed member {self.config.node_id}")
-                self.wakeup.set()
+            if not self.replica.raft.is_led(self.clock()):
+                standing = await ask_standing(self.transport, self.config, lifecycle.identity)
+                if standing is Standing.REMOVED:
+                    raise removed(lifecycle.identity)
+                if standing is not Standing.MEMBER:
+                    lifecycle.join_abandoned(f"member {self.config.node_id} is no longer listed")
+                    self.wakeup.set()
             await anyio.sleep(self.config.raft.election_timeout_s)
 
     async def _recover(self, store: LogStore) -> None:

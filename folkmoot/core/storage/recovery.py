@@ -202,6 +202,27 @@ def has_no_log(files: Files, found: Manifest) -> bool:
     return not any_but_zero(files.read(name), HEADER_BYTES)
 
 
+def discard_log(files: Files, config: StorageConfig, own: Identity) -> None:
+    """Atomically drop the log and snapshot of a closed directory whose join was abandoned.
+
+    Their files are removed when the directory is next opened.
+    """
+    files.lock()
+    try:
+        found = manifest.load_manifest(files)
+        if found.identity != own:
+            raise StorageError(f"{files.describe('')} was changed by another process")
+        entry = SegmentEntry(segment_id=found.segments[-1].segment_id + 1, first_index=1)
+        owner = found.directory_id, found.node_id
+        start_segment(files, Segment(entry, 0, 0, 0, *owner, config.segment_bytes, files.keyring))
+        empty = attrs.evolve(
+            found, segments=(entry,), compaction=BEGINNING, start=BEGINNING, files=()
+        )
+        manifest.replace_manifest(files, empty)
+    finally:
+        files.close()
+
+
 def _forget_unused(files: Files, identity: Identity) -> None:
     """Give up a directory of which nothing has come: its server has joined a cluster anew.
 
@@ -225,6 +246,11 @@ def _forget_unused(files: Files, identity: Identity) -> None:
         for name in moved:
             files.unlink(f"{snapshot_file.SUBDIR}/{name}")
         files.sync_dir(snapshot_file.SUBDIR)
+    first = segment.segment_name(found.segments[0].segment_id)
+    for name in own_names(files, SUBDIR):
+        if f"{SUBDIR}/{name}" < first:  # left by `discard_log`
+            files.unlink(f"{SUBDIR}/{name}")
+            files.sync_dir(SUBDIR)
     for name in (hard_state.NAME, manifest.NAME):
         if name in files.list():
             files.unlink(name)

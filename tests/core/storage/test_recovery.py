@@ -12,13 +12,13 @@ import pytest
 
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError
-from folkmoot.core.protocol.log_write import HardState, LogPoint
+from folkmoot.core.protocol.log_write import HardState, LogPoint, Write
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.storage import hard_state, manifest, recovery
 from folkmoot.core.storage.hard_state import HardStateFile
 from folkmoot.core.storage.manifest import SegmentEntry
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
-from folkmoot.core.storage.recovery import highest_claim, is_unused
+from folkmoot.core.storage.recovery import discard_log, highest_claim, is_unused
 from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, encode_record, segment_name
 from folkmoot.core.types import NodeId
 from tests.core.storage.support import OWNER, Log, Watched, batch, batches, lose_power, open_log
@@ -88,6 +88,29 @@ def test_a_newcomer_that_was_given_up_begins_anew_under_its_new_id(was_installin
             # As a server does: it asks under a new directory id where this one is unused.
             wanted = NEWCOMER if is_unused(files) else again
             assert open_log(files, identity=wanted).identity == wanted
+
+
+def test_a_power_cut_while_an_abandoned_log_is_discarded_leaves_a_usable_directory() -> None:
+    again = attrs.evolve(MEMBER, node_id=NodeId(MEMBER.node_id + 1))
+    for step in itertools.count(1):
+        for seed in range(4):
+            files = joined()
+            store = open_log(files, identity=MEMBER)
+            store.write([Write(1, HardState(1), batches=[batch(1)])])
+            store.close()
+            files.cut_power_at = files.operations + step
+            try:
+                discard_log(files, StorageConfig(segment_bytes=4096), MEMBER)
+                assert open_log(files, identity=again).last_index == 0
+            except PowerCut:
+                files.crash(Random(seed), survive=0.5)
+            else:
+                return
+            wanted = NEWCOMER
+            if not is_unused(files):  # as a server does
+                found = manifest.load_manifest(files)
+                wanted = again if recovery.has_no_log(files, found) else MEMBER
+            assert open_log(files, identity=wanted).last_index == (wanted is MEMBER)
 
 
 def test_a_directory_with_a_log_is_never_given_to_another_id() -> None:

@@ -257,7 +257,8 @@ class MemberChanges:
                 why = f"it is {behind} entries behind, and last responded {silent_s:.0f} s ago"
                 text = f"member {node_id} was abandoned because it did not catch up: {why}"
                 if info.is_new:
-                    return self._begin(without(present, [node_id]), text, now, node_id)
+                    target = without(present.abandoning([node_id]), [node_id])
+                    return self._begin(target, text, now, node_id)
                 stays = attrs.evolve(info, will_vote=False, replaces=0)
                 target = attrs.evolve(present, members={**present.members, node_id: stays})
                 return self._begin(target, f"{text}. It stays a learner", now, node_id)
@@ -350,7 +351,8 @@ class MemberChanges:
             self._check_place(voters[0], same)
             info = attrs.evolve(info, replaces=voters[0])
         node_id = NodeId(present.last_id + 1)
-        base = without(present, [i for i in same if i in present.learners])
+        base = present.abandoning(i for i in same if i in newcomers)
+        base = without(base, [i for i in same if i in present.learners])
         target = attrs.evolve(
             base,
             learners=base.learners | {node_id},

@@ -37,7 +37,7 @@ from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_frames import INFO
 from folkmoot.core.replica.membership.duplicate_members import DuplicateDetector
 from folkmoot.core.replica.membership.founding import Introduction
-from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
+from folkmoot.core.replica.membership.lifecycle import MemberLifecycle, abandoned
 from folkmoot.core.snapshot.bootstrap import check_peer_limits
 from folkmoot.core.types import NodeId
 from folkmoot.transport.address import check_reachable
@@ -214,7 +214,7 @@ class PeerHandshake:
                 raise RemoteProtocolError(f"{identity} is the name of a member that was removed")
             return  # the two do not come to speak, and `_meet` says why
         if self._local.raft.committed_configuration.has_left(theirs.node_id):
-            raise NotAMember(f"member {node_id} has been removed from this cluster")
+            raise self._no_member(theirs.node_id)
         self.check_certificate(theirs.node_id, identity)
 
     def check_certificate(self, node_id: NodeId, identity: str | None) -> None:
@@ -299,7 +299,7 @@ class PeerHandshake:
         if present.is_alone(own.node_id) and node_id > present.last_id:
             self._lifecycle.outgrown(node_id)
         if present.has_left(node_id) and present.index <= raft.commit_index:
-            raise NotAMember(f"member {node_id} has been removed from this cluster")
+            raise self._no_member(node_id)
         if known is not None and known.directory_id not in (b"", theirs.directory_id):
             text = (
                 f"the data directory of member {node_id} is {known.directory_id.hex()}, and this "
@@ -308,6 +308,12 @@ class PeerHandshake:
             # An entry that is not committed may give the same id to another newcomer.
             is_certain = present.index <= raft.commit_index
             raise NotAMember(text) if is_certain else RemoteProtocolError(text)
+
+    def _no_member(self, node_id: NodeId) -> NotAMember:
+        """Return the refusal for a former member."""
+        if node_id in self._local.raft.committed_configuration.abandoned:
+            return abandoned(f"member {node_id} did not catch up", "its peer address")
+        return NotAMember(f"member {node_id} has been removed from this cluster")
 
     def silent(self, met: Met) -> None:
         """The link has ended on which a member said hello."""

@@ -62,6 +62,14 @@ class ClusterFounded(TraceEvent):
         return f"all initial members have started: this is cluster {self.cluster_id.hex()}"
 
 
+def abandoned(reason: str, peer_address: str) -> NotAMember:
+    """Return the error that stops a server whose join was abandoned."""
+    return NotAMember(
+        f"the join was abandoned: {reason}. Check that the members can reach {peer_address}, then "
+        "restart this server with --join (on an empty directory, below feature level 4)"
+    )
+
+
 class MemberLifecycle:
     """One server's part.
 
@@ -168,6 +176,9 @@ class MemberLifecycle:
     def has_left(self, present: Configuration) -> None:
         """The cluster has agreed on going on without this server."""
         own = self.identity.node_id
+        if own in present.abandoned:
+            self.join_abandoned(f"member {own} did not catch up")
+            return
         self.not_a_member = NotAMember(
             f"member {own} was removed from the cluster by entry {present.index}: its data "
             "directory is not needed any more"
@@ -224,11 +235,7 @@ class MemberLifecycle:
 
     def join_abandoned(self, reason: str) -> None:
         """Stop, because the cluster no longer expects this server."""
-        address = self._local.config.member().peer_address
-        self.not_a_member = NotAMember(
-            f"the join was abandoned: {reason}. Check that the members can reach {address}, "
-            "then restart this server on an empty directory, with --join"
-        )
+        self.not_a_member = abandoned(reason, self._local.config.member().peer_address)
 
     def first_levels(self) -> Levels:
         """Return what was in force before the first entry: a newcomer begins there."""

@@ -80,6 +80,7 @@ class MemberStatus:
         return {
             "index": present.index,
             "last_id": present.last_id,
+            "abandoned": list(present.abandoned),
             "joint": present.is_joint,
             "committed": raft.commit_index >= present.index,
             "levels": dict(present.levels),
