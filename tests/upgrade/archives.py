@@ -5,6 +5,7 @@ ef5a9e7b                 MANIFEST 2
 0.1.0                    MANIFEST 2 with new session records
 0.2.0, 0.3.0, b5d269ed   MANIFEST 3
 0.4.0, 581bcc88          MANIFEST 3 at feature level 3
+0.5.0                    MANIFEST 3 at feature level 4
 """
 
 import json

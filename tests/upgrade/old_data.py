@@ -40,6 +40,7 @@ YEAR_2100 = 4_102_444_800
 IS_SINCE_0_2 = hasattr(folkmoot.Cluster, "queue")
 IS_SINCE_0_3 = IS_SINCE_0_2 and not folkmoot.__version__.startswith("0.2.")
 IS_SINCE_0_4 = hasattr(folkmoot.Cluster, "codec_of")
+IS_SINCE_0_5 = hasattr(folkmoot.Cluster, "lease")
 IS_SINCE_0_1 = hasattr(folkmoot.LimitsConfig(), "frame_operations_max")
 HAS_BACKUPS = any((Path(folkmoot.__file__).parent / "cli").rglob("snapshot.py"))
 
@@ -240,6 +241,31 @@ async def read_since_0_4(cluster: folkmoot.Cluster, part: str) -> dict[str, Any]
     return dict(json.loads(json.dumps(found)))
 
 
+async def _write_since_0_5(cluster: folkmoot.Cluster, part: str) -> str:
+    """Leave a lease that owns grants and a key, and return its ID."""
+    revoked = await cluster.lease(HOUR_S)
+    await cluster.map(f"{part}/leased/keys").set("revoked", 0, lease=revoked)
+    await revoked.revoke()
+    lease = await cluster.lease(HOUR_S, label=part)
+    await cluster.lock(f"{part}/leased/lock").acquire(lease=lease)
+    await cluster.semaphore(f"{part}/leased/semaphore", permits=2).acquire(lease=lease)
+    await cluster.map(f"{part}/leased/keys").set("kept", 1, lease=lease)
+    await lease.renew(ttl=30 * 24 * HOUR_S)
+    return lease.id
+
+
+async def read_since_0_5(cluster: folkmoot.Cluster, part: str, lease_id: str) -> dict[str, Any]:
+    """Return what that lease owns, in JSON form."""
+    lease = await cluster.find_lease(lease_id)
+    grant = await cluster.lock(f"{part}/leased/lock").acquire(lease=lease, timeout=0)
+    permits = await cluster.semaphore(f"{part}/leased/semaphore").describe()
+    return {
+        "number": lease.number,
+        "tokens": [grant.token, *(one.token for one in permits.holders)],
+        "keys": [*await cluster.map(f"{part}/leased/keys").keys()],
+    }
+
+
 async def read_expiry_times(url: str) -> dict[str, list[float]]:
     """Return the `expires_at` values of each part. Only an export reports them exactly."""
     done = await anyio.run_process([*PROGRAM, "export", "--prefix=wall/", f"--url={url}"])
@@ -338,10 +364,13 @@ async def _fill(
         anyio.create_task_group() as tasks,
     ):
         await cluster.wait_ready(30)
+        leases = {}
         for part in PARTS:
             await write(cluster, part)
             if IS_SINCE_0_4:
                 await _write_since_0_4(cluster, part)
+            if IS_SINCE_0_5:
+                leases[part] = await _write_since_0_5(cluster, part)
             await occupy(cluster, part, tasks)
             if part == "snapshot":
                 await compact()
@@ -356,6 +385,11 @@ async def _fill(
             found["data since 0.4"] = {part: await read_since_0_4(cluster, part) for part in PARTS}
             if isinstance(url, str):
                 found["expiry times"] = await read_expiry_times(url)
+        if IS_SINCE_0_5:
+            found["leases"] = {
+                part: [lease_id, await read_since_0_5(cluster, part, lease_id)]
+                for part, lease_id in leases.items()
+            }
         await anyio.sleep(0.5)
         keep()
         tasks.cancel_scope.cancel()

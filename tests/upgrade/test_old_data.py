@@ -83,8 +83,14 @@ async def check_and_go_on(cluster: folkmoot.Cluster, expected: Any) -> dict[str,
     for part, offer in expected.get("offers", {}).items():
         await cluster.take_over(offer)
         await (await cluster.lock(f"{part}/offered").acquire(timeout=0)).release()
+    await check_leases(cluster, expected)
     await write(cluster, "new")
     return {**expected["data"], "new": await read(cluster, "new")}
+
+
+async def check_leases(cluster, expected):
+    for part, (lease_id, owned) in expected.get("leases", {}).items():
+        assert await old_data.read_since_0_5(cluster, part, lease_id) == owned
 
 
 async def check_since_0_4(cluster, expected, url=None, parts=PARTS):
@@ -98,7 +104,7 @@ async def check_since_0_4(cluster, expected, url=None, parts=PARTS):
 
 
 def test_every_release_and_format_has_an_archive() -> None:
-    assert {"0.1.0", "0.2.0", "0.3.0", "0.4.0"} <= {*ARCHIVES}
+    assert {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"} <= {*ARCHIVES}
     assert {"b0092ac6", "ef5a9e7b", "b5d269ed", "581bcc88"} <= {*ARCHIVES}
 
 
@@ -111,6 +117,7 @@ async def test_an_embedded_node_keeps_its_data(tmp_path: Path, expected: Any) ->
     async with folkmoot.open(tmp_path / "embedded", machines=[Tally]) as cluster:
         assert {part: await read(cluster, part) for part in data} == data
         await check_since_0_4(cluster, expected["embedded"])
+        await check_leases(cluster, expected["embedded"])
 
 
 @pytest.mark.parametrize(("name", "count"), [("one", 1), ("three", 3)])
