@@ -9,6 +9,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from folkmoot.core.budget.host import fits, is_disk_tight, is_memory_tight
+from folkmoot.core.config import ClientConfig, RaftConfig
+from folkmoot.core.protocol.timeout_rule import needed_timeouts
 from folkmoot.views.members import ClusterView
 from folkmoot.views.problems import (
     MEASURES,
@@ -84,6 +86,30 @@ def of_quorum(view: ClusterView) -> Finding:
     if view.leader is not None and not view.is_stalled:  # the leader may reach more of them
         return found._replace(state=min(found.state, State.WARNING))
     return found
+
+
+def of_timeouts(view: ClusterView, session_timeout_s: float | None) -> Finding:
+    """Judge whether locks survive a failover, given the measured round trips and syncs.
+
+    `session_timeout_s` is the shortest timeout of an open session, if that is known.
+    """
+    voters = [one for one in view.members if one.voter and one.status]
+    round_trip_ms = max((one.round_trip_ms or 0 for one in voters), default=0)
+    sync_ms = max((one.sync_ms or 0 for one in voters), default=0)
+    default_s = RaftConfig().election_timeout_s
+    settings_s = [(one.status or {}).get("election_timeout_s", default_s) for one in voters]
+    election_s = min(settings_s, default=default_s)
+    needed = needed_timeouts(round_trip_ms / 1000, sync_ms / 1000, election_s)
+    steps = []
+    if needed.election_timeout_s > election_s:
+        steps.append(f"raft.election_timeout_s = {needed.election_timeout_s:g} on all servers")
+    # A client that chose less than the default has accepted the risk.
+    if needed.session_timeout_s > max(session_timeout_s or 0, ClientConfig().session_timeout_s):
+        steps.append(f"client.session_timeout_s = {needed.session_timeout_s:g} in all clients")
+    measured = f"round trips of {round_trip_ms:.0f} ms and syncs of {sync_ms:.0f} ms"
+    text = f"a failover can cost locks, with {measured}" if steps else f"sufficient for {measured}"
+    advice = f"Set at least {' and '.join(steps)}; see docs/timeouts.md."
+    return judged("timeouts", text, advice, warns=bool(steps))
 
 
 def of_voters(count: int, down: int = 0, stalled: int = 0) -> Finding:

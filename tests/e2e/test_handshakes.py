@@ -268,8 +268,10 @@ async def test_good_files_are_taken_and_bad_ones_are_not(
             shutil.copy(own / file, own / "node-1")
         assert await presented() == first
         assert f"{why}; the previous certificates stay in use" in caplog.text
+        assert node.status()["certificate_reload_failed"] is True
     certificates.issue(own, "node", "1")
     assert await presented() != first
+    assert node.status()["certificate_reload_failed"] is False
 
 
 async def test_few_are_read_at_a_time_who_have_proved_nothing(

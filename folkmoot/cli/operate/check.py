@@ -71,7 +71,7 @@ def check(
       slowest_sync   ms of the slowest recent sync     2000
       round_trip     ms between leader and member
       elections      recent unplanned elections           3
-      sessions_lost  recently expired sessions            4
+      sessions_lost  recently lost sessions               4
       clients        % of the connection limit           80        95
       disk           MB free above the reserve          500
       certificate    days until expiry                   21         3

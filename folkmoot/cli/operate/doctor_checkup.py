@@ -131,6 +131,9 @@ class Checkup:
             text = "the rules are off: each certificate and token may do everything"
             yield judged("access", text, "`folkmoot access --help`.", warns=True)
         yield diagnosis.of_quorum(view)
+        if view.leader is not None and len(view.members) > 1:
+            report = self.reports[view.leader.node_id]
+            yield diagnosis.of_timeouts(view, report.get("shortest_session_timeout_s"))
         if versions := {at: one["version"] for at, one in self.reports.items()}:
             yield diagnosis.of_agreement("version", versions, "Finish the upgrade.")
         yield from diagnosis.of_machines(

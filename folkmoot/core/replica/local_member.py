@@ -12,6 +12,7 @@ import attrs
 
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.raft import Raft
+from folkmoot.core.replica.recent_history import RecentHistory
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.types import NodeId
 
@@ -30,3 +31,4 @@ class LocalMember:
     started_at: float
     trace: Callable[[Any], None] = lambda event: None
     """Receives each `TraceEvent` for the server's log."""
+    history: RecentHistory = attrs.field(factory=RecentHistory)

@@ -12,7 +12,7 @@ from typing import Annotated
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.serving.backlog import WorkMeter
-from folkmoot.core.state.journal import BY_CLIENTS, LossReport
+from folkmoot.core.state.journal import BY_CLIENTS, CLOSED, LossReport
 from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine import for_anybody, needs, operates
 from folkmoot.core.state.resource import Resource
@@ -108,6 +108,8 @@ class SessionRequests:
             return False
         report = LossReport(session, 0, what, duration_ms, text)
         self._outstanding.add_report(session, report.as_group())
+        if ended.why == CLOSED:
+            self._local.history.session_abandoned(now)
         return True
 
 

@@ -20,7 +20,7 @@ from folkmoot.core.replica.timings import Timings
 from folkmoot.core.state.machine import for_anybody, needs, operates
 
 COUNTED_MAX = 10_000
-"""Resources that a report counts by type."""
+"""A report examines at most this many resources, and this many sessions."""
 REPORT_WORK = 1000
 BROKEN_MAX = 20
 """Broken resources in a status."""
@@ -81,6 +81,7 @@ class StatusReport:
             "broken": len(multiplexer.directory.broken),
             "broken_resources": self._broken(),
             **{key: value for section in self._sections for key, value in section().items()},
+            **self._local.history.status(now),
             "loop": self._loop(),
         }
 
@@ -112,6 +113,7 @@ class StatusReport:
     def report(self, now: float) -> dict[str, object]:
         """All that a maintainer may want to know of this server, and nothing of what it stores."""
         self._meter.work += REPORT_WORK
+        sessions = self._local.multiplexer.sessions
         kinds = Counter(
             one.type_name
             for one in islice(self._local.multiplexer.directory.resources.values(), COUNTED_MAX)
@@ -121,6 +123,9 @@ class StatusReport:
             **self.history(now),
             **self.self_report(),
             "resource_types": dict(kinds),
+            "shortest_session_timeout_s": min(
+                (one.timeout_ms / 1000 for one in islice(sessions, COUNTED_MAX)), default=None
+            ),
             "rules_on": self._local.multiplexer.sessions.policy.is_on,
         }
 

@@ -75,6 +75,7 @@ class Maintenance:
         """Run the remaining tasks, and set the timer."""
         raft, timer = self._local.raft, self._timer
         self._storage.after(now, applicable)
+        self._local.history.turn(raft.state, self._router.counts.sessions_lost, now)
         timer.due_at = now if timer.was_requested else self._deadline(now)
         self.awaits_office = raft.role is Role.LEADER and not raft.is_leader_ready
         self.awaits_deadline = self._router.is_deadline_in_log

@@ -2,13 +2,12 @@
 
 Pure: no I/O, no clock, no randomness.
 
-Only a leader counts, so the sum over all members counts each event once.
+Each event is counted by one server: the leader, or the one that a client reports its loss to.
 """
 
 from __future__ import annotations
 
-from folkmoot.core.replica.local_member import LocalMember
-from folkmoot.core.replica.routing import Counts
+from folkmoot.core.raft.state import State
 from folkmoot.core.util.recent import RecentValues
 
 _TRANSFER_TIMEOUTS = 2
@@ -16,32 +15,32 @@ _TRANSFER_TIMEOUTS = 2
 
 
 class RecentHistory:
-    """Recent failovers and session expiries. Startup and leadership transfers are not counted."""
+    """Recent failovers and lost sessions. Startup and leadership transfers are not counted."""
 
-    def __init__(self, local: LocalMember, counts: Counts) -> None:
-        self._local = local
-        self._counts = counts
+    def __init__(self) -> None:
         self._elections, self._sessions_lost = RecentValues(sum), RecentValues(sum)
         self._led_term = 0
         """The last term whose leader this server has known."""
         self._lost_before = 0
 
-    def turn(self, now: float) -> None:
-        """Record what has happened since the last call."""
-        state = self._local.raft.state
+    def turn(self, state: State, sessions_lost: int, now: float) -> None:
+        """Record what has happened since the last call. `sessions_lost` is the running total."""
         if state.leader is not None and state.term != self._led_term:
             transfer_s = _TRANSFER_TIMEOUTS * state.config.election_timeout_s
             is_transfer = now - state.transferred_at <= transfer_s
             if state.leader == state.node_id and self._led_term and not is_transfer:
                 self._elections.add(1, now)
             self._led_term = state.term
-        if lost := self._counts.sessions_lost - self._lost_before:
+        if lost := sessions_lost - self._lost_before:
             self._lost_before += lost
             self._sessions_lost.add(lost, now)
 
-    def status(self) -> dict[str, object]:
+    def session_abandoned(self, now: float) -> None:
+        """Count a session that its client gave up in an outage, and closed before it expired."""
+        self._sessions_lost.add(1, now)
+
+    def status(self, now: float) -> dict[str, object]:
         """Return this part of the server's status."""
-        now = self._local.clock()
         return {
             "recent_elections": self._elections.result(now),
             "recent_sessions_lost": self._sessions_lost.result(now),

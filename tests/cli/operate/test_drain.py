@@ -1,0 +1,60 @@
+"""`folkmoot drain` against replicas in virtual time."""
+
+import anyio
+import pytest
+
+from folkmoot.cli.common import members
+from folkmoot.cli.common.options import Options
+from folkmoot.cli.operate import drain
+from folkmoot.core.errors import BadCommand
+from folkmoot.testing import simulate
+from tests.core.members import STEP_S
+from tests.core.replica.membership.test_changes import cluster
+from tests.core.replica.membership.test_progress import fill, followers, hang, view
+
+
+@pytest.mark.parametrize(
+    ("fault", "is_old", "advice"),
+    [
+        (None, False, "it may be stopped"),
+        (None, True, "it may be stopped"),
+        (hang, False, "DO NOT stop it"),
+        (fill, False, "DO NOT stop it"),
+    ],
+)
+@pytest.mark.parametrize("leads", [False, True])
+def test_only_members_that_store_a_new_entry_count(
+    fault, is_old, advice, leads, monkeypatch, capsys
+):
+    world = cluster()
+    world.run(1)
+    stalled, other = followers(world)
+    if fault:
+        fault(world, stalled)
+    assert view(world).health == "healthy", "nothing was written since the fault"
+
+    async def survey(*_):
+        return view(world)
+
+    async def ask_member(member, operation, *arguments, timeout_s):
+        replica = world[member.node_id].replica
+        if is_old and operation == "probe":
+            raise BadCommand("no such operation")
+        part = replica.report if operation == "status" else replica.member_requests
+        return getattr(part, operation)(world.now, *arguments)
+
+    async def run_servers():
+        while True:
+            world.step()
+            await anyio.sleep(STEP_S)
+
+    async def story(_):
+        async with anyio.create_task_group() as group:
+            group.start_soon(run_servers)
+            await drain._drain(Options(), world.leader_id if leads else other, undo=False)
+            group.cancel_scope.cancel()
+
+    monkeypatch.setattr(members, "survey", survey)
+    monkeypatch.setattr(members, "ask_member", ask_member)
+    simulate(story, seed=1)
+    assert advice in capsys.readouterr().out

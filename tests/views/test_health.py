@@ -1,0 +1,82 @@
+"""`check` and `doctor` judge the same measurements in the same way."""
+
+import pytest
+
+from folkmoot.cli.operate.check import with_limits
+from folkmoot.views import diagnosis
+from folkmoot.views.members import merge
+from folkmoot.views.problems import MEASURES, State, problems_of
+
+
+def view(syncs_ms=(1, 1, 1), round_trip_ms=1, storage=(), **said):
+    """Three members, led by the first. `storage` and `said` amend the status of each."""
+    members = [
+        {"node_id": n, "client_address": f"c:{n}", "peer_address": f"p:{n}", "voter": True}
+        | {"match_index": 1, "round_trip_ms": None if n == 1 else round_trip_ms}
+        for n in (1, 2, 3)
+    ]
+    common = {"term": 1, "commit_index": 1, "applied_index": 1, "members": members}
+    common |= {"connections": 1, "connections_max": 100, **said}
+    statuses = [
+        {**common, "node_id": n, "role": "leader" if n == 1 else "follower"}
+        | {"storage": {"sync_ms": sync_ms, **dict(storage)}}
+        for n, sync_ms in enumerate(syncs_ms, 1)
+    ]
+    return merge(members, [(f"c:{one['node_id']}", one) for one in statuses])
+
+
+@pytest.mark.parametrize(
+    ("facts", "state"),
+    [
+        ({}, State.OK),
+        ({"syncs_ms": (1, 30, 1)}, State.WARNING),
+        ({"syncs_ms": (300, 300, 300)}, State.CRITICAL),
+        ({"syncs_ms": (300, 300, 300), "election_timeout_s": 2}, State.WARNING),
+        ({"storage": {"slowest_sync_ms": 500}}, State.OK),
+        ({"storage": {"slowest_sync_ms": 5000}}, State.WARNING),
+        ({"storage": {"stalled_s": 4}}, State.CRITICAL),
+        ({"recent_elections": 1}, State.WARNING),
+        ({"recent_sessions_lost": 1}, State.OK),
+        ({"recent_sessions_lost": 2}, State.WARNING),
+        ({"certificate_reload_failed": True}, State.WARNING),
+    ],
+)
+def test_check_and_doctor_agree(facts, state):
+    found = view(**facts)
+    problems = problems_of(found, MEASURES)
+    findings = [one for _, one in diagnosis.of_health(found) if one.state]
+    assert max((one[0] for one in problems), default=State.OK) is state
+    assert sorted((one.state, one.advice) for one in findings) == sorted(
+        (state, advice) for state, _, advice in problems
+    )
+    assert diagnosis.of_quorum(found).state <= state
+
+
+def test_a_given_threshold_overrides_that_of_the_election_timeout():
+    measures = with_limits({State.WARNING: ("sync=none",), State.CRITICAL: ("sync=400",)})
+    assert not problems_of(view((300, 300, 300)), measures)
+
+
+@pytest.mark.parametrize(
+    ("syncs_ms", "is_advised"), [((300, 5, 2), True), ((300, 200, 2), False), ((5, 300, 2), False)]
+)
+def test_a_transfer_is_advised_only_if_it_would_help(syncs_ms, is_advised):
+    advice = " ".join(one.advice for _, one in diagnosis.of_health(view(syncs_ms)))
+    assert ("`folkmoot leader transfer 3`" in advice) is is_advised
+
+
+@pytest.mark.parametrize(
+    ("facts", "session_s", "settings"),
+    [
+        ({"round_trip_ms": 120}, None, []),
+        ({}, 1, []),
+        ({"round_trip_ms": 200}, 5, ["session_timeout_s = 7"]),
+        ({"syncs_ms": (1, 300, 1)}, 5, ["election_timeout_s = 1 ", "session_timeout_s = 8"]),
+        ({"syncs_ms": (1, 300, 1), "election_timeout_s": 1}, 8, []),
+    ],
+)
+def test_doctor_names_the_timeouts_until_they_are_set(facts, session_s, settings):
+    finding = diagnosis.of_timeouts(view(**facts), session_s)
+    assert finding.state == bool(settings)
+    assert finding.advice.count(" = ") == len(settings)
+    assert all(one in finding.advice for one in settings)
