@@ -93,7 +93,8 @@ class MemberView:
     @property
     def is_storing(self) -> bool:
         """Whether it responds and stores the leader's entries, so that a quorum can rely on it."""
-        return self.status is not None and not (self.is_stalled or self.is_cut_off)
+        is_blocked = self.is_stalled or self.is_cut_off or self.storage.get("full")
+        return self.status is not None and not is_blocked
 
     def _since_start(self, field: str) -> float:
         """Return a duration that the leader reports, without the time before a restart."""

@@ -52,6 +52,11 @@ def test_check_and_doctor_agree(facts, state):
     assert diagnosis.of_quorum(found).state <= state
 
 
+def test_a_full_member_does_not_count_even_if_it_has_every_entry():
+    found = view(storage={"low": True, "full": True})
+    assert not any(one.is_storing for one in found.members)
+
+
 def test_a_given_threshold_overrides_that_of_the_election_timeout():
     measures = with_limits({State.WARNING: ("sync=none",), State.CRITICAL: ("sync=400",)})
     assert not problems_of(view((300, 300, 300)), measures)
@@ -70,7 +75,7 @@ def test_a_transfer_is_advised_only_if_it_would_help(syncs_ms, is_advised):
     [
         ({"round_trip_ms": 120}, None, []),
         ({}, 1, []),
-        ({"round_trip_ms": 200}, 5, ["session_timeout_s = 7"]),
+        ({"round_trip_ms": 200, "election_timeout_s": 0.7}, 5, ["session_timeout_s = 7"]),
         ({"syncs_ms": (1, 300, 1)}, 5, ["election_timeout_s = 1 ", "session_timeout_s = 8"]),
         ({"syncs_ms": (1, 300, 1), "election_timeout_s": 1}, 8, []),
     ],
