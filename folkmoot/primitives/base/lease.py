@@ -28,7 +28,7 @@ from folkmoot.core.protocol.lease_scope import (
     NEEDS_UPGRADE,
     LeaseScope,
 )
-from folkmoot.core.session.claim_states import Input
+from folkmoot.core.session.claim_states import Input, State
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.leases.commands import LISTED_MAX
 from folkmoot.core.state.resource_directory import Directory
@@ -234,7 +234,8 @@ class _Keeper(LeaseClaim):
 
     def on_revoking(self) -> None:
         """Let the rest of the block run unguarded, as after `grant.release()`."""
-        self.apply(Input.RETURN_APPLIED)
+        if self.state is not State.RELEASING:  # the end of the block waits for the answer
+            self.apply(Input.RETURN_APPLIED)
 
     def on_new_session(self) -> None:
         """Do nothing: the lease's own renewal shows whether it lives."""
