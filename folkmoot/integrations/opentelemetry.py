@@ -11,6 +11,7 @@ Resource names appear only in spans, to keep metric cardinality low.
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -25,6 +26,7 @@ from folkmoot.core.version import __version__
 # Bucket boundaries. The first are those of the semantic conventions for database clients.
 _OPERATION_BUCKETS_S = (0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0, 10.0)
 _GRANT_BUCKETS_S = (*_OPERATION_BUCKETS_S, 30.0, 60.0, 300.0, 900.0, 3600.0)
+_METRICS = sys.modules.get("opentelemetry.metrics._internal")
 
 
 def _histogram(meter: metrics.Meter, name: str, buckets: tuple[float, ...]) -> metrics.Histogram:
@@ -45,6 +47,15 @@ class OpenTelemetry:
         self._held = _histogram(meter, "folkmoot.grant.hold.duration", _GRANT_BUCKETS_S)
         self._since: WeakKeyDictionary[Claim, float] = WeakKeyDictionary()
         """Since when something is waited for or, once it was granted, held."""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether a provider is set. Libraries import the SDK without setting one."""
+        # The public getters read the environment, which costs more than an operation's bookkeeping.
+        return (
+            getattr(trace, "_TRACER_PROVIDER", True) is not None
+            or getattr(_METRICS, "_METER_PROVIDER", True) is not None
+        )
 
     @contextmanager
     def operation(self, resource: NamedResource, name: str) -> Iterator[None]:
@@ -75,10 +86,13 @@ class OpenTelemetry:
 
     def claimed(self, claim: Claim) -> None:
         """Start timing the wait for a grant."""
-        self._since[claim] = time.perf_counter()
+        if self.is_active:
+            self._since[claim] = time.perf_counter()
 
     def granted(self, claim: Claim) -> None:
         """Record the wait time, and start timing the hold."""
+        if not self.is_active:
+            return
         now_s = time.perf_counter()
         waited_s = now_s - self._since.get(claim, now_s)
         self._since[claim] = now_s
@@ -86,7 +100,7 @@ class OpenTelemetry:
 
     def ended(self, claim: Claim) -> None:
         """Record the hold time of a released or lost grant."""
-        since_s = self._since.pop(claim, None)
+        since_s = self._since.pop(claim, None) if self._since else None
         if since_s is not None and claim.token:
             attributes: dict[str, str | bool] = {
                 "folkmoot.type": claim.resource.type_name,

@@ -29,6 +29,8 @@ class ObservedCall(Call[R]):
         """Return the answer (see `Call.wait`)."""
         telemetry = self.resource.client.telemetry
         assert telemetry is not None, f"{self.name!r} is observed, and nobody listens"
+        if not telemetry.is_active:
+            return await super().wait(timeout)
         with telemetry.operation(self.resource, self.name):
             return await super().wait(timeout)
 
@@ -43,5 +45,7 @@ class ObservedHandle(ResourceHandle):
         """Read (see `ResourceHandle.query`)."""
         telemetry = self.client.telemetry
         assert telemetry is not None, f"{self!r} is observed, and nobody listens"
+        if not telemetry.is_active:
+            return await super().query(operation, *args, **options)
         with telemetry.operation(self, name_of(operation, "query")):
             return await super().query(operation, *args, **options)

@@ -41,6 +41,10 @@ class Claim(Protocol):
 class Telemetry(Protocol):
     """Is told what happens. Called from the event loop, so it must not block or raise."""
 
+    @property
+    def is_active(self) -> bool:
+        """Whether anything is recorded at present. Safe from any thread."""
+
     def operation(self, resource: NamedResource, name: str) -> AbstractContextManager[None]:
         """An operation: entered when it is waited for, left with what it has raised."""
 
