@@ -151,6 +151,7 @@ nav:
           - internals/members.md
           - internals/sessions.md
           - internals/client.md
+          - internals/blocking.md
           - internals/shared.md
           - internals/storage.md
           - internals/wire.md

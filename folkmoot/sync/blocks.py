@@ -12,8 +12,8 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from contextvars import ContextVar, Token
+from functools import partial
 from inspect import CO_GENERATOR
 from types import FrameType
 from typing import Protocol
@@ -23,7 +23,21 @@ from folkmoot.core.client.unreported import THREAD_REQUEST
 from folkmoot.core.errors import FolkmootError
 
 _ENTERED: ContextVar[tuple[ref[Block], ...]] = ContextVar("folkmoot_blocks", default=())
-_PLUMBING = ("folkmoot.sync.", "contextlib")
+_OWN, _WRAPPER = "folkmoot.sync.", "contextlib"
+
+
+class _ModuleKinds(dict[object, str]):
+    """By module name: `_OWN`, `_WRAPPER`, or an empty string for the application."""
+
+    def __missing__(self, name: object) -> str:
+        if len(self) > _MODULES_MAX:
+            self.clear()
+        kind = self[name] = next(filter(str(name).startswith, (_OWN, _WRAPPER)), "")
+        return kind
+
+
+_MODULES_MAX = 1024
+_MODULE_KINDS = _ModuleKinds()
 
 
 class Cleanup(Protocol):
@@ -79,7 +93,8 @@ class Blocks:
 
     def enter(self, block: Block) -> None:
         """Open a block around the calling code."""
-        _ENTERED.set((*map(ref, _open(_ENTERED.get())), ref(block)))
+        entered = _ENTERED.get()
+        _ENTERED.set((*map(ref, _open(entered)), ref(block)) if entered else (ref(block),))
         block.is_open = True
         if block.generators:
             self._in_generators.add(ref(block, self._in_generators.discard))
@@ -87,7 +102,12 @@ class Blocks:
     def leave(self, block: Block) -> None:
         """Close a block, from any thread. Idempotent."""
         block.is_open, block.job, block.generators = False, None, []
-        self._in_generators.discard(ref(block))
+        if self._in_generators:
+            self._in_generators.discard(ref(block))
+
+    def may_enclose(self) -> bool:
+        """Return False if no block can enclose the calling code."""
+        return bool(_ENTERED.get() or self._in_generators)
 
     def enclosing(self, thread: object) -> list[Block]:
         """Return the blocks around the calling code."""
@@ -121,9 +141,11 @@ def update_request(thread: object, *, is_acquiring: bool = False) -> None:
     if is_acquiring:
         request = None
         if isinstance(found, _Request) and found.token is not None:
-            with suppress(ValueError, RuntimeError):  # inherited by a copy of its context
+            try:  # not `suppress`, which is slower
                 THREAD_REQUEST.reset(found.token)
                 request = found
+            except (ValueError, RuntimeError):  # inherited by a copy of its context
+                pass
         request = request or _Request(thread)
         THREAD_REQUEST.set(None)  # or the token would keep the previous request alive
         request.token = THREAD_REQUEST.set(request)
@@ -132,7 +154,7 @@ def update_request(thread: object, *, is_acquiring: bool = False) -> None:
 def statement_frame() -> FrameType | None:
     """Return the innermost frame outside `folkmoot.sync`."""
     frame = _here()
-    while frame is not None and _module(frame).startswith(_PLUMBING[0]):
+    while frame is not None and _MODULE_KINDS[frame.f_globals.get("__name__")] is _OWN:
         frame = frame.f_back
     return frame
 
@@ -141,12 +163,8 @@ def _open(blocks: tuple[ref[Block], ...]) -> list[Block]:
     return [block for one in blocks if (block := one()) is not None and block.is_open]
 
 
-def _here() -> FrameType | None:
-    return sys._getframe(2)  # noqa: SLF001 - documented, despite its name
-
-
-def _module(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__"))
+_here: Callable[[], FrameType | None] = partial(sys._getframe, 1)  # noqa: SLF001 - documented
+"""Returns the caller's caller."""
 
 
 def _current_job() -> FrameType | None:
@@ -164,9 +182,10 @@ def _entering_generators() -> list[FrameType]:
     """Return the generators whose `with` statements are entering a block, through wrappers."""
     found, frame = [], _here()
     while frame is not None:
-        if frame.f_code.co_flags & CO_GENERATOR:
+        code = frame.f_code
+        if code.co_flags & CO_GENERATOR:
             found.append(frame)
-        elif frame.f_code.co_name != "__enter__" and not _module(frame).startswith(_PLUMBING):
+        elif code.co_name != "__enter__" and not _MODULE_KINDS[frame.f_globals.get("__name__")]:
             break
         frame = frame.f_back
     return found

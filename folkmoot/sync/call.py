@@ -16,6 +16,7 @@ import anyio.lowlevel
 
 from folkmoot.core.client.blocks import ENCLOSING
 from folkmoot.core.errors import ClosedError, FolkmootError, UsageError
+from folkmoot.core.session.loan import DIRECT_CALL
 from folkmoot.sync.blocks import Block
 from folkmoot.sync.host import Caller
 from folkmoot.sync.loop_thread import LoopThread, ended_error
@@ -26,6 +27,8 @@ R = TypeVar("R")
 
 _INTERRUPTIBLE_S = 0.2 if sys.platform == "win32" else -1
 """Waiting for a lock lets Ctrl-C in at once, but on Windows only between two waits."""
+_CANCELLATION_TURNS = 5
+"""A cancelled call ends within this many turns of the event loop, unless it is shielded."""
 
 
 class Call(Generic[R]):
@@ -131,13 +134,17 @@ class Call(Generic[R]):
     async def _run(self) -> None:
         ON_BEHALF_OF.set(self._caller)
         _PRESENT.set(ref(self))
+        if DIRECT_CALL.get() is not None:  # it comes from a direct call, or has interrupted one
+            DIRECT_CALL.set(None)
         if self.blocks:
             ENCLOSING.set([block.subject for block in self.blocks])
             for block in self.blocks:
                 block.calls.add(self.interrupt)
             self._notice_loss()
-        self.error = self._interruption
         try:
+            if self._caller.abandoned not in (None, self):
+                await self._let_abandoned_call_end()
+            self.error = self._interruption
             if self.error is None:
                 with anyio.CancelScope() as self._scope:
                     if self._is_abandoned:  # it begins all the same: a release has to be sent
@@ -157,8 +164,17 @@ class Call(Generic[R]):
         # The task is to be freed here: in the thread, its finalizers would swallow a Ctrl-C.
         self._task, self._scope, self._is_over = None, None, True
         if self._is_abandoned:
+            if self._caller.abandoned is self:
+                self._caller.abandoned = None
             self._give_back()
         self._open()
+
+    async def _let_abandoned_call_end(self) -> None:
+        """Yield to the caller's interrupted call, whose open request would look like re-entry."""
+        for _ in range(_CANCELLATION_TURNS):
+            if self._caller.abandoned in (None, self):
+                return
+            await asyncio.sleep(0)
 
     def _open(self) -> None:
         """Let the thread go on. Where it was interrupted, it has left the gate open."""
@@ -175,6 +191,8 @@ class Call(Generic[R]):
     def abandon(self) -> None:
         """Nobody waits any more. What it has obtained by now is given back."""
         self._is_abandoned = True
+        if self._task is not None:
+            self._caller.abandoned = self
         if self._called_back is not None:
             self._called_back.set()
         if self._scope is not None:

@@ -23,7 +23,7 @@ from inspect import (
     isgeneratorfunction,
 )
 from types import AsyncGeneratorType, GeneratorType, TracebackType
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, ParamSpec, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, ParamSpec, Self, TypeVar
 from weakref import finalize
 
 from folkmoot.api.lock_names import Key, lock_chooser
@@ -38,9 +38,12 @@ from folkmoot.primitives.base.guarded_grant import WrongFunction, claim_of
 from folkmoot.primitives.base.lease_claim import retract
 from folkmoot.primitives.coordination import election
 from folkmoot.primitives.locking import locks
+from folkmoot.primitives.locking.lock import Lock
 from folkmoot.primitives.messaging import queue, schedule
 from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.sync.blocks import Block, statement_frame, update_request
+from folkmoot.sync.direct.calls import borrow
+from folkmoot.sync.direct.locks import DirectAcquire, DirectRelease
 from folkmoot.sync.holder import Holder
 from folkmoot.sync.lost import Lost
 from folkmoot.sync.proxy import ClusterBase, Proxy
@@ -57,6 +60,7 @@ from folkmoot.sync.thread import (
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster as AsyncCluster
+    from folkmoot.sync.direct.loan import Loan
 
 
 V = TypeVar("V")
@@ -71,12 +75,16 @@ class Grant:
     cancelled, so long-running code should use `check()` or `lost`.
     """
 
-    def __init__(self, cluster: ClusterBase, counterpart: _guarded_grant.Grant) -> None:
+    def __init__(
+        self, cluster: ClusterBase, counterpart: _guarded_grant.Grant, _caller: Caller | None = None
+    ) -> None:
         self._cluster = cluster
         self._async = counterpart
-        self._body = Holder(counterpart, present_call().caller)
-        self._process = this_process()
+        self._body = Holder(counterpart, _caller or present_call().caller)
+        self._process = self._body.process
         self._entered: Block | None = None
+        self._loan: Loan | None = None
+        """The loan during which it was acquired, if that was on the direct path."""
         self._forgotten: finalize[..., Any] | None = None
 
     @property
@@ -144,7 +152,8 @@ class Grant:
         """
         if self._process is not this_process():
             self.check()
-        self._cluster.clean_up(partial(self._release, this_caller()))
+        if not self._release_directly(self._raise_if_lost):
+            self._cluster.clean_up(partial(self._release, this_caller()))
 
     def __enter__(self) -> Self:
         undo = unless_left(self)
@@ -152,8 +161,10 @@ class Grant:
         if self._body.block is None:  # otherwise `enter` raises, and the open block continues
             undo.append(self._abandon)
         self._entered = self._body.enter()
-        self._body.claim.enter(this_caller())
-        if not self.held:  # revoked just before it had a body, it may have passed on already
+        self._body.claim.enter(self._body.thread)
+        if (
+            not self._body.claim.is_held
+        ):  # revoked just before it had a body, it may have passed on already
             self.__exit__(None, None, None)
             self.check()  # one of the two raises
         return self
@@ -168,7 +179,12 @@ class Grant:
         try:
             self._body.leave()
             if self._process is this_process():
-                self._cluster.clean_up(partial(self._body_ended, this_caller(), error))
+                body_ended = partial(self._body_ended, self._process.host.local.caller, error)
+                if self._release_directly(body_ended):
+                    claim = self._body.claim
+                    claim.owner = claim.on_lost = None
+                else:
+                    self._cluster.clean_up(body_ended)
             elif error is None:
                 self.check()  # a fork has run its parent's body
             if self._forgotten is not None:
@@ -176,6 +192,24 @@ class Grant:
         except BaseException:  # Ctrl-C, perhaps: nobody leaves it again
             self._abandon()
             raise
+
+    def _release_directly(self, then: Callable[[], Awaitable[None]]) -> bool:
+        """Release it on the direct path if possible. `then` runs if the loop has to finish that."""
+        if self._loan is None:
+            return False
+        session, claim = self._cluster._session, self._body.claim  # noqa: SLF001 - of this package
+        loan, self._loan = self._loan, None
+        if borrow(session.lane, session.process, is_cleanup=True) is not loan:
+            return False
+        release = DirectRelease(loan, claim)
+        if not release.run() and release.is_published:
+            self._cluster.clean_up(partial(release.finish, then))
+        return release.is_published
+
+    async def _raise_if_lost(self) -> None:
+        claim = self._body.claim
+        if claim.ending is not None:
+            raise NotHeld(str(claim.error(claim.ending)))
 
     async def _body_ended(self, caller: Caller, error: BaseException | None) -> None:
         await self._before_release(caller)
@@ -365,9 +399,11 @@ class Guarded(Generic[G]):
         kind: Callable[[ClusterBase, Any], G],
         make: Callable[[], _guarded_grant.Guarded[Any]],
         title: str,
+        _request: LockRequest | None = None,
     ) -> None:
         self._cluster = cluster
         self._kind = kind
+        self._request = _request
         self._make: Callable[[], _guarded_grant.Guarded[Any]] | None = make
         self._title = title
         self._grant: G | None = None
@@ -384,7 +420,7 @@ class Guarded(Generic[G]):
         make, self._make = self._make, None
         if make is None:
             raise UsageError(f"{self._title} was entered before: create a new one for each block")
-        self._grant = obtain(self._cluster, self._kind, lambda: make().obtain())
+        self._grant = obtain(self._cluster, self._kind, lambda: make().obtain(), self._request)
         return self._grant
 
     def __enter__(self) -> G:
@@ -417,17 +453,57 @@ class Guarded(Generic[G]):
             warnings.warn(text, RuntimeWarning, stacklevel=2)
 
 
+class LockRequest(NamedTuple):
+    """The arguments of a `Lock.acquire()` that may take the direct path."""
+
+    lock: Proxy[Any]
+    timeout: Duration | None = None
+    ttl: Duration | None = None
+    label: str = ""
+
+
 def obtain(
     cluster: ClusterBase,
     kind: Callable[[ClusterBase, Any], G],
     ask: Callable[[], Any],
+    request: LockRequest | None = None,
 ) -> G:
-    """Wait for a grant, and return it as a thread holds it."""
+    """Wait for a grant, and return it as a thread holds it. `request` describes what `ask` does.
+
+    Call this directly, and without `*` or `**`: otherwise a signal handler can raise as it returns.
+    """
+    if request is not None and type(request.lock._found) is Lock:  # noqa: SLF001 - its counterpart
+        loan = request.lock._borrow()  # noqa: SLF001
+        if loan is not None:
+            return _obtain_directly(loan, ask, request)  # type: ignore[return-value]
 
     async def ask_one() -> dict[str, Any]:
         return {"": await ask()}
 
     return obtain_all(cluster, kind, ask_one)[""]
+
+
+def _obtain_directly(loan: Loan, ask: Callable[[], Any], request: LockRequest) -> Grant:
+    lock, timeout, ttl, label = request
+    cluster, session = lock._cluster, lock._session  # noqa: SLF001 - of this package
+    caller = session.process.host.local.caller
+    update_request(caller, is_acquiring=True)
+    direct = DirectAcquire(loan, lock._found._resource, caller, timeout)  # noqa: SLF001
+    try:
+        counterpart = direct.send(_held.claim_options(ttl, label))
+        if counterpart is not None:
+            grant = Grant(cluster, counterpart, caller)
+            grant._loan = loan  # noqa: SLF001 - of this module
+            counterpart.guard(grant._body)  # noqa: SLF001
+            if direct.commit():
+                return grant
+        if direct.is_published:
+            return obtain(cluster, Grant, direct.finish)
+        session.back_off()
+        return obtain(cluster, Grant, ask)
+    except BaseException:
+        direct.abandon()
+        raise
 
 
 def obtain_all(
@@ -610,7 +686,8 @@ class Entered(Proxy[E]):
 
     def __enter__(self) -> Grant:
         undo, frame = unless_left(self), statement_frame()
-        grant = obtain(self._cluster, Grant, lambda: self._async.hold().obtain())
+        request = LockRequest(self)
+        grant = obtain(self._cluster, Grant, lambda: self._async.hold().obtain(), request)
         claim = grant._body.claim  # noqa: SLF001 - of this module
         try:
             undo.append(lambda: self._undo_enter(claim, grant))
@@ -628,8 +705,11 @@ class Entered(Proxy[E]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        blocks = this_process().blocks.enclosing(this_caller())
-        claim = self._statements.take(statement_frame(), [one.subject for one in blocks])
+        frame = statement_frame()
+        claim = self._statements.take_only(frame)
+        if claim is None:
+            blocks = this_process().blocks.enclosing(this_caller())
+            claim = self._statements.take(frame, [one.subject for one in blocks])
         if claim is None:
             raise UsageError(
                 f"{self!r} has {len(self._held)} open blocks, and this code entered none of them: "
@@ -672,9 +752,10 @@ def exclusive(
         @wraps(function)
         def call(*args: P.args, **options: P.kwargs) -> Any:
             lock = choose(args, options)
+            request = LockRequest(lock, 0 if skip else timeout)
             try:
                 # Not `lock.acquire`: a signal's handler may run in its wrapper, as that returns.
-                grant = obtain(lock.cluster, Grant, partial(ask, lock))
+                grant = obtain(lock.cluster, Grant, partial(ask, lock), request)
             except LockTimeout:
                 if skip:
                     return None

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from weakref import WeakSet, ref
+from operator import call
+from weakref import ref
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import UsageError
@@ -15,11 +16,12 @@ from folkmoot.sync.blocks import Block
 from folkmoot.sync.lost import Lost
 from folkmoot.sync.proxy import open_sessions
 from folkmoot.sync.shutdown import before_the_end
-from folkmoot.sync.thread import Caller, this_caller, this_process
+from folkmoot.sync.thread import Caller, this_process
 
 logger = loggers.general
 
-_HOLDERS: WeakSet[Holder] = WeakSet()
+_HOLDERS: set[ref[Holder]] = set()
+"""Any thread adds to it, so a `WeakSet` could not be iterated."""
 
 
 class Holder:
@@ -34,7 +36,7 @@ class Holder:
         self._grant = grant
         self._block: ref[Block] | None = None
         self._is_cleaning_up = False
-        _HOLDERS.add(self)
+        _HOLDERS.add(ref(self, _HOLDERS.discard))
 
     @property
     def block(self) -> Block | None:
@@ -46,7 +48,7 @@ class Holder:
         """Open the block around the calling code. The caller must keep the result alive."""
         if self.block is not None:
             raise UsageError(f"{self._grant!r} guards a body already")
-        self.thread = this_caller()
+        self.thread = self.process.host.local.caller
         block = Block(self.thread, self.claim, self._grant.error_of_loss)
         block.cleanup, self._block = self, ref(block)
         self.process.blocks.enter(block)
@@ -59,7 +61,7 @@ class Holder:
 
     def detach(self) -> None:
         """Declare that no thread works under the grant, so the program's exit need not wait."""
-        _HOLDERS.discard(self)
+        _HOLDERS.discard(ref(self))
 
     def cancel(self) -> None:
         """Report the loss, and interrupt the calls inside the block. In the event loop."""
@@ -126,7 +128,8 @@ class _Sessions:
 
 
 def _beside(me: Caller) -> list[Holder]:
-    here = [one for one in _HOLDERS if one.process is this_process()]
+    alive = filter(None, map(call, _HOLDERS.copy()))
+    here = [one for one in alive if one.process is this_process()]
     return [one for one in here if one.thread is not me and one.thread.is_alive]
 
 

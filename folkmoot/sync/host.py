@@ -28,10 +28,12 @@ class Gate(Protocol):
 class Caller:
     """A thread that calls into the event loop."""
 
-    __slots__ = ("__weakref__", "thread")
+    __slots__ = ("__weakref__", "abandoned", "thread")
 
     def __init__(self) -> None:
         self.thread = threading.current_thread()
+        self.abandoned: object = None
+        """Its latest call that was interrupted and has not ended. For the event loop only."""
 
     @property
     def is_alive(self) -> bool:

@@ -18,6 +18,7 @@ from queue import Empty
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ClosedError, FolkmootError
 from folkmoot.core.runtime import native, real_time
+from folkmoot.sync.direct.lender import Lender
 from folkmoot.sync.host import Host
 from folkmoot.sync.log_thread import forward_logs
 
@@ -64,7 +65,9 @@ class LoopThread:
         """Whether the sessions are being closed at exit."""
         self.lock_type = threading.Lock
         """Differs from `threading.Lock` if the process was monkey-patched after the start."""
-        self._posted: deque[Callable[[], object]] = deque()
+        self.posted: deque[Callable[[], object]] = deque()
+        """What the loop has yet to call."""
+        self.lender: Lender | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._wake: Callable[[], object]
         self._ident: int | None = None
@@ -91,14 +94,15 @@ class LoopThread:
         """Call `function()` in the event loop, soon. Raises ClosedError once that has ended."""
         if self._is_stopped or sys.is_finalizing():  # then Python has frozen all daemon threads
             raise ended_error()
-        self._posted.append(function)
+        self.posted.append(function)
         self._wake()
 
-    def start_cleanup(self, function: Callable[[], Awaitable[object]]) -> None:
+    def start_cleanup(self, function: Callable[[], Awaitable[object]]) -> asyncio.Task[None]:
         """Await `function()` in a new task and ignore its `FolkmootError`. In the event loop."""
         task = self.loop.create_task(_quietly(function))
         self._tasks.add(task)  # asyncio keeps only a weak reference
         task.add_done_callback(self._tasks.discard)
+        return task
 
     def pause(self) -> None:
         """Have it stand still, between two of its steps, until `resume`; for STILL_S at most."""
@@ -131,7 +135,8 @@ class LoopThread:
         with suppress(ImportError, AttributeError):
             import_module("sniffio").thread_local.name = "asyncio"
         try:
-            self.loop = _Loop(self.host.new_selector())
+            selector = self.host.new_selector()
+            self.loop, self.lender = _Loop(selector), Lender.of(selector)
             with asyncio.Runner(loop_factory=lambda: self.loop) as runner:
                 runner.run(self._serve())
         except Exception as error:
@@ -167,5 +172,5 @@ class LoopThread:
         await self._stopping.wait()
 
     def _take_posted(self) -> None:
-        while self._posted:
-            self._posted.popleft()()
+        while self.posted:
+            self.posted.popleft()()

@@ -21,7 +21,7 @@ from folkmoot.core.runtime import real_time
 from folkmoot.core.types import DURATION_MAX_S, Duration
 from folkmoot.primitives.locking.lock import Lock
 from folkmoot.sync.custom import blocking_proxy
-from folkmoot.sync.grant import Grant, obtain
+from folkmoot.sync.grant import Grant, LockRequest, obtain
 from folkmoot.sync.process import Process
 from folkmoot.sync.proxy import ClusterBase, Proxy, Session
 from folkmoot.sync.statement import unless_left, watched
@@ -223,13 +223,15 @@ class Mutex:
     def _obtain(self, deadline: float | None) -> Grant | None:
         lock = self._lock
 
+        def left_s() -> float | None:
+            return None if deadline is None else max(deadline - real_time.monotonic(), 0)
+
         def request() -> Any:
-            left_s = None if deadline is None else max(deadline - real_time.monotonic(), 0)
-            return lock._async.acquire(timeout=left_s)  # noqa: SLF001
+            return lock._async.acquire(timeout=left_s())  # noqa: SLF001
 
         while True:
             try:
-                return obtain(lock._cluster, Grant, request)  # noqa: SLF001
+                return obtain(lock.cluster, Grant, request, LockRequest(lock, left_s()))
             except LockTimeout:
                 return None
             except SessionExpired:

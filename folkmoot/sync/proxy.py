@@ -21,13 +21,17 @@ from folkmoot.api.surroundings import SURROUNDINGS
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ClosedError, OperationTimeout, UsageError
+from folkmoot.core.session.loan import NeedsLoop
 from folkmoot.core.types import ConnectionState, Duration, seconds
 from folkmoot.primitives.base.proxy_recipe import recipe_of
 from folkmoot.sync import thread
+from folkmoot.sync.direct.calls import DirectCall, borrow, is_plain
+from folkmoot.sync.direct.lender import Lane
 from folkmoot.sync.statement import unless_left, watched
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster as AsyncCluster
+    from folkmoot.sync.direct.loan import Loan
 
 A = TypeVar("A")
 R = TypeVar("R")
@@ -50,6 +54,8 @@ class Session:
         self.is_closed = False
         """It never starts, if it has not."""
         self._start: asyncio.Task[AsyncCluster] | None = None
+        self.lane: Lane | None = None
+        """Its access to the direct path, once it has started."""
 
     @property
     def is_started(self) -> bool:
@@ -77,6 +83,11 @@ class Session:
     def note_session_state(self) -> None:
         """Note a write that lasts as long as the session. Only a shared session needs to."""
 
+    def back_off(self) -> None:
+        """Note a call that could not use the loan that it found."""
+        if self.lane is not None:
+            self.lane.back_off()
+
     def monopolize(self) -> None:
         """Stop sharing the session with other clusters."""
 
@@ -100,6 +111,9 @@ class Session:
             self.has_failed = True  # the next call begins another one
             _OPEN.discard(self)
             raise
+        loop_thread = self.process.thread
+        if self.lane is None and loop_thread is not None and loop_thread.lender is not None:
+            self.lane = Lane(loop_thread.lender, self.cluster.client)
         self._is_started = True
 
     async def close(self) -> None:
@@ -311,7 +325,25 @@ class Proxy(Generic[A]):
     def _bind(self, session: Session) -> None:
         self._found = self._cluster.make(lambda: self._make(session.cluster))
         session.note_proxy(self._found)
+        self._is_plain = is_plain(self._found)
         self._session = session
+
+    def _borrow(self) -> Loan | None:
+        """Return the loan of its session, if the calling code may use one now."""
+        session = self._session
+        return borrow(session.lane, session.process) if self._is_plain else None
+
+    def _run_method(self, method: Callable[[A], Awaitable[R]], *, is_simple: bool = True) -> R:
+        """Await a method of the counterpart, on the direct path if it is a single operation."""
+        if is_simple and (loan := self._borrow()) is not None:
+            found: Any = self._found
+            try:
+                result: R = DirectCall(loan, found._resource).run(method, found)  # noqa: SLF001
+            except NeedsLoop:
+                self._session.back_off()
+            else:
+                return result
+        return self._run(lambda: method(self._async))
 
     @property
     def _async(self) -> A:

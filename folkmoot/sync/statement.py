@@ -11,11 +11,12 @@ Not for an ExitStack, which looks at the class, nor for those who call `__enter_
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar, cast
-from weakref import finalize, ref
+from weakref import ref
 
 from folkmoot.core.errors import GrantLost
 
@@ -29,6 +30,8 @@ class _Latest(threading.local):
 
 
 _LATEST = _Latest()
+_WATCHED: dict[ref[partial[None]], tuple[Undo, int]] = {}
+"""The open statements, each with its process. It does for them what `weakref.finalize` would."""
 
 
 class _Exit:
@@ -58,9 +61,9 @@ def unless_left(instance: object) -> Undo:
     found = None if latest is None else latest()
     undo: Undo = []
     if found is not None and found.args[1] is instance:
-        watcher = finalize(found, _undo, undo, os.getpid())
-        watcher.atexit = False
+        watcher = ref(found, _undo)
         found.args[2].append(watcher)
+        _WATCHED[watcher] = undo, os.getpid()
     return undo
 
 
@@ -76,11 +79,12 @@ def _leave(
 
 
 def _detach(watchers: list[Any]) -> None:
-    for watcher in watchers:
-        watcher.detach()
+    while watchers:  # freed, so that no callback runs in which a signal's exception would be lost
+        _WATCHED.pop(watchers.pop(), None)
 
 
-def _undo(undo: Undo, process: int) -> None:
-    if process == os.getpid():  # a fork holds nothing of its parent's
+def _undo(watcher: ref[partial[None]]) -> None:
+    undo, process = _WATCHED.pop(watcher, ([], 0))
+    if process == os.getpid() and not sys.is_finalizing():  # a fork holds nothing of its parent's
         for function in undo:
             function()

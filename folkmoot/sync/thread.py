@@ -34,12 +34,14 @@ __all__ = [
     "Caller",
     "end_daemon",
     "is_in_loop",
+    "is_in_trio",
     "is_left_behind",
     "present_call",
     "run",
     "run_later",
     "this_caller",
     "this_process",
+    "wake_loop",
     "warn_of_blocking",
 ]
 
@@ -117,6 +119,14 @@ def run_later(function: Callable[[], Awaitable[object]]) -> None:
             thread.post(partial(thread.start_cleanup, function))
 
 
+def wake_loop() -> None:
+    """Wake the event loop, if that runs, so that it ends its loans."""
+    thread = this_process().thread
+    if thread is not None:
+        with suppress(ClosedError):
+            thread.post(int)
+
+
 def is_left_behind(caller: Caller) -> bool:
     """Whether the program ends around this thread. It need not be a daemon: a signal ends Python's
     wait for the others.
@@ -127,7 +137,7 @@ def is_left_behind(caller: Caller) -> bool:
 
 def warn_of_blocking() -> None:
     """Say so where an event loop of the application runs in this thread: it stands still."""
-    in_trio = "trio" in sys.modules and _is_in_trio()
+    in_trio = "trio" in sys.modules and is_in_trio()
     # A notebook's cells run in an event loop, one at a time.
     if (in_trio or _get_running_loop() is not None) and "ipykernel" not in sys.modules:
         warn(
@@ -137,7 +147,8 @@ def warn_of_blocking() -> None:
         )
 
 
-def _is_in_trio() -> bool:
+def is_in_trio() -> bool:
+    """Whether a trio task runs in this thread. trio must be in `sys.modules`."""
     try:
         return bool(sys.modules["trio"].lowlevel.in_trio_task())
     except AttributeError:  # another thread is still loading it

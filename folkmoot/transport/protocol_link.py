@@ -92,6 +92,22 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
         why = f"connection lost: {cause_of(exc)}" if exc else "closed by the other side"
         self._ended(why)
 
+    def idle_descriptor(self) -> int | None:
+        """Return the socket, if another thread can continue the stream while the loop sleeps."""
+        transport = self._transport
+        if transport is None or self.closed or not transport.is_reading():
+            return None
+        if self.unsent_bytes or self.unfinished_bytes:
+            return None
+        return int(transport.get_extra_info("socket").fileno())
+
+    def take_back(self, unsent: bytes, received: bytes) -> None:
+        """Continue the stream where the user of `idle_descriptor` has stopped."""
+        if unsent:
+            self.send(unsent)
+        if received:
+            self._deliver(received)
+
     def _written_unsent_bytes(self) -> int:
         return 0 if self._transport is None else self._transport.get_write_buffer_size()
 

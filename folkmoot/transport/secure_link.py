@@ -40,6 +40,9 @@ class SecureLink(ProtocolLink):
         """Begin, with what came behind the handshake."""
         self._loop.call_soon(self._begin)
 
+    def idle_descriptor(self) -> None:
+        """Return None, because only the event loop may use the TLS state."""
+
     def _begin(self) -> None:
         self.buffer_updated(0)
         if not self.is_paused:

@@ -9,7 +9,11 @@ import math
 import sys
 import time
 from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple
 
+from tests.programs import blocking
 from tests.programs.plan import MISHAPS, Plan
 from tests.programs.run import run
 from tests.programs.steps import USES
@@ -20,6 +24,15 @@ LONG_RUN = 300
 SOMETIMES = (*MISHAPS, *(f"succeeded: {name}" for name in USES), "resyncs", "taken over")
 
 
+class Suite(NamedTuple):
+    run: Callable[[int], Counter[str]]
+    faults: Sequence[str]
+    wanted: Sequence[str]
+    """What must have happened in a long run."""
+    variables: str
+    """For `make programs`, to repeat a seed."""
+
+
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.programs", description=__doc__)
     add = parser.add_argument
@@ -28,39 +41,49 @@ def main(argv: list[str] | None = None) -> int:
     add("--seconds", type=float, help="begin no seed after so long")
     add("--first", type=int, default=0, help="begin with this seed (default: 0)")
     add("--step", choices=USES, default="", metavar="NAME", help="only this kind of step")
+    add("--blocking", action="store_true", help="test folkmoot.sync, in real time")
     arguments = parser.parse_args(argv)
     logging.root.addHandler(logging.NullHandler())  # sessions are lost on purpose
+    count = arguments.seeds or (None if arguments.seconds else 100)
+    seconds = arguments.seconds or math.inf
+    if arguments.blocking:
+        first, count = (arguments.first, count) if arguments.seed is None else (arguments.seed, 1)
+        wanted = (*blocking.FAULTS, *(f"succeeded: {name}" for name in blocking.STEPS))
+        with blocking.serving() as rival:
+            suite = Suite(partial(blocking.run, rival), blocking.FAULTS, wanted, "BLOCKING=1")
+            return _run_many(first, count, seconds, suite)
     if arguments.seed is not None:
         print("\n".join(_run(arguments.seed, arguments.step).simulation.story))
         return 0
-    count = arguments.seeds or (None if arguments.seconds else 100)
-    return _run_many(arguments.first, count, arguments.seconds or math.inf, arguments.step)
+    step = arguments.step
+    wanted = (f"succeeded: {step}",) if step else SOMETIMES
+    suite = Suite(lambda seed: _run(seed, step).counts, MISHAPS, wanted, step and f"STEP={step}")
+    return _run_many(arguments.first, count, seconds, suite)
 
 
 def _run(seed: int, step: str) -> World:
     return run(seed, Plan.draw(seed, [step] if step else USES))
 
 
-def _run_many(first: int, count: int | None, seconds: float, step: str) -> int:
+def _run_many(first: int, count: int | None, seconds: float, suite: Suite) -> int:
     counts, ends_at = Counter[str](), time.monotonic() + seconds
     for seed in itertools.islice(itertools.count(first), count):
         if time.monotonic() > ends_at:
             break
         counts["seeds"] += 1
         try:
-            counts.update(_run(seed, step).counts)
+            counts.update(suite.run(seed))
         except Exception as error:  # noqa: BLE001 - told, and the other seeds go on
             counts["failed"] += 1
-            replay = f"make programs SEED={seed}" + (f" STEP={step}" if step else "")
+            replay = f"make programs SEED={seed} {suite.variables}".rstrip()
             print(f"{replay}: {error!r:.400}", file=sys.stderr, flush=True)
-    wanted = [f"succeeded: {step}"] if step else SOMETIMES
-    never = [name for name in wanted if not counts[name]]
+    never = [name for name in suite.wanted if not counts[name]]
     rows = {
         "seeds": f"{counts['seeds']:,}, from {first} (next: `FIRST={first + counts['seeds']}`)",
         "failed": counts["failed"],
         "steps": f"{counts['steps']:,}",
         "guarded bodies": f"{counts['bodies']:,}",
-        "faults": f"{sum(counts[name] for name in MISHAPS):,}",
+        "faults": f"{sum(counts[name] for name in suite.faults):,}",
         "never happened": ", ".join(never) or "nothing",
         "CPU time a seed": f"{time.process_time() / max(counts['seeds'], 1):.2f} s",
     }

@@ -4,6 +4,7 @@ Each public method gets the signature and the docstring of its counterpart, and 
 in the event loop's thread. What a method returns decides how:
 
     async, plain data          self._run(lambda: self._async.get(key))
+    the same, and in DIRECT    self._run_method(lambda proxy: proxy.get(key))
     async, a grant             obtain(self._cluster, Grant, lambda: self._async.acquire())
     a resource's proxy         Map(self, lambda cluster: cluster.map(name))
     a watch or the like        Watch(self._cluster, lambda: self._async.watch())
@@ -44,6 +45,7 @@ HELPERS = (
     "Term",
     "Locks",
     "obtain_any",
+    "LockRequest",
 )
 GRANTS = {"Grant", "Term", "Task", "Firing"}
 READERS = {"Watch", "Messages", "Consumer", "StateChanges"}
@@ -95,6 +97,19 @@ BY_HAND = {
     "Election.campaign": """
         return Campaign(self, value, priority, lease, (on_elected, on_lost))
     """,
+    "Lock.acquire": """
+        how: Any = {"timeout": timeout, "ttl": ttl, "label": label, "keep_place": keep_place}
+        ask = lambda: self._async.acquire(**how, lease=async_lease(lease))  # noqa: E731
+        is_simple = lease is None and not keep_place
+        request = LockRequest(self, timeout, ttl, label) if is_simple else None
+        return obtain(self._cluster, Grant, ask, request)
+    """,
+    "Lock.hold": """
+        how: Any = {"timeout": timeout, "ttl": ttl, "label": label}
+        make = lambda: self._async.hold(**how, lease=async_lease(lease))  # noqa: E731
+        request = LockRequest(self, timeout, ttl, label) if lease is None else None
+        return Guarded(self._cluster, Grant, make, f"{self!r}.hold()", request)
+    """,
     "Held.release": """
         self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
     """,
@@ -138,6 +153,22 @@ BY_HAND = {
         return ResourceHandle(self, lambda cluster: cluster.resource(machine, name, config))
     """,
 }
+DIRECT = {
+    **dict.fromkeys(["Map.set", "Map.create", "Value.set", "Set.add"], "lease is None"),
+    **dict.fromkeys(["Map.delete", "Map.touch", "Map.replace"], "if_value is _UNSET"),
+    "Value.delete": "if_value is _UNSET",
+    **dict.fromkeys(
+        [
+            *(f"Map.{name}" for name in ("get", "entry", "contains", "size", "pop", "get_and_set")),
+            *(f"Value.{name}" for name in ("get", "entry", "create", "get_and_set")),
+            *(f"Counter.{name}" for name in ("get", "add", "get_and_add", "set")),
+            *("Counter.compare_and_set", "CounterMap.add", "Queue.put", "Topic.publish"),
+            *("Set.discard", "Set.contains", "Set.size"),
+        ],
+        "",
+    ),
+}
+"""The methods that may take the direct path (`folkmoot/sync/direct/calls.py`), and when."""
 AS_DICT = '''
     def as_dict(self) -> MapDict[V]:
         """Return a `MutableMapping` that reads and writes this map."""
@@ -363,6 +394,10 @@ class Writer:
             self.imports["obtain"] = "folkmoot.sync.grant"
             return f"return obtain({me}, {kind}, lambda: {there})"
         assert isinstance(node, ast.AsyncFunctionDef), f"no rule for {owner}.{node.name}"
+        if (condition := DIRECT.get(f"{owner}.{node.name}")) is not None:
+            condition = condition and f", is_simple={condition}"
+            proxy = 'cast("_counter_map.CounterMap", proxy)' if owner == "CounterMap" else "proxy"
+            return f"return self._run_method(lambda proxy: {proxy}.{called}{condition})"
         return f"{'return ' if returned != 'None' else ''}{run}(lambda: {there})"
 
     def need(self, name: str, module: Module) -> None:

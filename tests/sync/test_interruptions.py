@@ -307,3 +307,25 @@ def test_nothing_stays_held_wherever_a_signal_strikes(cluster: Cluster, form: st
     assert moment > 20
     assert not lock._held
     assert not client.guarding
+
+
+def test_a_lock_can_be_requested_again_right_after_ctrl_c(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The interrupted request may still be open when the next one reaches the event loop."""
+    lock, loop, wait = cluster.lock("l"), thread.this_process().start(), thread.Call.wait
+
+    def interrupted(_: object) -> None:
+        monkeypatch.setattr(thread.Call, "wait", go_on)
+        raise KeyboardInterrupt
+
+    def go_on(call: thread.Call[Any]) -> Any:
+        loop.resume()
+        return wait(call)
+
+    loop.pause()
+    monkeypatch.setattr(thread.Call, "wait", interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        lock.acquire()
+    with lock as grant:
+        assert grant.held

@@ -67,6 +67,16 @@ class Statements(Generic[T]):
         """Remove a statement if it is present."""
         self._sites.pop(value, None)
 
+    def take_only(self, frame: FrameType | None) -> T | None:
+        """Do what `take` does if only one statement is open and `frame` has entered it."""
+        sites = self._sites.copy()
+        if len(sites) == 1:
+            value, site = sites.popitem()
+            if site is frame:
+                self._sites.pop(value, None)
+                return value
+        return None
+
     def take(self, frame: FrameType | None, enclosing: Sequence[T]) -> T | None:
         """Remove and return what the code in `frame` is leaving, or None if that is ambiguous."""
         site, sites = _site(frame), self._sites

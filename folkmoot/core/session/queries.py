@@ -100,6 +100,16 @@ class Reads:
             query.after = commands_issued
         self.queued[query.number] = query
 
+    @property
+    def last_request_id(self) -> int:
+        """The ID of the latest READ frame."""
+        return self._request_id
+
+    def skip(self, count: int) -> None:
+        """Count reads that were sent and answered during a loan, each in its own frame."""
+        self.issued += count
+        self._request_id += count
+
     def withdraw(self, query: Query) -> None:
         """Forget a read if it was not sent. The answer to a sent one is dropped."""
         self.queued.pop(query.number, None)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, TypeVarTuple
 from folkmoot.core.client.resource import Operation, Owner
 from folkmoot.core.diagnostics.usage_hints import unknown_option
 from folkmoot.core.errors import UsageError
+from folkmoot.core.session.loan import DIRECT_CALL
 from folkmoot.core.types import Consistency, Duration, seconds
 from folkmoot.primitives.base.options import Fence, ReadOptions, WriteOptions
 from folkmoot.primitives.base.proxy_recipe import recipe_of
@@ -89,11 +90,18 @@ class Proxy:
         if unknown:
             raise _unknown(self, unknown, WriteOptions.__annotations__)
         timeout_s = None if timeout is None else seconds(timeout)  # or it raises, with nothing sent
+        if (direct := DIRECT_CALL.get()) is not None and direct.resource is self._resource:
+            return direct.write(operation, args, fence, timeout_s)  # type: ignore[no-any-return]
         if self._client.unreported and fence is None:
             self._client.unreported.check_write()
         if self._client.transactions:
             self._client.transactions.note_write(self._resource.target, operation)
         return self._resource.send(operation, *args, fence=fence, lease=lease).wait(timeout_s)
+
+    def _note_revision(self, revision: int) -> None:
+        # Unlike `max`, this calls nothing, so a direct call in another thread cannot interleave.
+        if revision > self._revision:
+            self._revision = revision
 
     def _read(
         self,
@@ -107,6 +115,8 @@ class Proxy:
         """Make a read; it is sent when what this returns is awaited."""
         if unknown:
             raise _unknown(self, unknown, ReadOptions.__annotations__)
+        if (direct := DIRECT_CALL.get()) is not None and direct.resource is self._resource:
+            return direct.read(operation, args, consistency, at_least, timeout)  # type: ignore[no-any-return]
         return self._resource.query(
             operation, *args, consistency=consistency, at_least=at_least, timeout=timeout
         )

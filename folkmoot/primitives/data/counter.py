@@ -133,7 +133,7 @@ class Counter(Waiting, Watchable):
             OutOfBounds: The new value would be outside the counter's bounds.
         """
         value, revision = await self._write(CounterMachine.add, integer(n, "n"), **options)
-        self._revision = max(self._revision, revision)
+        self._note_revision(revision)
         return value
 
     async def get_and_add(self, n: int = 1, **options: Unpack[WriteOptions]) -> int:
@@ -165,7 +165,7 @@ class Counter(Waiting, Watchable):
             OutOfBounds: The new value would be outside the counter's bounds.
         """
         revision = await self._write(CounterMachine.set, integer(value, "value"), **options)
-        self._revision = max(self._revision, revision)
+        self._note_revision(revision)
         return revision
 
     async def compare_and_set(
@@ -186,7 +186,7 @@ class Counter(Waiting, Watchable):
         """
         args = integer(expected, "expected"), integer(value, "value")
         revision = await self._write(CounterMachine.compare_and_set, *args, **options)
-        self._revision = max(self._revision, revision or 0)
+        self._note_revision(revision or 0)
         return revision is not None
 
     async def wait_for(

@@ -62,5 +62,5 @@ class CounterMap(Map[int]):
         else:
             call = self._write(CounterMapMachine.add, *args, **options)
         value, revision = await call
-        self._revision = max(self._revision, revision)
+        self._note_revision(revision)
         return value

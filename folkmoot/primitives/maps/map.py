@@ -249,7 +249,7 @@ class Map(Proxy, Watchable, Generic[V]):
         except BadCommand as error:
             explain_expires_at(error)
             raise
-        self._revision = max(self._revision, revision)
+        self._note_revision(revision)
         return None if before is None else self._values.decode(key, before)
 
     async def create(
@@ -382,7 +382,7 @@ class Map(Proxy, Watchable, Generic[V]):
             DecodeError: The stored value cannot be decoded. The key is still removed.
         """
         revision, data = await self._write(MapMachine.pop, self._key(key), **options)
-        self._revision = max(self._revision, revision)
+        self._note_revision(revision)
         return default if data is None else self._values.decode(key, data)
 
     async def delete(
@@ -436,7 +436,7 @@ class Map(Proxy, Watchable, Generic[V]):
             raise UsageError(f"delete_many({keys!r}): give a list of keys, or use delete()")
         wanted = [*map(self._key, keys)]
         revision, count = await self._write(MapMachine.folkmoot_delete_many, wanted, **options)
-        self._revision = max(self._revision, revision)
+        self._note_revision(revision)
         return count
 
     async def delete_prefix(self, prefix: str, **options: Unpack[WriteOptions]) -> int:
@@ -465,7 +465,7 @@ class Map(Proxy, Watchable, Generic[V]):
                 if total:
                     raise partly_done(error, f"{total} keys were deleted") from error
                 raise
-            self._revision = max(self._revision, revision)
+            self._note_revision(revision)
             total += count
             if count < CLEAR_KEYS_MAX:
                 return total
@@ -992,7 +992,7 @@ class Map(Proxy, Watchable, Generic[V]):
         except BadCommand as error:
             explain_expires_at(error)
             raise
-        self._revision = max(self._revision, revision or 0)
+        self._note_revision(revision or 0)
         return revision
 
     async def _change(
@@ -1003,7 +1003,7 @@ class Map(Proxy, Watchable, Generic[V]):
         except BadCommand as error:
             explain_expires_at(error)
             raise
-        self._revision = max(self._revision, revision)
+        self._note_revision(revision)
         return revision
 
     async def _if_equal(

@@ -195,7 +195,7 @@ class Topic(Proxy, Generic[V]):
         """
         data = self._values.encode("", message)
         revision = await self._write(TopicMachine.publish, data, **options)
-        self._revision = max(self._revision, revision)
+        self._note_revision(revision)
         return revision
 
     def subscribe(

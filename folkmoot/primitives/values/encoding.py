@@ -33,6 +33,7 @@ import attrs
 from folkmoot.core.errors import FolkmootError, TooLarge, UsageError
 from folkmoot.core.protocol.codec_record import BUILT_IN_CODECS, CUSTOM_CODEC, DEFAULT_CODEC
 from folkmoot.core.session.codec_state import CodecState, Encoding
+from folkmoot.core.session.loan import DIRECT_CALL, NeedsLoop
 from folkmoot.core.session.resources import Target
 from folkmoot.primitives.values import mixed_codecs
 from folkmoot.primitives.values.mixed_codecs import Functions
@@ -91,6 +92,7 @@ SMALL_BYTES = 64
 """A value of so many bytes is never too large; were it, the servers would say so."""
 _OF_ONE_FORM = (type(None), bool, int, str, bytes)
 """Types whose equal values are always equal bytes."""
+_PLAIN_TYPES = (None, bool, int, float, str, bytes)
 _UNSUPPORTED = re.compile(r"this \w+ cannot be encoded: (.*?)(?:; only None, .*)?")
 """The MessagePack encoder's message, which repeats what ours says around the cause."""
 
@@ -167,6 +169,11 @@ class Values(Generic[V]):
     def name(self) -> str:
         """The codec and type in use, for messages."""
         return self._codecs[self._state.followed].name
+
+    @property
+    def _is_plain(self) -> bool:
+        """Whether encoding and decoding run no code of the application or its libraries."""
+        return self._codecs.is_plain
 
     def encode(self, key: str, value: V) -> bytes:
         """Return the encoded value.
@@ -310,6 +317,8 @@ class Values(Generic[V]):
     def _announce(self, codec: str, data: bytes) -> None:
         """Tell the next command how its values were encoded."""
         state, codecs = self._state, self._codecs
+        if (direct := DIRECT_CALL.get()) is not None and direct.resource.target.codec is state:
+            raise NeedsLoop  # only the event loop may set `pending`
         if codecs.follows:
             state.pending = Encoding(codec, partial(self._convert_args, codec, data))
         elif codecs.can_mix and (
@@ -394,6 +403,8 @@ class _Codecs(dict[str, Functions]):
         self.follows = follows
         self.can_mix = follows or explicit == DEFAULT_CODEC
         """Whether the proxy reads both JSON and MessagePack if the record is JSON."""
+        is_built_in = follows or (type(explicit) is str)
+        self.is_plain = is_built_in and any(kind is one for one in _PLAIN_TYPES)
         self.record = ""
         """What an explicit codec records. Raw access is to values of any codec, so it has none."""
         if isinstance(explicit, PreEncoded):

@@ -1,0 +1,156 @@
+"""Lends idle sessions to callers for as long as the event loop sleeps."""
+
+# ruff: noqa: SLF001 - this is the part of the session driver that only `folkmoot.sync` needs
+
+from __future__ import annotations
+
+import os
+import select
+import selectors
+import sys
+from importlib.util import find_spec
+from types import BuiltinFunctionType
+from typing import TYPE_CHECKING, Any
+
+from folkmoot.core.session.loan import is_idle
+from folkmoot.transport.codec import pack_checked
+from folkmoot.transport.protocol_link import ProtocolLink
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.driver import SessionDriver
+    from folkmoot.sync.direct.loan import Loan, Socket
+
+UNUSED_LOANS_MAX = 3
+"""After this many unused loans in a row, a session is not lent until the next call."""
+PAUSE_CALLS_MAX = 255
+"""The most calls that go through the event loop before the direct path is tried again."""
+WORTHWHILE_OPERATIONS = 4
+"""A loan that has completed this many operations was worth one that the loop had to finish."""
+
+
+class Lane:
+    """Decides when one client is lent. Any thread may change its counters, which are only hints."""
+
+    def __init__(self, lender: Lender, client: SessionDriver[Any]) -> None:
+        self.loan: Loan | None = None
+        self._lender = lender
+        self._client = client
+        self._socket: Socket | None = None
+        self._loans_left = 0
+        self._pause = self._pause_left = 0
+
+    def want(self) -> None:
+        """Note a call that found no loan."""
+        if self._pause_left > 0:
+            self._pause_left -= 1
+        else:
+            self._loans_left = UNUSED_LOANS_MAX
+            self._lender.wanted.add(self)
+
+    def back_off(self) -> None:
+        """Note a call that began as a direct one, and needed the event loop."""
+        loan = self.loan
+        if loan is not None and loan.progress[0] + loan.progress[1] >= WORTHWHILE_OPERATIONS:
+            self._pause = 0
+            return
+        self._pause_left, self._pause = self._pause, min(2 * self._pause + 1, PAUSE_CALLS_MAX)
+        if self._pause_left:
+            self._lender.wanted.discard(self)
+
+    # In the event loop
+
+    def lend(self) -> bool:
+        """Offer a loan if the client is idle, and return whether it is."""
+        client = self._client
+        if self._loans_left <= 0 or not client.is_running:
+            self._lender.wanted.discard(self)
+            return False
+        if not is_idle(client.core) or _needs_loop(client):
+            return False
+        connection = client._attachments._by_number.get(client.core.connector.number)
+        link = None if connection is None else connection.link
+        descriptor = link.idle_descriptor() if isinstance(link, ProtocolLink) else None
+        if descriptor is None or (handles := self._lender.handles()) is None:
+            self._loans_left = 0
+            return False
+        from folkmoot.sync.direct.loan import Loan, Socket  # it imports ctypes
+
+        if self._socket is None or self._socket.link is not link:
+            assert isinstance(link, ProtocolLink), f"{link!r} has a descriptor"
+            self._socket = Socket(link, descriptor, *handles)
+        self.loan = Loan(client, self._socket)
+        return True
+
+    def take_back(self) -> None:
+        """End the loan."""
+        client, loan = self._client, self.loan
+        assert loan is not None, f"{client!r} is not lent"
+        try:
+            loan.end()
+        except Exception as error:  # noqa: BLE001 - a bug, which the client's own task raises
+            client._failure = error
+        if loan.pending is not None:
+            self.back_off()
+        elif loan.progress is loan.session.start:
+            self._loans_left -= 1
+        else:
+            self._loans_left, self._pause = UNUSED_LOANS_MAX, self._pause // 2
+        self.loan = None
+        is_due = client.core.due_at < loan.session.until
+        if loan.pending is not None or is_due or client._failure is not None:
+            client._take_turn()
+
+
+def _needs_loop(client: SessionDriver[Any]) -> bool:
+    """Return whether an operation would have to consult or change more than the session."""
+    return bool(
+        client.stopped_blocks
+        or client.unreported
+        or client.transactions
+        or client.is_ending
+        or client.leaving is not None
+        or client.recorder is not None
+        or client._overdue is client.core.session
+    )
+
+
+class Lender:
+    """Wraps the event loop's `select`, so that no callback or task ever runs during a loan."""
+
+    def __init__(self, selector: selectors.BaseSelector) -> None:
+        self.wanted: set[Lane] = set()
+        self._selector: Any = selector
+        self._select = selector.select
+        self._handles: tuple[select.epoll, int] | None = None
+        vars(selector)["select"] = self._select_while_lent
+
+    @classmethod
+    def of(cls, selector: selectors.BaseSelector) -> Lender | None:
+        """Return a lender, or None where the direct path is not available."""
+        is_epoll = type(selector).__name__ == "EpollSelector" and hasattr(os, "eventfd")
+        has_gil = sys.implementation.name == "cpython" and "t" not in getattr(sys, "abiflags", "")
+        # One packer serves all threads, which only msgpack's C extension allows.
+        is_compiled = isinstance(pack_checked, BuiltinFunctionType) or (
+            getattr(pack_checked, "__module__", "") != "msgpack.fallback"
+        )
+        return cls(selector) if is_epoll and has_gil and is_compiled else None
+
+    def handles(self) -> tuple[select.epoll, int] | None:
+        """Return the loop's epoll object and an eventfd, or None if they are not available."""
+        if self._handles is None and find_spec("_ctypes") is not None:
+            try:
+                bell = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+            except OSError:  # out of descriptors
+                return None
+            self._handles = self._selector._selector, bell
+        return self._handles
+
+    def _select_while_lent(self, timeout: float | None = None) -> Any:
+        if not self.wanted or timeout == 0:
+            return self._select(timeout)
+        lent = [lane for lane in tuple(self.wanted) if lane.lend()]
+        try:
+            return self._select(timeout)
+        finally:
+            for lane in lent:
+                lane.take_back()

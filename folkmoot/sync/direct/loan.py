@@ -1,0 +1,173 @@
+"""One loan of a session and its socket, and the atomic steps of its borrowers.
+
+CPython runs signal handlers, and raises asynchronous exceptions, only between bytecodes. An
+*atomic step* is therefore a tuple of C functions that one C call runs in order. It takes `_lock`
+first and releases it last, so the lock is never held while the borrower runs Python code. The event
+loop ends the loan by taking that lock and keeping it, after which every step fails.
+
+    exchange    take the turn, publish the request, send it, wait for data, receive it
+    commit      replace the progress, withdraw the request, and offer the next turn
+
+The socket is used through ctypes, because `select` and `socket` run signal handlers in the middle
+of an interrupted call, and report ordinary outcomes by raising.
+"""
+
+from __future__ import annotations
+
+import _thread
+import ctypes
+import os
+import select
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from itertools import takewhile
+from operator import call, is_not
+from typing import TYPE_CHECKING, Any
+
+from folkmoot.core.session.loan import Progress, SessionLoan
+from folkmoot.sync.direct.exchange import RECEIVED, SENT, STEPS, Exchange
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.driver import SessionDriver
+    from folkmoot.primitives.base.claim import Claim
+    from folkmoot.transport.protocol_link import ProtocolLink
+
+REPLY_WAIT_MS = 25
+"""How long a borrower waits for a reply before it leaves the request to the event loop."""
+REPLY_BYTES_MAX = 64 << 10
+"""The event loop receives the rest of a longer reply."""
+
+Step = Callable[[], object]
+NO_STEP: Step = int
+
+_is_not_false = partial(is_not, False)
+_LIBC = ctypes.CDLL(None)
+_send, _poll, _recv = _LIBC.send, _LIBC.poll, _LIBC.recv
+_NO_SIGPIPE = int(socket.MSG_NOSIGNAL)
+
+
+class _PollEntry(ctypes.Structure):
+    _fields_ = (("fd", ctypes.c_int), ("events", ctypes.c_short), ("revents", ctypes.c_short))
+
+
+class Socket:
+    """The system calls on one connection, as C functions without arguments."""
+
+    def __init__(self, link: ProtocolLink, descriptor: int, epoll: select.epoll, bell: int) -> None:
+        self.link = link
+        self.bell = bell
+        """An eventfd by which the event loop ends a borrower's wait."""
+        buffer = ctypes.create_string_buffer(REPLY_BYTES_MAX)
+        entries = (_PollEntry * 2)(*(_PollEntry(one, select.POLLIN) for one in (descriptor, bell)))
+        self.received = memoryview(buffer)
+        self.send = partial(_send, descriptor)
+        self.wait = partial(_poll, ctypes.byref(entries), ctypes.c_ulong(2), REPLY_WAIT_MS)
+        size = ctypes.c_size_t(REPLY_BYTES_MAX)
+        self.receive = partial(_recv, descriptor, ctypes.byref(buffer), size, 0)
+        # Without these, the reply would also wake the event loop.
+        self.mute = partial(epoll.modify, descriptor, 0)
+        self.unmute = partial(epoll.modify, descriptor, select.EPOLLIN)
+
+
+class Loan:
+    """An idle session that any thread may use, one at a time, until the event loop wakes.
+
+    - `_turns` holds the current progress as its only key, unless an exchange is pending.
+    - `claims` are held, but are not in the client's request table until the loan ends.
+    """
+
+    def __init__(self, client: SessionDriver[Any], sock: Socket) -> None:
+        self.client = client
+        self.session = SessionLoan(client.core)
+        self.progress = self.session.start
+        self.pending: Exchange | None = None
+        self.claims: dict[Claim, None] = {}
+        self._socket = sock
+        self._turns = {self.progress: True}
+        self._lock = lock = _thread.RLock()
+        self._acquire, self._release = partial(lock.acquire, False), lock.release
+
+    # In the borrower
+
+    def exchange(self, progress: Progress, exchange: Exchange, before: Step = NO_STEP) -> bytes:
+        """Send the frame that follows `progress`, and return what arrives first, or nothing.
+
+        `before` runs only if the exchange is published, and before anything is sent.
+        """
+        sock, frame, results = self._socket, exchange.frame, exchange.results
+        steps = (
+            partial(self._turns.pop, progress, False),
+            self._acquire,
+            partial(setattr, self, "pending", exchange),
+            before,
+            sock.mute,
+            partial(sock.send, frame, ctypes.c_size_t(len(frame)), _NO_SIGPIPE),
+            sock.wait,
+            sock.receive,
+            sock.unmute,
+            self._release,
+        )
+        self._run(steps, results)
+        if len(results) < STEPS or results[RECEIVED] <= 0:
+            return b""
+        return sock.received[: results[RECEIVED]].tobytes()
+
+    def commit(self, progress: Progress, *changes: Step) -> bool:
+        """Complete the pending exchange with these changes. False: the loop has adopted it."""
+        steps: tuple[Step, ...] = (
+            self._acquire,
+            partial(setattr, self, "progress", progress),
+            partial(setattr, self, "pending", None),
+            *changes,
+            self._release,
+            partial(self._turns.setdefault, progress, True),
+        )
+        results: list[Any] = []
+        self._run(steps, results)
+        return bool(results)
+
+    def acknowledgement(self, exchange: Exchange) -> Step:
+        """Return the change by which an answered command extends the local deadline."""
+        return partial(setattr, self.client.core.signs, "alive_at", exchange.sent_at)
+
+    def _run(self, steps: tuple[Step, ...], results: list[Any]) -> None:
+        """Run C functions until one returns False. No Python code runs in between."""
+        try:
+            results.extend(takewhile(_is_not_false, map(call, steps)))
+        except BaseException as error:
+            try:  # not `suppress`, in which a signal handler could run with the lock held
+                self._release()
+            except RuntimeError:
+                pass  # no step has failed: this is a signal handler's exception
+            else:
+                if isinstance(error, OSError):
+                    return  # the event loop will meet it too
+            raise
+
+    # In the event loop
+
+    def end(self) -> None:
+        """Take the session back, with the borrower's claims and its unanswered request."""
+        sock = self._socket
+        if not self._lock.acquire(blocking=False):
+            os.eventfd_write(sock.bell, 1)
+            self._lock.acquire()
+            os.eventfd_read(sock.bell)
+        self.session.end(self.progress)
+        for claim in self.claims:
+            claim.open()
+        exchange = self.pending
+        if exchange is not None:
+            results = exchange.results
+            if len(results) < STEPS:
+                with suppress(OSError):
+                    sock.unmute()
+            sent_bytes, received_bytes = (
+                max(results[at], 0) if len(results) > at else 0 for at in (SENT, RECEIVED)
+            )
+            self.session.adopt(exchange.adopt(), exchange.sent_at)
+            sock.link.take_back(
+                exchange.frame[sent_bytes:], sock.received[:received_bytes].tobytes()
+            )

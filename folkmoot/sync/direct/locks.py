@@ -1,0 +1,201 @@
+"""Acquiring a free lock, and releasing it, on the direct path.
+
+The borrower builds an ordinary `Claim` that no other thread knows, and the commit publishes it. The
+event loop enters it into the request table when the loan ends, before it handles any event. A lock
+that is not free, and a release after the loop has woken, continue in the loop as usual.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from folkmoot.core.client.resource import Call, ResourceHandle, Undo
+from folkmoot.core.errors import ClosedError, GrantLost, OperationTimeout
+from folkmoot.core.session.claim_states import TRANSITIONS, Input, State
+from folkmoot.core.session.loan import Answer, NeedsLoop, Progress
+from folkmoot.core.types import Duration
+from folkmoot.primitives.base.acquire import Acquisition
+from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.base.guarded_grant import Grant
+from folkmoot.primitives.locking.lock import Lock
+from folkmoot.sync import thread
+from folkmoot.sync.direct.exchange import Exchange
+from folkmoot.sync.process import this_process
+from folkmoot.transport.backend import ON_BEHALF_OF
+
+if TYPE_CHECKING:
+    from folkmoot.sync.direct.loan import Loan
+
+_KIND = Lock._words  # noqa: SLF001 - its blocking form
+_RELEASING = TRANSITIONS[State.HELD][Input.RELEASE][0], None
+
+
+def _exchange(
+    loan: Loan, progress: Progress, exchange: Exchange, call: Call[Any], *before: Any
+) -> Answer | None:
+    session = loan.session
+    packed = session.operation(call.target, call.body, call.parts, fenced=False)
+    exchange.frame, exchange.sent_at = session.command_frame(progress, packed), loan.client.now()
+    return session.command_answer(progress, loan.exchange(progress, exchange, *before))
+
+
+class DirectAcquire(Exchange):
+    """One request for a lock."""
+
+    __slots__ = (
+        "_adopted",
+        "_args",
+        "_caller",
+        "_claim",
+        "_context",
+        "_loan",
+        "_process",
+        "_progress",
+        "_resource",
+        "_timeout",
+    )
+    _args: tuple[Any, ...]
+    _progress: Progress
+
+    def __init__(
+        self, loan: Loan, resource: ResourceHandle, caller: object, timeout: Duration | None
+    ) -> None:
+        self.results = []
+        self._loan = loan
+        self._resource = resource
+        self._caller = caller
+        self._process = this_process()
+        self._timeout = timeout
+        self._context = copy_context()
+        self._claim: Claim = self._context.run(self._new_claim)
+        self._adopted: Acquisition | None = None
+
+    def send(self, options: tuple[Any, ...]) -> Grant | None:
+        """Request the lock. Return its grant if it was free, which counts only after `commit`."""
+        loan, claim, resource = self._loan, self._claim, self._resource
+        progress, target = loan.progress, resource.target
+        if not target.known or target.deleted or loan.client.requests.of(resource):
+            return None
+        for other in tuple(loan.claims):
+            if other.resource is resource:
+                return None  # the event loop checks for re-entry
+        self._args = (claim.key, Acquisition(claim, self._timeout).timeout_ms, *options)
+        call = claim.call = Call(resource, "acquire", self._args, None)
+        try:
+            answer = _exchange(loan, progress, self, call)
+        except NeedsLoop:
+            return None
+        if answer is None or type(answer[0]) is not int or answer[0] <= 0:
+            return None
+        token, index, self._progress = answer
+        call.session_id, call.sequence = loan.session.session_id, loan.session.sequence(progress)
+        call.succeed(token, index)
+        call.finished()
+        claim.answer = token
+        claim.grant(token)
+        return Grant(claim) if claim.is_held else None
+
+    def commit(self) -> bool:
+        """Publish the claim. False: the event loop has adopted the request instead."""
+        loan = self._loan
+        hold = partial(loan.claims.setdefault, self._claim)
+        return loan.commit(self._progress, hold, loan.acknowledgement(self))
+
+    def abandon(self) -> None:
+        """Withdraw the request, or release its grant, without waiting."""
+        loop = self._process.thread
+        if self.is_published and loop is not None and self._process is this_process():
+            with suppress(ClosedError):
+                loop.post(self._give_up)
+
+    def _new_claim(self) -> Claim:
+        ON_BEHALF_OF.set(self._caller)
+        return Claim(self._resource, _KIND)
+
+    # In the event loop
+
+    def adopt(self) -> Call[Any]:
+        """Open a second claim for the request, because the borrower may still change the first."""
+        claim = self._context.run(self._new_claim)
+        claim.key = self._claim.key
+        call: Call[Any] = self._resource.call_type(self._resource, "acquire", self._args, None)
+        self._adopted = Acquisition(claim, self._timeout)
+        claim.open()
+        self._adopted.sent(call)
+        return call
+
+    async def finish(self) -> Grant:
+        """Wait for the grant of an adopted request."""
+        acquisition, client = self._adopted, self._loan.client
+        client.check_process()  # a signal handler may have forked
+        assert acquisition is not None, f"the request for {self._claim.title} was not adopted"
+        try:
+            await acquisition.finish()
+        except BaseException as error:
+            acquisition.give_up()
+            if isinstance(error, GrantLost | OperationTimeout):  # not during a hand-over
+                await client.decided()
+            raise
+        return Grant(acquisition.claim)
+
+    def _give_up(self) -> None:
+        if self._adopted is not None:
+            self._adopted.give_up()
+        else:
+            self._claim.apply(Input.GIVE_UP)
+
+
+class DirectRelease(Exchange):
+    """The release of a claim that was acquired during the same loan."""
+
+    __slots__ = ("_claim", "_loan", "_settling")
+    _settling: asyncio.Task[None]
+
+    def __init__(self, loan: Loan, claim: Claim) -> None:
+        self.results = []
+        self._loan = loan
+        self._claim = claim
+
+    def run(self) -> bool:
+        """Release the claim, and return whether that is complete. If not, see `is_published`."""
+        loan, claim = self._loan, self._claim
+        progress = loan.progress
+        if claim not in loan.claims:
+            return False
+        try:
+            # Other threads must see the new state before the lock can pass on.
+            mark = partial(setattr, claim, "status", _RELEASING)
+            answer = _exchange(loan, progress, self, self._command(), mark)
+            drop = partial(loan.claims.pop, claim)
+            if answer is None or not loan.commit(answer[2], drop, loan.acknowledgement(self)):
+                return False
+        except BaseException:
+            thread.wake_loop()
+            raise
+        claim.apply(Input.SETTLE)
+        return True
+
+    def _command(self) -> Undo:
+        operation, args = self._claim.release_command()
+        return Undo(self._claim.resource, operation.__name__, args, None)
+
+    # In the event loop
+
+    def adopt(self) -> Call[Any]:
+        """Wait for the answer in a task, which also runs if the borrower was interrupted."""
+        claim, loop = self._claim, this_process().thread
+        assert loop is not None, "a loan without an event loop"
+        claim.release_call = self._command()
+        self._settling = loop.start_cleanup(claim._settle)  # noqa: SLF001 - as `release` does
+        return claim.release_call
+
+    async def finish(self, then: Callable[[], Awaitable[None]]) -> None:
+        """Wait until an adopted release has ended, and then await `then()`."""
+        self._loan.client.check_process()  # a signal handler may have forked
+        await asyncio.shield(self._settling)
+        await then()

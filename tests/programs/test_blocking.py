@@ -1,0 +1,101 @@
+"""Random programs over `folkmoot.sync` find nothing, and notice planted bugs."""
+
+from __future__ import annotations
+
+import itertools
+import sys
+import time
+from collections.abc import Iterator
+
+import pytest
+
+from folkmoot.core.session.claim_states import State
+from tests.programs import blocking
+from tests.programs.blocking import Plan, Program, Rival
+from tests.programs.run import Wrong
+from tests.thorough import scaled
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform == "win32", reason="no shared://")]
+on_linux = pytest.mark.skipif(sys.platform != "linux", reason="the direct path needs epoll")
+SLOW_FAULTS = ("disconnect", "expire")
+"""The client waits before it connects again."""
+
+
+@pytest.fixture(scope="module")
+def rival() -> Iterator[Rival]:
+    with blocking.serving() as found:
+        yield found
+
+
+def test_programs_find_nothing(rival: Rival) -> None:
+    for seed in range(scaled(10, 100)):
+        blocking.run(rival, seed)
+
+
+def lend(program: Program, step: str) -> None:
+    """Repeat a step until the event loop has lent its session."""
+    session = (program.mutex._lock if step == "with_mutex" else program.lock)._session
+    while True:
+        program.take_step(step)
+        session.lane._pause = session.lane._pause_left = 0
+        for _ in range(20):
+            if session.lane.loan is not None:
+                return
+            time.sleep(0.0002)
+
+
+@on_linux
+@pytest.mark.parametrize(
+    ("step", "fault"),
+    [
+        *itertools.product(["write", "with_lock"], ["time limit", "call", "disconnect"]),
+        *itertools.product(["overwrite_and_read", "hold", "with_mutex"], ["time limit"]),
+        ("read", "wake"),
+        ("acquire", "evict"),
+        ("with_lock", "expire"),
+    ],
+)
+def test_a_fault_at_every_point_of_the_direct_path(rival: Rival, step: str, fault: str) -> None:
+    with blocking.program(rival, 0, Plan(steps=(step,), faults=(fault,))) as program:
+        program.random.random = lambda: 1.0  # each step takes the same route
+        program.random.choice = lambda choices: choices[0]
+        for point in itertools.count(0, scaled(3, 1) * (15 if fault in SLOW_FAULTS else 1)):
+            lend(program, step)
+            struck = program.counts[fault]
+            program.take_step(step, fault, point)
+            if program.counts[fault] == struck:
+                break
+            if fault in blocking.INTERRUPTS:
+                program.audit()
+            assert not program.problems, f"at point {point}"
+        program.audit()
+    assert point > 20
+
+
+def _nothing(*_: object) -> None:
+    pass
+
+
+@on_linux
+@pytest.mark.parametrize(
+    ("name", "planted", "step", "fault", "noticed"),
+    [
+        ("locks.DirectAcquire.abandon", _nothing, "hold", "ctrl-c", "left over|reentrant"),
+        ("locks._RELEASING", (State.HELD, None), "hold", "wake", "both held|left over"),
+    ],
+    ids=["abandon", "release"],
+)
+def test_a_planted_bug_is_noticed(rival, monkeypatch, name, planted, step, fault, noticed) -> None:
+    monkeypatch.setattr(f"folkmoot.sync.direct.{name}", planted)
+    monkeypatch.setattr(Program, "rest_s", 0.2)
+
+    def sweep() -> None:
+        with blocking.program(rival, 0, Plan(steps=(step,), faults=(fault,))) as program:
+            program.random.choice = lambda choices: choices[0]
+            for point in itertools.takewhile(lambda _: not program.problems, range(0, 300, 5)):
+                lend(program, step)
+                program.take_step(step, fault, point)
+                program.audit()
+
+    with pytest.raises(Wrong, match=noticed):
+        sweep()

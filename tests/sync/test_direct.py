@@ -1,0 +1,168 @@
+"""A lone caller uses the socket itself, with the same results and notices as through the loop."""
+
+from __future__ import annotations
+
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+import folkmoot
+import folkmoot.sync
+from folkmoot.sync import thread
+from tests.programs.blocking import Rival, serving
+from tests.sync.generator import DIRECT
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="the direct path needs epoll"),
+]
+WITHIN_S = 20
+ATTEMPTS = 50
+
+
+@pytest.fixture(scope="module")
+def rival() -> Iterator[Rival]:
+    with serving() as found:
+        yield found
+
+
+@pytest.fixture
+def cluster(rival: Rival, monkeypatch: pytest.MonkeyPatch) -> Iterator[folkmoot.sync.Cluster]:
+    monkeypatch.delitem(sys.modules, "opentelemetry.sdk", raising=False)
+    with folkmoot.sync.open(rival.url) as cluster:
+        cluster.wait_ready()
+        yield cluster
+
+
+def lent(cluster: folkmoot.sync.Cluster) -> Any:
+    """Return the loan, once the event loop has offered one."""
+    lane, ends_at = cluster.session().lane, time.monotonic() + WITHIN_S
+    assert lane is not None
+    while (loan := lane.loan) is None:
+        assert time.monotonic() < ends_at, "the session was never lent"
+        lane._pause = lane._pause_left = 0
+        lane.want()
+        thread.wake_loop()
+        time.sleep(0.002)
+    return loan
+
+
+def directly(cluster: folkmoot.sync.Cluster, function: Callable[[], Any]) -> Any:
+    """Return the result of a call that completed without the loop, whose timers can intervene."""
+    for _ in range(ATTEMPTS):
+        loan = lent(cluster)
+        progress, result = loan.progress, function()
+        if loan.progress is not progress and loan.pending is None:
+            return result
+    raise AssertionError("the call never took the direct path")
+
+
+ARGUMENTS = {
+    "Map": {"set create replace get_and_set": ("k", 1), "size": (), "": ("k",)},
+    "Value": {"set create get_and_set": (1,), "": ()},
+    "Counter": {"set": (1,), "compare_and_set": (1, 2), "": ()},
+    "Set": {"size": (), "": ("k",)},
+}
+
+
+@pytest.mark.parametrize("method", DIRECT)
+def test_each_listed_method_is_one_operation(cluster: folkmoot.sync.Cluster, method: str) -> None:
+    kind, name = method.split(".")
+    proxy = getattr(cluster, kind.replace("rM", "r_m").lower())(method)
+    table = ARGUMENTS.get(kind, {"": ("k",)})
+    args = next(args for names, args in table.items() if name in names.split() or not names)
+    if kind in ("Map", "Value", "Set"):  # the first write settles the codec
+        getattr(proxy, "add" if kind == "Set" else "set")(
+            *table.get("", ()), *[1] * (kind != "Set")
+        )
+    directly(cluster, lambda: getattr(proxy, name)(*args))
+
+
+def test_results_revisions_and_errors(cluster: folkmoot.sync.Cluster) -> None:
+    values = cluster.map("results")
+    revision = directly(cluster, lambda: values.set("k", {"a": [1.5]}))
+    assert values.revision == revision
+    assert directly(cluster, lambda: values.entry("k")).version == revision
+    assert directly(cluster, lambda: values.get("k", consistency="sequential")) == {"a": [1.5]}
+    lent(cluster)
+    with pytest.raises(folkmoot.ConditionFailed):
+        values.set("k", 1, if_version=1)
+    lent(cluster)
+    with pytest.raises(folkmoot.UsageError, match="cannot encode"):
+        values.set("k", object())
+
+
+def test_a_reader_by_name_notices_another_codec(
+    cluster: folkmoot.sync.Cluster, rival: Rival
+) -> None:
+    values = cluster.map("by name")
+    assert directly(cluster, lambda: values.get("k")) is None
+    rival.call(lambda: rival.cluster.map("by name", codec="json").set("k", [1]))
+    lent(cluster)
+    assert values.get("k") == [1]
+
+
+def test_an_answered_command_extends_the_local_deadline(cluster: folkmoot.sync.Cluster) -> None:
+    counter, signs = cluster.counter("deadline"), cluster.session().cluster.client.core.signs
+
+    def add() -> float:
+        before = signs.local_deadline
+        counter.add()
+        return signs.local_deadline - before
+
+    assert directly(cluster, add) > 0
+
+
+def test_a_loss_is_reported_between_calls(cluster: folkmoot.sync.Cluster, rival: Rival) -> None:
+    lock, told = cluster.lock("evicted"), threading.Event()
+
+    def acquire() -> folkmoot.sync.Grant:
+        grant = lock.acquire()
+        if grant._loan is None:
+            grant.release()
+        return grant
+
+    grant = directly(cluster, acquire)
+    grant.on_lost(told.set)
+    rival.call(lambda: rival.cluster.lock("evicted").break_lock())
+    assert told.wait(WITHIN_S)
+    with pytest.raises(folkmoot.NotHeld):
+        grant.release()
+
+
+def test_reentry_is_refused(cluster: folkmoot.sync.Cluster) -> None:
+    lock = cluster.lock("twice")
+
+    def twice() -> None:
+        with lock, pytest.raises(folkmoot.UsageError, match="not reentrant"):
+            lock.acquire()
+
+    directly(cluster, twice)
+
+
+def test_a_direct_call_does_not_overtake_a_posted_one(cluster: folkmoot.sync.Cluster) -> None:
+    counter, loop = cluster.counter("order"), thread.this_process().start()
+    counter.set(0)
+    first = counter._async
+    lent(cluster)
+    loop.posted.append(lambda: first._resource.send("set", 10))  # before the loop has woken
+    assert counter.add() == 11
+
+
+def test_a_custom_codec_runs_in_the_event_loop(cluster: folkmoot.sync.Cluster) -> None:
+    class Codec:
+        def encode(self, value: bytes) -> bytes:
+            assert thread.is_in_loop()
+            return value
+
+        decode = encode
+
+    values = cluster.map("custom", codec=Codec())
+    for _ in range(3):
+        lent(cluster)
+        values.set("k", b"v")
+        assert values.get("k") == b"v"
