@@ -95,6 +95,7 @@ CHECKS: dict[type, Callable[[Any], None]] = {}
 _RAFT = "tests/sim/checks/consensus.py"
 _WATCHES = "tests/primitives/watching/test_watch.py"
 HELD_BY = {
+    "Loan": "tests/programs/test_blocking.py",
     "Congestion": "tests/core/session/test_congestion.py",
     "AesCipher": "tests/sim/checks/encryption.py",
     "_Reader": "tests/core/storage/test_encryption.py",
