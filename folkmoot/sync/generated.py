@@ -75,6 +75,7 @@ from folkmoot.sync.grant import (
     Firing,
     Grant,
     Guarded,
+    LockRequest,
     Locks,
     Task,
     Term,
@@ -197,8 +198,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             ConditionFailed: `if_version` does not match, or `owned` is set and another session owns
                 the key.
         """
-        return self._run(
-            lambda: self._async.set(
+        return self._run_method(
+            lambda proxy: proxy.set(
                 key,
                 value,
                 ttl=ttl,
@@ -207,7 +208,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
                 owned=self._owning(owned),
                 lease=async_lease(lease),
                 **options,
-            )
+            ),
+            is_simple=lease is None,
         )
 
     def get_and_set(
@@ -234,8 +236,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Raises:
             DecodeError: The stored value cannot be decoded. The write is still applied.
         """
-        return self._run(
-            lambda: self._async.get_and_set(key, value, ttl=ttl, expires_at=expires_at, **options)
+        return self._run_method(
+            lambda proxy: proxy.get_and_set(key, value, ttl=ttl, expires_at=expires_at, **options)
         )
 
     def create(
@@ -264,8 +266,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Returns:
             The revision of the change, or `None` if the key exists.
         """
-        return self._run(
-            lambda: self._async.create(
+        return self._run_method(
+            lambda proxy: proxy.create(
                 key,
                 value,
                 ttl=ttl,
@@ -273,7 +275,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
                 owned=self._owning(owned),
                 lease=async_lease(lease),
                 **options,
-            )
+            ),
+            is_simple=lease is None,
         )
 
     def replace(
@@ -299,10 +302,11 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Returns:
             The revision of the change, or `None` if the key is absent or has another value.
         """
-        return self._run(
-            lambda: self._async.replace(
+        return self._run_method(
+            lambda proxy: proxy.replace(
                 key, value, if_value=if_value, ttl=ttl, expires_at=expires_at, **options
-            )
+            ),
+            is_simple=if_value is _UNSET,
         )
 
     def set_many(
@@ -352,7 +356,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Raises:
             DecodeError: The stored value cannot be decoded. The key is still removed.
         """
-        return self._run(lambda: self._async.pop(key, default, **options))
+        return self._run_method(lambda proxy: proxy.pop(key, default, **options))
 
     def delete(
         self,
@@ -376,8 +380,9 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Raises:
             ConditionFailed: `if_version` does not match.
         """
-        return self._run(
-            lambda: self._async.delete(key, if_version=if_version, if_value=if_value, **options)
+        return self._run_method(
+            lambda proxy: proxy.delete(key, if_version=if_version, if_value=if_value, **options),
+            is_simple=if_value is _UNSET,
         )
 
     def delete_many(self, keys: Iterable[str], **options: Unpack[WriteOptions]) -> int:
@@ -452,10 +457,11 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Raises:
             ConditionFailed: `if_version` does not match.
         """
-        return self._run(
-            lambda: self._async.touch(
+        return self._run_method(
+            lambda proxy: proxy.touch(
                 key, ttl, expires_at=expires_at, if_version=if_version, if_value=if_value, **options
-            )
+            ),
+            is_simple=if_value is _UNSET,
         )
 
     def check(self, key: str, *, if_version: int, **options: Unpack[WriteOptions]) -> None:
@@ -530,7 +536,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Raises:
             DecodeError: The stored value cannot be decoded.
         """
-        return self._run(lambda: self._async.get(key, default, **options))
+        return self._run_method(lambda proxy: proxy.get(key, default, **options))
 
     def entry(self, key: str, **options: Unpack[ReadOptions]) -> Entry[V] | None:
         """Return a key's value, version and TTL, or `None` if the key is absent.
@@ -542,7 +548,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Raises:
             DecodeError: The stored value cannot be decoded.
         """
-        return self._run(lambda: self._async.entry(key, **options))
+        return self._run_method(lambda proxy: proxy.entry(key, **options))
 
     def get_many(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> dict[str, V]:
         """Read several keys as of a single revision.
@@ -588,7 +594,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             key: The key.
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
-        return self._run(lambda: self._async.contains(key, **options))
+        return self._run_method(lambda proxy: proxy.contains(key, **options))
 
     def size(self, **options: Unpack[ReadOptions]) -> int:
         """Return the number of keys.
@@ -596,7 +602,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
-        return self._run(lambda: self._async.size(**options))
+        return self._run_method(lambda proxy: proxy.size(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> MapDescription:
         """Return the map's size and watchers.
@@ -888,14 +894,10 @@ class Lock(Watchable, Entered[_lock.Lock]):
         Raises:
             LockLost: The lock was lost before the block ended.
         """
-        return Guarded(
-            self._cluster,
-            Grant,
-            lambda: self._async.hold(
-                timeout=timeout, ttl=ttl, label=label, lease=async_lease(lease)
-            ),
-            f"{self!r}.hold()",
-        )
+        how: Any = {"timeout": timeout, "ttl": ttl, "label": label}
+        make = lambda: self._async.hold(**how, lease=async_lease(lease))  # noqa: E731
+        request = LockRequest(self, timeout, ttl, label) if lease is None else None
+        return Guarded(self._cluster, Grant, make, f"{self!r}.hold()", request)
 
     def acquire(
         self,
@@ -933,17 +935,11 @@ class Lock(Watchable, Entered[_lock.Lock]):
             SessionExpired: The session expired while waiting. Nothing is held.
             LimitExceeded: The lock has too many waiters.
         """
-        return obtain(
-            self._cluster,
-            Grant,
-            lambda: self._async.acquire(
-                timeout=timeout,
-                ttl=ttl,
-                label=label,
-                lease=async_lease(lease),
-                keep_place=keep_place,
-            ),
-        )
+        how: Any = {"timeout": timeout, "ttl": ttl, "label": label, "keep_place": keep_place}
+        ask = lambda: self._async.acquire(**how, lease=async_lease(lease))  # noqa: E731
+        is_simple = lease is None and not keep_place
+        request = LockRequest(self, timeout, ttl, label) if is_simple else None
+        return obtain(self._cluster, Grant, ask, request)
 
     def acquire_nowait(self, *, lease: Lease | None = None) -> Grant:
         """Acquire the lock only if it is free.
@@ -1945,7 +1941,7 @@ class Counter(Watchable, Proxy[_counter.Counter]):
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
-        return self._run(lambda: self._async.get(**options))
+        return self._run_method(lambda proxy: proxy.get(**options))
 
     def add(self, n: int = 1, **options: Unpack[WriteOptions]) -> int:
         """Add to the counter atomically.
@@ -1960,7 +1956,7 @@ class Counter(Watchable, Proxy[_counter.Counter]):
         Raises:
             OutOfBounds: The new value would be outside the counter's bounds.
         """
-        return self._run(lambda: self._async.add(n, **options))
+        return self._run_method(lambda proxy: proxy.add(n, **options))
 
     def get_and_add(self, n: int = 1, **options: Unpack[WriteOptions]) -> int:
         """Add to the counter atomically.
@@ -1975,7 +1971,7 @@ class Counter(Watchable, Proxy[_counter.Counter]):
         Raises:
             OutOfBounds: The new value would be outside the counter's bounds.
         """
-        return self._run(lambda: self._async.get_and_add(n, **options))
+        return self._run_method(lambda proxy: proxy.get_and_add(n, **options))
 
     def set(self, value: int, **options: Unpack[WriteOptions]) -> int:
         """Set the value.
@@ -1990,7 +1986,7 @@ class Counter(Watchable, Proxy[_counter.Counter]):
         Raises:
             OutOfBounds: The new value would be outside the counter's bounds.
         """
-        return self._run(lambda: self._async.set(value, **options))
+        return self._run_method(lambda proxy: proxy.set(value, **options))
 
     def compare_and_set(self, expected: int, value: int, **options: Unpack[WriteOptions]) -> bool:
         """Set the value only if it currently equals `expected`.
@@ -2006,7 +2002,7 @@ class Counter(Watchable, Proxy[_counter.Counter]):
         Raises:
             OutOfBounds: The new value would be outside the counter's bounds.
         """
-        return self._run(lambda: self._async.compare_and_set(expected, value, **options))
+        return self._run_method(lambda proxy: proxy.compare_and_set(expected, value, **options))
 
     def wait_for(
         self,
@@ -2368,7 +2364,11 @@ class CounterMap(Map[int]):
         Returns:
             The new value.
         """
-        return self._run(lambda: self._async.add(key, n, ttl=ttl, expires_at=expires_at, **options))
+        return self._run_method(
+            lambda proxy: cast("_counter_map.CounterMap", proxy).add(
+                key, n, ttl=ttl, expires_at=expires_at, **options
+            )
+        )
 
 
 @instead(
@@ -2960,8 +2960,8 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         Raises:
             LimitExceeded: The queue is full.
         """
-        return self._run(
-            lambda: self._async.put(value, priority=priority, delay=delay, key=key, **options)
+        return self._run_method(
+            lambda proxy: proxy.put(value, priority=priority, delay=delay, key=key, **options)
         )
 
     def take(
@@ -3545,15 +3545,16 @@ class Set(Watchable, Proxy[_set.Set]):
         Returns:
             Whether the element is new.
         """
-        return self._run(
-            lambda: self._async.add(
+        return self._run_method(
+            lambda proxy: proxy.add(
                 element,
                 ttl=ttl,
                 expires_at=expires_at,
                 owned=self._owning(owned),
                 lease=async_lease(lease),
                 **options,
-            )
+            ),
+            is_simple=lease is None,
         )
 
     def add_many(self, elements: Iterable[str], **options: Unpack[WriteOptions]) -> None:
@@ -3602,7 +3603,7 @@ class Set(Watchable, Proxy[_set.Set]):
         Returns:
             Whether it was present.
         """
-        return self._run(lambda: self._async.discard(element, **options))
+        return self._run_method(lambda proxy: proxy.discard(element, **options))
 
     def clear(self, **options: Unpack[WriteOptions]) -> None:
         """Remove all elements.
@@ -3619,7 +3620,7 @@ class Set(Watchable, Proxy[_set.Set]):
             element: The element.
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
-        return self._run(lambda: self._async.contains(element, **options))
+        return self._run_method(lambda proxy: proxy.contains(element, **options))
 
     def size(self, **options: Unpack[ReadOptions]) -> int:
         """Return the number of elements.
@@ -3627,7 +3628,7 @@ class Set(Watchable, Proxy[_set.Set]):
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
-        return self._run(lambda: self._async.size(**options))
+        return self._run_method(lambda proxy: proxy.size(**options))
 
     def elements(
         self,
@@ -4039,7 +4040,7 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
         Raises:
             DecodeError: The stored value cannot be decoded.
         """
-        return self._run(lambda: self._async.get(**options))
+        return self._run_method(lambda proxy: proxy.get(**options))
 
     def entry(self, **options: Unpack[ReadOptions]) -> Entry[V] | None:
         """Return the value with its version and TTL, or `None` if it is unset.
@@ -4050,7 +4051,7 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
         Raises:
             DecodeError: The stored value cannot be decoded.
         """
-        return self._run(lambda: self._async.entry(**options))
+        return self._run_method(lambda proxy: proxy.entry(**options))
 
     def set(
         self,
@@ -4081,8 +4082,8 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
             ConditionFailed: `if_version` does not match, or `owned` is set and another session owns
                 the value.
         """
-        return self._run(
-            lambda: self._async.set(
+        return self._run_method(
+            lambda proxy: proxy.set(
                 value,
                 ttl=ttl,
                 expires_at=expires_at,
@@ -4090,7 +4091,8 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
                 owned=self._owning(owned),
                 lease=async_lease(lease),
                 **options,
-            )
+            ),
+            is_simple=lease is None,
         )
 
     def get_and_set(
@@ -4112,8 +4114,8 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
         Returns:
             The previous value, or `None` if it was unset.
         """
-        return self._run(
-            lambda: self._async.get_and_set(value, ttl=ttl, expires_at=expires_at, **options)
+        return self._run_method(
+            lambda proxy: proxy.get_and_set(value, ttl=ttl, expires_at=expires_at, **options)
         )
 
     def create(self, value: V, **options: Unpack[WriteOptions]) -> bool:
@@ -4126,7 +4128,7 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
         Returns:
             Whether the value was written.
         """
-        return self._run(lambda: self._async.create(value, **options))
+        return self._run_method(lambda proxy: proxy.create(value, **options))
 
     def replace(self, value: V, *, if_value: V, **options: Unpack[WriteOptions]) -> bool:
         """Compare and swap the value. See `Map.replace()` for how values are compared.
@@ -4198,8 +4200,9 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
         Returns:
             Whether it was deleted.
         """
-        return self._run(
-            lambda: self._async.delete(if_version=if_version, if_value=if_value, **options)
+        return self._run_method(
+            lambda proxy: proxy.delete(if_version=if_version, if_value=if_value, **options),
+            is_simple=if_value is _UNSET,
         )
 
     def wait_for(self, *, equals: V | _Unset = _UNSET, timeout: Duration | None = None) -> V:
@@ -4306,7 +4309,7 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
         Returns:
             The message's revision.
         """
-        return self._run(lambda: self._async.publish(message, **options))
+        return self._run_method(lambda proxy: proxy.publish(message, **options))
 
     def subscribe(
         self, *, since: int | None = None, buffer: int | None = None, follow: bool = False
