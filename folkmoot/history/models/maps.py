@@ -9,11 +9,12 @@ Pure: no I/O, no clock, no randomness.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container, Iterator
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
-from folkmoot.history.calls import DELETED, NEVER, UNKNOWN, Call, Resource, shown
+from folkmoot.history.calls import DELETED, UNKNOWN, Call, Resource, shown
+from folkmoot.history.models.key_ranges import KeyRange, operations_by_key
 from folkmoot.history.models.part import Part, field, fits
 from folkmoot.history.search import Operation, Rule
 from folkmoot.transport.codec import pack
@@ -36,15 +37,6 @@ class Entry(NamedTuple):
 
 
 PRESENT = Entry()
-
-
-class _Range(NamedTuple):
-    """An operation on every key from `low` up to, but without, `high`."""
-
-    low: str
-    high: str
-    operation: Operation
-    excepted: Container[str]
 
 
 def _see(entry: Entry | None, seen: Entry | None) -> Iterator[Entry | None]:
@@ -128,10 +120,9 @@ def by_key(resource: Resource) -> Iterator[Part]:
             keys.removal(call)
             keys.conditional(call)
     starts = [None if resource.is_new else Entry(expires=True, is_owned=True)]
+    ranges = operations_by_key(keys.operations, keys.ranges, is_new=resource.is_new)
     for key, own in keys.operations.items():
-        yield Part(
-            f"key {key!r}", starts, _describe, own + keys.ranges_over(key, is_new=resource.is_new)
-        )
+        yield Part(f"key {key!r}", starts, _describe, own + ranges[key])
 
 
 class _Keys:
@@ -139,7 +130,7 @@ class _Keys:
 
     def __init__(self) -> None:
         self.operations: defaultdict[str, list[Operation]] = defaultdict(list)
-        self._ranges: list[_Range] = []
+        self.ranges: list[KeyRange] = []
 
     def write(self, call: Call) -> None:
         key, value, output = call.arg(0), call.arg(1), call.output
@@ -249,23 +240,6 @@ class _Keys:
                     high = key + "\0" if is_inclusive else key
                 self._nearest(call, low, high, output, _see, ascends=ascends)
 
-    def ranges_over(self, key: str, *, is_new: bool) -> list[Operation]:
-        """Return the operations on ranges that matter to a key.
-
-        They say nothing before it is first named in a new map, or once it was last found absent.
-        """
-        own = [one.call for one in self.operations[key]]
-        first = min(call.began for call in own) if is_new else 0
-        last = max(call.ended for call in own)
-        found = [
-            operation
-            for low, high, operation, excepted in self._ranges
-            if low <= key < high and operation.call.ended >= first and key not in excepted
-        ]
-        later = [one.call for one in found if one.call.began > last and one.rule is _see]
-        end = min((call.ended for call in later), default=NEVER)
-        return [one for one in found if one.call.began <= end]
-
     def _page(self, call: Call) -> None:
         (prefix, start, stop, *_), (keys, values, has_more) = call.args, call.output
         for at, key in enumerate(keys):
@@ -277,7 +251,9 @@ class _Keys:
         if has_more:
             high = max(keys, default="")
         absent = Operation(call, _see, (None,))
-        self._ranges.append(_Range(max(prefix, start), high, absent, frozenset(keys)))
+        self.ranges.append(
+            KeyRange(max(prefix, start), high, absent, frozenset(keys), finds_absent=True)
+        )
 
     def _nearest(
         self, call: Call, low: str, high: str, found: Any, rule: Rule, *, ascends: bool
@@ -293,7 +269,8 @@ class _Keys:
         self.operations[key].append(Operation(call, rule, args))
 
     def _add_range(self, call: Call, low: str, high: str, rule: Rule, *args: Any) -> None:
-        self._ranges.append(_Range(low, high, Operation(call, rule, args), ()))
+        operation = Operation(call, rule, args)
+        self.ranges.append(KeyRange(low, high, operation, finds_absent=rule is _see))
 
 
 def _member(call: Call, request: int) -> str:

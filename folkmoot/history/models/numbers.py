@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from folkmoot.history.calls import DELETED, UNKNOWN, Resource, shown
 from folkmoot.history.models.part import Part, becomes, field, fits
+from folkmoot.history.search import Rule
 
 
 class Bounds(NamedTuple):
@@ -29,6 +30,8 @@ class Counter(NamedTuple):
     value: Any
     narrowest: Bounds
     widest: Bounds
+    held: Bounds | None = None
+    """The range of its known values, while it is a counter that predates the history."""
 
     def __str__(self) -> str:
         return shown(self.value)
@@ -66,6 +69,18 @@ def _configure(state: Counter, *changes: tuple[str, int]) -> Iterator[Counter]:
         yield Counter(state.value, state.narrowest._replace(**dict(changes)), widest)
 
 
+def _allowing_removal(state: Counter, new: Counter, rule: Rule, *args: Any) -> Iterator[Counter]:
+    """An old counter is idle, and removed, at the value nearest to 0 within its unknown bounds."""
+    for after in rule(state, *args):
+        if after.held is None or after.value is UNKNOWN:
+            yield after
+        else:
+            low, high = after.held
+            yield after._replace(held=Bounds(min(low, after.value), max(high, after.value)))
+    if state.held and state.value == min(max(0, state.held.low), state.held.high):
+        yield from rule(new, *args)
+
+
 def _changed_bounds(changes: dict[str, Any]) -> dict[str, int]:
     return {
         name: changes[name] if type(changes[name]) is int else default
@@ -91,7 +106,9 @@ def counter(resource: Resource, *, begins_at_zero: bool = True) -> Iterator[Part
     narrowest = Bounds(max(lows), min(highs)) if resource.is_new else Bounds(*Bounds()[::-1])
     is_fixed = widest != Bounds() and not resource.effective("folkmoot_configure")
     label = "" if not is_fixed else f"bounds {widest.low} to {widest.high}"
-    part = Part(label, [Counter(zero if resource.is_new else UNKNOWN, narrowest, widest)], str)
+    new = Counter(zero, narrowest, widest)
+    old = Counter(UNKNOWN, narrowest, widest, Bounds(*Bounds()[::-1]) if begins_at_zero else None)
+    part = Part(label, [new if resource.is_new else old], str)
     for call in resource.calls:
         match call.name, call.error:
             case "add" | "set" | "compare_and_set", "out_of_bounds":
@@ -117,7 +134,10 @@ def counter(resource: Resource, *, begins_at_zero: bool = True) -> Iterator[Part
                 is_reached = (low is None or low <= seen) and (high is None or seen <= high)
                 part.add(end, _answer, seen, is_reached, rank=1)
             case name, "" if name == DELETED:
-                part.add(call, becomes, Counter(zero, narrowest, widest))
+                part.add(call, becomes, new)
+    if not resource.is_new:
+        for one in part.operations:
+            one.rule, one.args = _allowing_removal, (new, one.rule, *one.args)
     yield part
 
 
