@@ -66,6 +66,7 @@ class EphemeralEntry(Generic[V]):
             self._leased = LeasedEntry(resource, values, name, state)
         self.name = name
         """The name under which it is listed. A generated name is available after entering."""
+        self._requested_name = name
         self._resource = resource
         self._values = values
         self._value, self._data = value, Encoded(values, values.encode(name, value))
@@ -141,7 +142,7 @@ class EphemeralEntry(Generic[V]):
                 raise member.ending.error(repr(self))
             before, value = (self._value, self._data), change(self._value)
             data = self._values.encode(self.name, value)
-            call = self._resource.send(GroupMachine.join, self.name, data, self._request)
+            call = self._resource.send(GroupMachine.join, self._sent_name(), data, self._request)
             self._value, self._data, member.needs_undo = value, Encoded(self._values, data), True
             try:
                 await call.wait(left.seconds())
@@ -205,7 +206,8 @@ class EphemeralEntry(Generic[V]):
             await self._leased.join(self._data, Deadline(left.seconds(at_least=LAST_ANSWER_S)))
             return
         resource, requests = self._resource, self._resource.client.requests
-        member = _Member(resource, self.name if _is_complete(self.name) else self, self._args)
+        key = self.name if _is_complete(self.name) else self
+        member = _Member(resource, key, self._args, self._rename)
         if member.key in requests.keys_of(resource):
             raise ConditionFailed(f"this client is {self.name!r} already: use another name")
         call = member.call = resource.send(GroupMachine.join, *self._args())
@@ -220,7 +222,16 @@ class EphemeralEntry(Generic[V]):
 
     def _args(self) -> tuple[str, bytes, int]:
         """What `join` is sent with."""
-        return self.name, self._data.to_send(), self._request
+        return self._sent_name(), self._data.to_send(), self._request
+
+    def _sent_name(self) -> str:
+        """A generated name may be too long to send. The servers then derive it from its prefix."""
+        size_bytes = len(self.name.encode(errors="replace"))
+        fits = size_bytes <= self._resource.client.limits.key_bytes_max
+        return self.name if fits else self._requested_name
+
+    def _rename(self, name: str) -> None:
+        self.name = name
 
     def __repr__(self) -> str:
         return f"<{self.name!r} in {self._resource.type_name} {self._resource.name!r}>"
@@ -238,10 +249,14 @@ class _Member(Request):
     resource: ResourceHandle
 
     def __init__(
-        self, resource: ResourceHandle, key: object, args: Callable[[], tuple[str, bytes, int]]
+        self,
+        resource: ResourceHandle,
+        key: object,
+        args: Callable[[], tuple[str, bytes, int]],
+        on_rejoin: Callable[[str], None],
     ) -> None:
         self.resource, self.key = resource, key
-        self.args = args
+        self.args, self.on_rejoin = args, on_rejoin
         self.listed_in = 0
         """The latest session in which a join succeeded."""
         self.ending: Ending | None = None
@@ -290,6 +305,7 @@ class _Rejoin(Call[Any]):
         client = self.resource.client
         if self.error is None:
             self._member.listed_in = self.session_id
+            self._member.on_rejoin(self.value[0])
         elif not isinstance(self.error, SessionEnded | ClosedError):
             delay_s = retry_delay(self.error, self._attempt, None, client.random.random())
             client.expire_after(self, delay_s or 0.0)
