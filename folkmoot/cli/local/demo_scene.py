@@ -99,9 +99,8 @@ class Scene:
             and issued_at_s > self.killed_at_s
         ):
             self.recovered_at_s = now
-            self.say(
-                f"writes resumed {(now - self.killed_at_s) * 1000:,.0f} ms after", "bold green"
-            )
+            pause_ms = (now - self.killed_at_s) * 1000
+            self.say(f"writes resumed {pause_ms:,.0f} ms after the leader was killed", "bold green")
 
     def rate(self, window_s: float = 1.0) -> float:
         """Acknowledged writes per second, lately."""
