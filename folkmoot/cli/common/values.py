@@ -19,6 +19,7 @@ from typing import Any, Literal, NamedTuple, NoReturn
 import attrs
 
 from folkmoot.api.stored_values import StoredCodec, choose_codec
+from folkmoot.cli.common.deep_json import is_json
 from folkmoot.core.errors import UsageError
 from folkmoot.core.util.parsing import parse_boolean
 from folkmoot.primitives.values.json_form import loads, stored_from_form, to_form
@@ -268,7 +269,7 @@ def _is_deep_json(data: bytes) -> bool:
     try:
         return _is_too_deep(json.loads(data))
     except (ValueError, RecursionError) as error:
-        return isinstance(error, RecursionError)
+        return isinstance(error, RecursionError) and is_json(data)
 
 
 def _is_too_deep(value: object) -> bool:
@@ -418,7 +419,8 @@ def _json(data: bytes) -> object:
     try:
         value = json.loads(data, parse_constant=_refuse_constant, parse_float=_finite)
     except RecursionError:
-        raise UsageError(_TOO_DEEP) from None
+        invalid = "the value is not valid JSON: check its brackets, or pass --type text"
+        raise UsageError(_TOO_DEEP if is_json(data) else invalid) from None
     except ValueError as error:
         quoted = "a string needs quotes in JSON: '\"like this\"'"
         raise UsageError(f"the value is not valid JSON: {error}; {quoted}") from None

@@ -170,7 +170,8 @@ def test_what_is_said_to_be_of_a_type_is(type_: Type, typed: str, value: Any) ->
         ("text", b"\xff", "use --type bytes"),
         ("int", b"five", "'five' is not a whole number"),
         ("json", b"hello", "a string needs quotes"),
-        ("json", b"[" * 100_000, "too deep"),
+        ("json", b"[" * 100_000, "not valid JSON"),
+        ("json", b"[" * 5000 + b"]" * 5000, "too deep"),
     ],
 )
 def test_what_is_not_of_that_type_is_refused(type_: Type, typed: bytes, said: str) -> None:
@@ -231,3 +232,19 @@ def test_json_that_is_too_deep_is_not_taken_for_something_else(depth: int) -> No
         TypedValues.like("", [data]).parse(b"hello", None)
     with pytest.raises(UsageError, match="holds objects"):
         TypedValues.like("", [b'{"a":' * depth + b"1" + b"}" * depth]).parse(b"hello", None)
+
+
+@pytest.mark.parametrize(
+    ("inner", "is_json"),
+    [
+        (b'{"a": [1.5e3, "]\\"", null, {}], "b": true}, []', True),
+        *[(text, False) for text in (b"[", b"]", b"1 2", b"1,", b"{1: 2}", b"x", b'"', b"\xff")],
+        (b'{"a"]', False),
+    ],
+)
+def test_many_brackets_are_text_unless_they_are_json(inner, is_json):
+    data, mixed = b"[" * 5000 + inner + b"]" * 5000, TypedValues.like("", [b"[1]", b'"text"'])
+    assert (TypedValues.like("", [data]).codec == "json") == is_json
+    if not is_json and inner.isascii():
+        assert mixed.parse(data, None) == data.decode()
+        assert TypedValues("").encode(data, None)[1] == ""
