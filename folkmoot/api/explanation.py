@@ -31,6 +31,7 @@ _LEASE_ENDS = {
     "rights revoked": "the lease ended because a permission that it was using was revoked",
     "restored": "the cluster was restored from a backup, which ends all leases",
 }
+_OF_QUEUES = ("returned", "dead-lettered", "retried", "discarded")
 _LATELY = 0.7
 """Of a timeout: a living client is heard of sooner than that, and one that gives up later."""
 _UNDATED_S = 10**8
@@ -140,7 +141,8 @@ class Happening:
     what: str
     """The kind of event: "granted", "released", "lost", "asked", "taken", "gave up", "left",
     "deleted", "broken", "offered", "handed over", "took over", "unclaimed", "leads" (a new Raft
-    leader), or a custom machine's note.
+    leader), "returned", "dead-lettered", "retried" or "discarded" (queue items), or a custom
+    machine's note.
     """
     text: str
     """A sentence that describes the event and its cause."""
@@ -256,6 +258,8 @@ def _sentence(what: str, who: str, token: int, waited_s: float, why: str, by: st
     if what == "taken":
         does = "lost it" if token else "stopped waiting"
         return f"{who} {does}{under}: {_TAKEN.get(why, why)}"
+    if what in _OF_QUEUES and why.startswith(("item ", "all dead letters")):
+        return f"{who or 'the queue'} {what} {why}"
     sentences = {
         "released": f"{who} released it{under}",
         "lost": f"{who} lost it{under}" + (f", {why}" if why else ""),

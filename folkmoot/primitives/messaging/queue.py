@@ -83,6 +83,30 @@ class QueueItem(Generic[V]):
     """For a delayed item, the seconds of log time until it is ready."""
 
 
+class QueueWorker(tuple[int, str, int]):
+    """An item in progress and its worker: the tuple `(session, client, item)`."""
+
+    __slots__ = ()  # not a NamedTuple, which `attrs.asdict` cannot copy inside another tuple
+
+    @property
+    def session(self) -> int:
+        """The ID of the worker's session."""
+        return self[0]
+
+    @property
+    def client(self) -> str:
+        """The name of the worker's client."""
+        return self[1]
+
+    @property
+    def item(self) -> int:
+        """The ID of the item."""
+        return self[2]
+
+    def __repr__(self) -> str:
+        return f"QueueWorker(session={self.session}, client={self.client!r}, item={self.item})"
+
+
 @attrs.frozen
 class QueueDescription:
     """The item counts, workers and limits of a queue."""
@@ -94,8 +118,8 @@ class QueueDescription:
     dead: int
     waiting: int
     """Number of consumers waiting for an item."""
-    delivered_to: tuple[tuple[int, str, int], ...]
-    """`(session, client name, item ID)` for the first items in progress."""
+    delivered_to: tuple[QueueWorker, ...]
+    """The first items in progress, as tuples with the fields `session`, `client` and `item`."""
     size_max: int
     """The current size limit. See `Queue.configure()`."""
     attempts_max: int
@@ -579,7 +603,7 @@ class Queue(Proxy, Generic[V]):
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
         found, _ = await self._read(QueueMachine.describe, **options)
-        delivered_to = tuple((session, name, item) for session, name, item in found["delivered_to"])
+        delivered_to = tuple(map(QueueWorker, found["delivered_to"]))
         return QueueDescription(
             found["ready"],
             found["delayed"],

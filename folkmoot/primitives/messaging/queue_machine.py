@@ -211,8 +211,9 @@ class QueueMachine(ConfigurableMachine):
         """The item is to be delivered again, in its old place, after a delay; or it is dead."""
         item = self._returned(context, token)
         if is_hopeless or self._is_spent(item):
-            self._bury(context, item, reason)
+            self._bury(context, item, reason, context.session)
         else:
+            _note_failure(context, "returned", context.session, item, reason)
             self._give_back(context, item, delay_ms)
         self._serve(context)
 
@@ -244,6 +245,7 @@ class QueueMachine(ConfigurableMachine):
             return False
         self._check_room()
         context.accept()
+        context.note("retried", context.session, why=f"item {item}")
         del self._dead[item]
         again = self._items[item]
         again.order, again.tries = context.index, 0
@@ -260,6 +262,8 @@ class QueueMachine(ConfigurableMachine):
         if found:
             context.accept()
             context.worked(len(found))
+            which = f"all dead letters ({len(found)})" if item is None else f"item {item}"
+            context.note("discarded", context.session, why=which)
         for one in found:
             self._remove(context, self._items[one])
         if found:
@@ -381,7 +385,7 @@ class QueueMachine(ConfigurableMachine):
             if is_unheard:
                 self._count(item, -1)
             if self._is_spent(item) and not is_unheard:
-                self._bury(context, item, "the session of its worker has ended")
+                self._bury(context, item, "the session of its worker has ended", session)
             else:
                 self._order.free(item)
         self._serve(context)
@@ -622,12 +626,22 @@ class QueueMachine(ConfigurableMachine):
         if item.returned:
             context.supersede(item.returned)
 
-    def _bury(self, context: Context, item: Item, reason: str) -> None:
+    def _bury(self, context: Context, item: Item, reason: str, worker: int) -> None:
         """Let an item that was taken back be dead."""
+        _note_failure(context, "dead-lettered", worker, item, reason)
         self._dead[item.id] = reason
         self._order.leave(item)
         if len(self._dead) > DEAD_MAX:
-            self._forget(context, self._items[next(iter(self._dead))])
+            oldest = self._items[next(iter(self._dead))]
+            context.note(
+                "discarded", 0, why=f"item {oldest.id}, the oldest of {DEAD_MAX} dead letters"
+            )
+            self._forget(context, oldest)
+
+
+def _note_failure(context: Context, what: str, worker: int, item: Item, reason: str) -> None:
+    why = f"item {item.id} after attempt {item.tries}"
+    context.note(what, worker, why=f"{why}: {reason:.256}" if reason else why)
 
 
 _fields = attrgetter(
