@@ -1,0 +1,66 @@
+# Builds the files of a release and keeps them as artifacts. It publishes nothing.
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  packages:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the check installs from a git URL
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - name: Build the wheel and the sdist, and install each
+        run: make dist-check PYTHON=python
+      - name: Check that the tag names this version
+        run: test -f "dist/folkmoot-${GITHUB_REF_NAME#v}-py3-none-any.whl"
+      - uses: actions/upload-artifact@v5
+        with:
+          name: packages
+          path: dist/
+          if-no-files-found: error
+
+  image:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Build the image and run it
+        run: |
+          docker build --tag "folkmoot:$GITHUB_REF_NAME" .
+          docker run --rm "folkmoot:$GITHUB_REF_NAME" --version
+          docker save --output image.tar "folkmoot:$GITHUB_REF_NAME"
+      - uses: actions/upload-artifact@v5
+        with:
+          name: image
+          path: image.tar
+          if-no-files-found: error
+
+  docs:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: make docs PYTHON=python
+      - uses: actions/upload-artifact@v5
+        with:
+          name: docs
+          path: site/
+          if-no-files-found: error
