@@ -22,6 +22,7 @@ from folkmoot.api.stored_values import StoredCodec, choose_codec
 from folkmoot.cli.common.deep_json import is_json
 from folkmoot.core.errors import UsageError
 from folkmoot.core.util.parsing import parse_boolean
+from folkmoot.primitives.values.encoding import UNSUPPORTED_VALUE
 from folkmoot.primitives.values.json_form import loads, stored_from_form, to_form
 from folkmoot.primitives.values.plain_values import unpack_value
 
@@ -233,8 +234,8 @@ def encoding_errors() -> Iterator[None]:
     try:
         yield
     except UsageError as error:
-        problem, has_advice, _ = str(error).partition("; to store other types, ")
-        if not has_advice:
+        problem = getattr(error, UNSUPPORTED_VALUE, None)
+        if problem is None:
             raise
         advice = "write it as a string, or use a resource with another --codec"
         raise UsageError(f"{problem}; {advice}") from None

@@ -518,15 +518,18 @@ def registry(options: Options, name: str, service: str | None) -> int:
                 "service": one,
                 **attrs.asdict(instance),
                 "metadata": shown(options, instance.metadata),
+                "client": client,
+                "session": session,
             }
             for one in services
-            for instance in await found.instances(one, unhealthy=True, timeout=timeout)
+            for instance, session, client in await found._with_owners(one, {"timeout": timeout})  # noqa: SLF001
         ]
         columns = {
             "service": "service",
             "address": "address",
             "is_healthy": "healthy",
             "metadata": "metadata",
+            "client": "client",
         }
         options.out.table(rows, columns, empty="There are none.", essential=len(columns))
         if not rows:

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 TURNS_MAX = 1000
 """For so many services a proxy remembers whose turn it is."""
+_OWNERS_AT_ONCE = 100
 
 
 @attrs.frozen
@@ -136,12 +137,35 @@ class Registry(Mapped[Instance], Watchable):
         return _instances(await self._values_of(service, options), unhealthy=unhealthy)
 
     async def _values_of(self, service: str, options: ReadOptions) -> list[object]:
+        return [value for _, value in await self._items_of(service, options)]
+
+    async def _items_of(self, service: str, options: ReadOptions) -> list[tuple[str, object]]:
         items = await self._map.items(prefix=_prefix(service), **options)
         found: list[tuple[str, object]] = [
             item for item in items if item[0].rpartition("/")[0] == service
         ]
         found.sort(key=lambda item: _age(item[0]))
-        return [value for _, value in found]
+        return found
+
+    async def _with_owners(
+        self, service: str, options: ReadOptions
+    ) -> list[tuple[Instance, int | None, str | None]]:
+        """Return all instances, each with its session and client if the servers report them."""
+        items = await self._items_of(service, options)
+        keys, owners = [key for key, _ in items], list[tuple[int, str]]()
+        try:
+            for at in range(0, len(keys), _OWNERS_AT_ONCE):
+                wanted = keys[at : at + _OWNERS_AT_ONCE]
+                owners += (await self._read(RegistryMachine.folkmoot_owners, wanted, **options))[0]
+        except BadCommand as error:
+            if not lacks_query(error):
+                raise
+            owners = [(0, "")] * len(keys)
+        return [
+            (value, session or None, client if session else None)
+            for (_, value), (session, client) in zip(items, owners, strict=True)
+            if isinstance(value, Instance)
+        ]
 
     async def _candidates(self, service: str, options: ReadOptions) -> list[Instance]:
         """Return the healthy instances, from the cache if the servers confirm it is current."""

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 
 from folkmoot.core.state.machine import Context, QueryContext, RestoreContext, query
 from folkmoot.primitives.coordination.group_machine import GroupMachine
+from folkmoot.primitives.maps.map_machine import Wanted
 
 
 class RegistryMachine(GroupMachine):
@@ -30,6 +31,12 @@ class RegistryMachine(GroupMachine):
         A new version exceeds all earlier ones, so a change that keeps the count raises the sum.
         """
         return self._fingerprints.get(service, (0, 0))
+
+    @query
+    def folkmoot_owners(self, context: QueryContext, keys: Wanted) -> list[tuple[int, str]]:
+        """Return the session or lease that owns each key, and its client's name."""
+        owners = (self._owners.get(key, 0) for key in keys)
+        return [(owner, context.client_name(owner) if owner else "") for owner in owners]
 
     def _put(
         self, context: Context, key: str, value: bytes, before: bytes | None, ordinal: int = 0

@@ -93,6 +93,8 @@ SMALL_BYTES = 64
 _OF_ONE_FORM = (type(None), bool, int, str, bytes)
 """Types whose equal values are always equal bytes."""
 _PLAIN_TYPES = (None, bool, int, float, str, bytes)
+UNSUPPORTED_VALUE = "_unsupported_value"
+"""The attribute of a codec's UsageError that states the problem without the Python advice."""
 _UNSUPPORTED = re.compile(r"this \w+ cannot be encoded: (.*?)(?:; only None, .*)?")
 """The MessagePack encoder's message, which repeats what ours says around the cause."""
 
@@ -297,9 +299,13 @@ class Values(Generic[V]):
                     f"{text}{cause}; msgpack is assumed until the recorded codec is known, so "
                     'pass codec="json" if the resource uses JSON'
                 )
-        if self.name in ("msgpack", "json"):
-            cause += "; to store other types, pass type= or codec=YourCodec()"
-        return UsageError(text + cause)
+        if self.name not in ("msgpack", "json"):
+            return UsageError(text + cause)
+        refusal = UsageError(
+            f"{text}{cause}; to store other types, pass type= or codec=YourCodec()"
+        )
+        vars(refusal)[UNSUPPORTED_VALUE] = text + cause
+        return refusal
 
     def _if_larger_in_json(self) -> str:
         if self._codecs.follows and self._state.followed == "json":
