@@ -32,6 +32,9 @@ if TYPE_CHECKING:
 
 KEYS = [Key(bytes([number]) * 32) for number in range(3)]
 
+HUNG_POLL_S = 0.05
+"""How often a hung sync checks whether it may return."""
+
 
 class FixedFiles(MemoryFiles):
     """A disk whose freed space can be reused, so that a power cut cannot undo a truncation."""
@@ -52,11 +55,26 @@ class SimDisk:
         self.files.capacity_bytes = self._capacity_bytes
         self.store: LogStore
         self.housekeeping: SimHousekeeping
-        self.slow_s = 0.0
-        """How much longer a sync takes at the moment."""
+        self._slow_s = 0.0
+        self.hung_until = 0.0
+        """No sync returns before this time."""
         self.is_busy = False
         """A group is written, and not synced yet."""
         self._queue: list[Write] = []
+
+    @property
+    def is_hung(self) -> bool:
+        """Whether syncs do not return at the moment."""
+        return self.member.world.scheduler.now < self.hung_until
+
+    @property
+    def slow_s(self) -> float:
+        """How much longer a sync takes at the moment, at least."""
+        return self._slow_s or (HUNG_POLL_S if self.is_hung else 0.0)
+
+    @slow_s.setter
+    def slow_s(self, seconds: float) -> None:
+        self._slow_s = seconds
 
     def open(self, config: StorageConfig, identity: Identity) -> bool:
         """Recover; False if a fault came in between. Raises StorageCorrupt, which is never right:
@@ -107,7 +125,7 @@ class SimDisk:
 
     def calm(self) -> None:
         """No faults from now on."""
-        self.slow_s = 0.0
+        self.slow_s = self.hung_until = 0.0
         self.files.cut_power_at, self.files.capacity_bytes = None, self._capacity_bytes
         self.files._failures.clear()
 
@@ -208,6 +226,9 @@ class SimDisk:
             return
         if member.is_paused:
             member.after_pause.append(lambda: self._sync(life))
+            return
+        if self.is_hung:
+            member.world.scheduler.after(HUNG_POLL_S, self._sync, life)
             return
         is_to_fail = "sync" in self.files._failures
         try:

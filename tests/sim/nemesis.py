@@ -305,6 +305,15 @@ class Nemesis:
 
             self.world.scheduler.after(self._while(), quick)
 
+    def hang_disk(self) -> None:
+        """Let no sync return for seconds: on one server, or sometimes on all."""
+        member = self._victim()
+        if member is not None:
+            until = self.world.scheduler.now + self.rng.uniform(2.0, 8.0)
+            for one in self.world.up if self.rng.random() < 0.2 else [member]:
+                self.world.trace.add("hung disk", one.name, until)
+                one.disk.hung_until = max(one.disk.hung_until, until)
+
     def fail_disk(self) -> None:
         """Let one of a server's next operations on its disk fail: it must stop, save that a full
         disk only ends a compaction.
@@ -388,6 +397,12 @@ class Nemesis:
         self.world.trace.add("unblock", number)
         self.world.network.unblock(number)
 
+    def delay_network(self) -> None:
+        """Lengthen all round trips for seconds, up to twice what the default timeouts cover."""
+        delay_s, duration_s = self.rng.choice((0.02, 0.06, 0.15)), self.rng.uniform(3.0, 12.0)
+        self.world.trace.add("delay", delay_s, duration_s)
+        self.world.network.add_delay(delay_s, duration_s)
+
     def break_connection(self) -> None:
         """Lose a connection."""
         member = self._victim()
@@ -443,6 +458,8 @@ def faults_of(options: Options) -> list[tuple[float, Callable[[Nemesis], None]]]
         (options.blackout_rate, Nemesis.blackout),
         (options.memory_rate, Nemesis.take_memory),
         (options.wall_jump_rate, Nemesis.jump_wall_clock),
+        (options.delay_rate, Nemesis.delay_network),
+        (options.hung_disk_rate, Nemesis.hang_disk),
     ]
     return [(rate, act) for rate, act in rates if rate]
 

@@ -49,7 +49,8 @@ class Network:
         self.calm = False
         """No drops, repeats or long delays any more, and nothing overtakes anything."""
         self.changes = 0
-        """How often ways were blocked or opened."""
+        """How often ways were blocked, opened or delayed."""
+        self._added_delays_s: list[float] = []
         self.passages: list[Passage] | None = None
         """What became of everything that was sent, where a picture is wanted."""
         self._blocks: dict[int, frozenset[Way]] = {}
@@ -62,7 +63,20 @@ class Network:
         options, rng = self.options, self.rng
         if options.tail and not self.calm and rng.random() < options.tail:
             return rng.random() ** 2 * options.tail_s
-        return options.latency_s * (0.5 + rng.random())
+        delay_s = options.latency_s * (0.5 + rng.random())
+        if self._added_delays_s and not self.calm:
+            delay_s += max(self._added_delays_s)
+        return delay_s
+
+    def add_delay(self, delay_s: float, duration_s: float) -> None:
+        """Delay every frame for a while. Of overlapping delays, the longest applies."""
+        self.changes += 1
+        self._added_delays_s.append(delay_s)
+        self.scheduler.after(duration_s, self._remove_delay, delay_s)
+
+    def _remove_delay(self, delay_s: float) -> None:
+        self.changes += 1
+        self._added_delays_s.remove(delay_s)
 
     def note(self, way: Way, sent_at: float, data: bytes | None, *, is_lost: bool) -> None:
         """Bytes arrive now, or are lost now."""

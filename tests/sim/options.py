@@ -84,6 +84,8 @@ class Options:
     tail: float = 0.0
     """The part of frames that take much longer, up to `tail_s`."""
     tail_s: float = 0.5
+    delay_rate: float = 0.0
+    """Every frame takes longer for several seconds, as after a change of route."""
     break_rate: float = 0.0
     """Connections lost, with the frames that were under way from some point on."""
     partition_rate: float = 0.0
@@ -117,6 +119,8 @@ class Options:
     inline_sync: bool = False
     sync_s: float = 0.001
     slow_disk_rate: float = 0.0
+    hung_disk_rate: float = 0.0
+    """No sync returns for several seconds, on one server or on all."""
     disk_failure_rate: float = 0.0
     disk_bytes: int = 0
     """The capacity of the smallest disk for the whole run; 0: unlimited. See `small_disks.py`."""
@@ -506,7 +510,12 @@ def _draw_answers(rng: random.Random) -> dict[str, Any]:
 
 def _draw_later_faults(seed: int) -> dict[str, Any]:
     maybe = Maybe(random.Random(f"folkmoot later faults {seed}"))
-    return {"blackout_rate": maybe.rate(0.3, 0.05, 0.3), "memory_rate": maybe.rate(0.3, 0.1, 0.6)}
+    return {
+        "blackout_rate": maybe.rate(0.3, 0.05, 0.3),
+        "memory_rate": maybe.rate(0.3, 0.1, 0.6),
+        "delay_rate": maybe.rate(0.25, 0.05, 0.2),
+        "hung_disk_rate": maybe.rate(0.25, 0.05, 0.2),
+    }
 
 
 def _short(value: Any) -> str:
