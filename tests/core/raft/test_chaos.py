@@ -109,6 +109,8 @@ class Chaos:
     def compact(self) -> None:
         """Make a snapshot on some node, and let its log start anywhere below the end of it."""
         node = self.rng.choice(list(self.network.nodes.values()))
+        if self.network.leader is not None and self.rng.random() < 0.5:
+            node = self.network.nodes[self.network.leader]  # only its log leaves followers behind
         start, applied_index = node.raft.log.start_index, node.applied_index
         if node.is_up and start < applied_index:
             ends = [b.last_index for b in node.disk.batches if b.last_index <= applied_index]
