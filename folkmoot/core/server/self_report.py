@@ -14,7 +14,6 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
-from importlib import metadata
 from pathlib import Path
 from traceback import walk_tb
 from typing import Any
@@ -90,6 +89,10 @@ def _may_swap() -> bool:
 
 @cache
 def _versions() -> dict[str, str]:
+    try:
+        from importlib import metadata  # slow to import, and many servers are never asked
+    except (ImportError, OSError):  # no descriptor is free
+        return {}
     found = {}
     for name in _PACKAGES:
         with suppress(metadata.PackageNotFoundError):
