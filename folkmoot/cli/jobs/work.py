@@ -497,10 +497,11 @@ def group(options: Options, name: str) -> int:
 
 @click.command(cls=CliCommand)
 @tagged_option
+@click.option("--clients", is_flag=True, help="Also show the client that registered each instance.")
 @click.argument("name", type=NAME)
 @click.argument("service", type=NAME, required=False)
 @click.pass_obj
-def registry(options: Options, name: str, service: str | None) -> int:
+def registry(options: Options, name: str, service: str | None, clients: bool) -> int:
     """List healthy and unhealthy instances in the registry NAME, optionally for one SERVICE.
 
     \b
@@ -518,8 +519,7 @@ def registry(options: Options, name: str, service: str | None) -> int:
                 "service": one,
                 **attrs.asdict(instance),
                 "metadata": shown(options, instance.metadata),
-                "client": client,
-                "session": session,
+                **({"client": client, "session": session} if clients else {}),
             }
             for one in services
             for instance, session, client in await found._with_owners(one, {"timeout": timeout})  # noqa: SLF001
@@ -529,7 +529,7 @@ def registry(options: Options, name: str, service: str | None) -> int:
             "address": "address",
             "is_healthy": "healthy",
             "metadata": "metadata",
-            "client": "client",
+            **({"client": "client"} if clients else {}),
         }
         options.out.table(rows, columns, empty="There are none.", essential=len(columns))
         if not rows:

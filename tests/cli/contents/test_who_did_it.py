@@ -16,10 +16,10 @@ def test_registry_shows_the_client_of_each_instance(shell, server_url):
         other.registry("r").register("api", "b:1"),
         other.registry("r").register("api/v2", "c:1"),
     ):
-        found = [json.loads(line) for line in shell("registry r api --json").splitlines()]
+        found = [json.loads(line) for line in shell("registry r api --clients --json").splitlines()]
         rows = found[0] if isinstance(found[0], list) else found
         assert {row["address"]: row["client"] for row in rows} == {"a:1": "web-1", "b:1": "web-2"}
-        assert "web-2" in shell("registry r api/v2")
+        assert "web-2" in shell("registry r api/v2 --clients")
 
 
 def test_the_workers_of_a_queue_are_labelled_tuples(server_url, application):
