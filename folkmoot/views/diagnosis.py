@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 
 from folkmoot.core.budget.host import fits, is_disk_tight, is_memory_tight
 from folkmoot.core.config import ClientConfig, RaftConfig
-from folkmoot.core.protocol.timeout_rule import needed_timeouts
 from folkmoot.views.members import ClusterView
 from folkmoot.views.problems import (
     MEASURES,
@@ -20,6 +19,7 @@ from folkmoot.views.problems import (
     problems_of,
     readings_of,
 )
+from folkmoot.views.timeout_rule import needed_timeouts
 from folkmoot.views.units import size
 
 CLOCK_OFFSET_MAX_S = 2.0

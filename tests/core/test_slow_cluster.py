@@ -6,8 +6,8 @@ from collections import Counter
 import pytest
 
 import folkmoot
-from folkmoot.core.protocol.timeout_rule import needed_timeouts
 from folkmoot.testing import simulate
+from folkmoot.views.timeout_rule import needed_timeouts
 from tests.slow_cluster import fail_over, slow_cluster
 from tests.thorough import scaled
 

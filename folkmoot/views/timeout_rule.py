@@ -1,6 +1,6 @@
 """The timeouts that a cluster needs to keep its sessions through one failover.
 
-Pure: no I/O, no clock, no randomness. docs/timeouts.md gives the same rule.
+docs/timeouts.md gives the same rule.
 
 Two exchanges must finish within one election timeout: a vote, which takes a round trip and two
 syncs, and a follower's read index, which takes two round trips. The rule adds half for variation.

@@ -2,7 +2,7 @@
 
 import pytest
 
-from folkmoot.core.protocol.timeout_rule import needed_timeouts
+from folkmoot.views.timeout_rule import needed_timeouts
 
 
 @pytest.mark.parametrize(
