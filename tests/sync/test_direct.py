@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import subprocess
 import sys
 import threading
 import time
@@ -166,3 +168,48 @@ def test_a_custom_codec_runs_in_the_event_loop(cluster: folkmoot.sync.Cluster) -
         lent(cluster)
         values.set("k", b"v")
         assert values.get("k") == b"v"
+
+
+WITHOUT_CTYPES = """
+import ctypes, sys, folkmoot.sync
+
+def fail(*args, **options):
+    raise OSError("Dynamic loading not supported")
+
+ctypes.CDLL = fail
+with folkmoot.sync.open(sys.argv[1]) as cluster:
+    counter = cluster.counter("static")
+    assert [counter.add() for _ in range(50)][-1] == 50
+"""
+
+
+def test_a_static_interpreter_uses_the_event_loop(rival: Rival) -> None:
+    subprocess.run([sys.executable, "-c", WITHOUT_CTYPES, rival.url], check=True, timeout=WITHIN_S)
+
+
+def test_no_collection_starts_within_an_atomic_step(cluster: folkmoot.sync.Cluster) -> None:
+    """Python 3.11 collects when a container is allocated. A finalizer would then hold the lock."""
+    values, lock = cluster.map("collected"), cluster.lock("collected lock")
+    lane, is_held, kept, threshold = cluster.session().lane, [], [], gc.get_threshold()
+
+    def on_collection(phase: str, _: object) -> None:
+        if phase == "stop" and (loan := lane.loan) is not None and not thread.is_in_loop():
+            is_held.append(loan._lock._is_owned())
+            # Empty the free lists, and let the next container start another collection.
+            kept[:] = [[(n,) * size, [], {}] for size in range(1, 6) for n in range(20)]
+
+    def work() -> None:
+        with lock:
+            values.set("k", values.get("k"))
+
+    work()
+    gc.callbacks.append(on_collection)
+    gc.set_threshold(1, 1 << 30)
+    try:
+        for _ in range(20):
+            directly(cluster, work)
+    finally:
+        gc.set_threshold(*threshold)
+        gc.callbacks.remove(on_collection)
+    assert is_held
+    assert not any(is_held)

@@ -8,7 +8,7 @@ import os
 import select
 import selectors
 import sys
-from importlib.util import find_spec
+from importlib import import_module
 from types import BuiltinFunctionType
 from typing import TYPE_CHECKING, Any
 
@@ -122,6 +122,7 @@ class Lender:
         self._selector: Any = selector
         self._select = selector.select
         self._handles: tuple[select.epoll, int] | None = None
+        self._has_failed = False
         vars(selector)["select"] = self._select_while_lent
 
     @classmethod
@@ -137,12 +138,14 @@ class Lender:
 
     def handles(self) -> tuple[select.epoll, int] | None:
         """Return the loop's epoll object and an eventfd, or None if they are not available."""
-        if self._handles is None and find_spec("_ctypes") is not None:
+        if self._handles is None and not self._has_failed:
             try:
+                import_module("folkmoot.sync.direct.loan")
                 bell = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-            except OSError:  # out of descriptors
-                return None
-            self._handles = self._selector._selector, bell
+            except (ImportError, OSError, AttributeError):  # no ctypes, C library or descriptor
+                self._has_failed = True
+            else:
+                self._handles = self._selector._selector, bell
         return self._handles
 
     def _select_while_lent(self, timeout: float | None = None) -> Any:
