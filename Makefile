@@ -77,7 +77,7 @@ faults-all: FAULT = each
 faults-all: PRIMITIVE = each
 faults-all: faults ## a cell for each primitive under each fault: some hours
 
-load: $(STAMP) ## overload, 2,000 clients at once, a stalled watcher, a million events
+load: $(STAMP) ## overload, a TLS failover, a stalled watcher, a million events
 	$(BIN)/python -m benchmarks.load $(ARGS)
 
 evidence: $(STAMP) ## run all long checks (hours), or ARGS="load faults", and write docs/evidence.md

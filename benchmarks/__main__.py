@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from benchmarks import connections, operations, publish, report, sessions
+from benchmarks import connections, operations, publish, report
 from benchmarks.processes import busy_percent, processor_name
 from benchmarks.report import Results
 from benchmarks.systems import SYSTEMS, Folkmoot, FolkmootSingle, System, ZooKeeper, client_run
@@ -31,7 +31,6 @@ from folkmoot.transport.descriptors import raise_limit
 TRIALS = {
     "memory": operations.memory,
     "failover": operations.failover,
-    "sessions": sessions.measure,
 }
 """Measurements that need a new cluster."""
 
@@ -39,9 +38,8 @@ TRIALS = {
 def supports(system: System, workload: str) -> bool:
     if isinstance(system, FolkmootSingle):
         return workload not in {"W3", "E1a", "E1b", "E2", "E3", *connections.WORKLOADS, *TRIALS}
-    if isinstance(system, ZooKeeper) and workload in {"E2", "E3"}:
-        return False  # its watches fire once, and can skip changes
-    return workload != "sessions" or isinstance(system, Folkmoot)
+    # ZooKeeper's watches fire once, and can skip changes.
+    return not (isinstance(system, ZooKeeper) and workload in {"E2", "E3"})
 
 
 def measure(system: System, workload: str, seconds: float) -> dict[str, Any]:

@@ -10,6 +10,7 @@ import argparse
 import json
 import logging
 import select
+import signal
 import subprocess
 import sys
 import tempfile
@@ -118,4 +119,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     sys.exit(main())

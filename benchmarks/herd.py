@@ -250,6 +250,11 @@ class Herd:
         """Count the clients by the address that they use or are trying."""
         return Counter(client.core.connector.address for client in self.clients)
 
+    def leader(self) -> int:
+        """Return the ID of the leader that most clients know."""
+        peers = (client.core.connector.present for client in self.clients)
+        return Counter(peer.leader_id for peer in peers if peer).most_common(1)[0][0]
+
     def call_at(self, at: float, function: Callable[[], None]) -> None:
         heapq.heappush(self._timers, (at, next(self._numbers), function))
 

@@ -162,7 +162,7 @@ async def tls_herd(bench: Bench) -> list[Figure]:
         served_s = max(served_s, time.monotonic() - killed)
         server.start()
         herd.run(ClientConfig().session_timeout_s)  # late expiries count too
-        leader = await bench.cluster.wait_ready(30)
+        leader = herd.leader()  # asking a server would pause the clients
     return [
         Figure("seconds until all are served again", served_s, 30),
         *await bench.health(term, elections_max=None),

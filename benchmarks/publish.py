@@ -6,12 +6,14 @@ Rows in later files replace those in earlier ones, so a failed row can be measur
 from __future__ import annotations
 
 import argparse
+import decimal
 import re
 import sys
+from functools import reduce
 from pathlib import Path
 from statistics import median
 
-from benchmarks import chart, report, sizing
+from benchmarks import chart, report
 from benchmarks.report import Results
 from benchmarks.systems import Etcd, missing_go
 
@@ -24,7 +26,7 @@ GROUPS = {
     "Many tasks per client, against etcd's Python client": ["W2", "R2", "W3"],
 }
 WORKLOADS = [name for names in GROUPS.values() for name in names]
-ROWS = [*WORKLOADS, "memory", "sessions"]
+ROWS = [*WORKLOADS, "memory"]
 
 
 def missing() -> str:
@@ -35,8 +37,53 @@ def _summary(results: Results) -> str:
     lines = []
     for title, names in GROUPS.items():
         ratios = [median(results.ratios("etcd", name)) for name in names]
-        lines.append(f"- {title}: {min(ratios):.2f} to {max(ratios):.2f} times")
+        versions = " and ".join(sorted({_version(results, name) for name in names}))
+        lines.append(f"- {title}: {min(ratios):.2f} to {max(ratios):.2f} times ({versions})")
     return "\n".join(lines)
+
+
+def _version(results: Results, workload: str) -> str:
+    """Return the version of Folkmoot that a row was measured with."""
+    earlier = results.settings.get("earlier", {})
+    return str(earlier.get(workload, results.settings["versions"]["folkmoot"]))
+
+
+def _conditions(results: Results) -> str:
+    by_version: dict[str, list[str]] = {}
+    for name, version in results.settings.get("earlier", {}).items():
+        by_version.setdefault(version, []).append(f"`{name}`")
+    notes = [
+        f"Rows {', '.join(names)} are from an earlier run, with Folkmoot {version}."
+        for version, names in by_version.items()
+    ]
+    return "\n".join([report.conditions(results), *notes])
+
+
+def merge(first: Results, later: Results) -> Results:
+    """Replace the rows that were measured again. The others keep their version of Folkmoot."""
+
+    def comparable(run: Results) -> dict[str, object]:
+        return run.settings | {"versions": run.settings["versions"] | {"folkmoot": ""}}
+
+    for key in first.settings.keys() - {"date", "busy_percent", "earlier"}:
+        if comparable(later)[key] != comparable(first)[key]:
+            raise ValueError(f"the runs differ in {key}; repeat with {first.settings[key]}")
+    replaced = {row["workload"] for row in later.rows}
+    kept = {name: _version(first, name) for name in ROWS if name not in replaced}
+    earlier = {name: old for name, old in kept.items() if old != _version(later, name)}
+    rows = [row for row in first.rows if row["workload"] not in replaced] + later.rows
+    return Results(later.settings | {"earlier": earlier}, rows)
+
+
+def _rates(results: Results) -> str:
+    """Calculate what half a core serves, rounded down to two digits."""
+    two_digits = decimal.Context(2, decimal.ROUND_DOWN)
+    costs_us = (results.median("folkmoot", name, "leader_us") for name in ("C64w", "C64r", "C64l"))
+    writes, reads, locks = (f"{int(two_digits.create_decimal(500_000 / us)):,}" for us in costs_us)
+    return (
+        f"By calculation, half a core serves {writes} writes, {reads} reads or {locks} "
+        "lock and release pairs\nper second from many connections."
+    )
 
 
 def _fill(path: Path, **blocks: str) -> tuple[Path, str]:
@@ -58,13 +105,12 @@ def render(results: Results) -> list[tuple[Path, str]]:
         _fill(
             ROOT / "docs/comparison.md",
             throughput="\n".join([report.HEADER, *lines]),
-            conditions=report.conditions(results),
+            conditions=_conditions(results),
         ),
         _fill(
             ROOT / "docs/capacity.md",
-            rates=sizing.rates(results),
-            workers=sizing.table(results),
-            costs="\n\n".join(report.trial_table(results, one) for one in ("memory", "sessions")),
+            rates=_rates(results),
+            costs=report.trial_table(results, "memory"),
         ),
     ]
 
@@ -76,10 +122,7 @@ def write(results: Results) -> None:
         return len(attempted) == rounds and not results.rounds(system, name, "error")
 
     if incomplete := [
-        name
-        for name in ROWS
-        if not is_complete(name, "folkmoot")
-        or not (name == "sessions" or is_complete(name, "etcd"))
+        name for name in ROWS if not all(is_complete(name, system) for system in SYSTEMS)
     ]:
         sys.exit(
             "Not published, because rows failed or are missing. Run `python -m benchmarks "
@@ -99,12 +142,10 @@ def main() -> None:
         results, *later = map(Results.load, parser.parse_args().files)
     except (OSError, TypeError, ValueError) as error:
         parser.error(f"expected files saved by `python -m benchmarks`: {error}")
-    for run in later:
-        for key in results.settings.keys() - {"date", "busy_percent"}:
-            if run.settings[key] != results.settings[key]:
-                parser.error(f"the runs differ in {key}; repeat with {results.settings[key]}")
-        replaced = {row["workload"] for row in run.rows}
-        results.rows = [row for row in results.rows if row["workload"] not in replaced] + run.rows
+    try:
+        results = reduce(merge, later, results)
+    except ValueError as error:
+        parser.error(str(error))
     write(results)
 
 

@@ -32,7 +32,6 @@ WORKLOADS = {
 TRIALS = {
     "memory": "Server memory and idle CPU",
     "failover": "Startup and failover",
-    "sessions": "Cost of a session",
 }
 FACTS = {
     "first_write_s": "Start to first write, s",
@@ -40,11 +39,6 @@ FACTS = {
     "idle_percent": "Idle CPU per server, % of a core",
     "rss_idle_mib": "Largest server when idle, MiB",
     "rss_100k_keys_mib": "Largest server with 100,000 keys, MiB",
-    "session_bytes": "Leader memory per session, bytes",
-    "keep_alive_us": "Leader CPU per keep-alive, µs",
-    "reconnect_us": "Server CPU to reconnect and write once, µs",
-    "recovery_s": "Leader killed until every client's write returns, s",
-    "failed_writes": "Writes that failed in that failover",
 }
 NAMES = {
     "folkmoot": "Folkmoot",

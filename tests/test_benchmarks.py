@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 import psutil
 import pytest
 
-from benchmarks import publish, report, sizing, systems, workloads
+from benchmarks import fleet, publish, report, systems, workloads
 from benchmarks.report import Results
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmark needs Linux")
@@ -27,20 +27,30 @@ def test_ratio_is_the_median_of_rounds_that_both_systems_completed():
     assert "**2.00** (0.50 to 3.00)" in report.workload_lines(Results({}, rows), "W1")[1]
 
 
-@pytest.mark.parametrize(
-    ("keep_alive_us", "reconnect_us", "clusters"),
-    [(1, 1, 2), (500, 1, 6), (1, 2000, 13)],
-    ids=["sessions", "cpu", "failover"],
-)
-def test_tightest_limit_sets_the_number_of_clusters(keep_alive_us, reconnect_us, clusters):
-    costs = {"keep_alive_us": keep_alive_us, "reconnect_us": reconnect_us, "session_bytes": 1}
-    rows = [row("folkmoot", "sessions", **costs), row("folkmoot", "C64l", leader_us=60)]
-    assert sizing.requirements(Results({}, rows), 100_000, 60)["Clusters needed"] == clusters
+@pytest.mark.slow
+def test_fleet_counts_the_sessions_that_are_lost(tmp_path, monkeypatch):
+    system = systems.Folkmoot(tmp_path)
+    kill = system.processes.kill
+    monkeypatch.setattr(
+        system.processes, "kill", lambda _: [kill(one) for one in list(system.processes.children)]
+    )
+    monkeypatch.chdir(publish.ROOT)
+    assert fleet.measure(system, workers=20, timeout_s=3, observe_s=4)["lost"] == 20
 
 
 def test_docs_show_the_published_run():
     for path, text in publish.render(Results.load(publish.PUBLISHED)):
         assert path.read_text() == text, "run `python -m benchmarks.publish`"
+
+
+def test_rows_that_were_not_measured_again_keep_their_version():
+    def run(version, *names):
+        return Results({"versions": {"folkmoot": version}}, [row("folkmoot", n) for n in names])
+
+    merged = publish.merge(run("1", *publish.ROWS), run("2", *publish.ROWS[2:]))
+    merged = publish.merge(merged, run("2", publish.ROWS[1]))
+    assert merged.settings == {"versions": {"folkmoot": "2"}, "earlier": {publish.ROWS[0]: "1"}}
+    assert len(merged.rows) == len(publish.ROWS)
 
 
 def test_incomplete_run_is_not_published():
