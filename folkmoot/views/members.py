@@ -71,8 +71,10 @@ class MemberView:
     @property
     def shortage(self) -> str | None:
         """ "disk full", or "disk low" or "memory low" where less is free than the reserve."""
+        if self.storage.get("full"):
+            return "disk full"
         if self.storage.get("low"):
-            return "disk full" if self.storage.get("full") else "disk low"
+            return "disk low"
         return "memory low" if self.storage.get("memory_low") else None
 
     @property

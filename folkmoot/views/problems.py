@@ -152,7 +152,12 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
         if one.shortage:
             is_cause = view.shortage == "disk low" and one.storage.get("low")
             state = State.CRITICAL if one is view.leader or is_cause else State.WARNING
-            yield state, f"member {one.node_id}: {one.shortage}", "Delete data, or add capacity."
+            advice = "Delete data, or add capacity."
+            if state is State.CRITICAL:
+                advice = f"Writes that add data are refused. {advice}"
+            elif one.shortage == "disk full":
+                advice = "Enlarge its disk, delete data, or replace it. Its log says what it lacks."
+            yield state, f"member {one.node_id}: {one.shortage}", advice
         if one.is_drained:
             advice = f"Stop it, or: `folkmoot drain {one.node_id} --undo`."
             yield State.WARNING, f"member {one.node_id} is drained", advice

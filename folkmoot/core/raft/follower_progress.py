@@ -54,12 +54,12 @@ class FollowerProgress:
         "_inflight",
         "acked_round",
         "acked_sent_at",
+        "appends_max",
         "contact_at",
         "due",
         "first_round",
         "inflight_batches",
         "inflight_bytes",
-        "is_full",
         "loaded",
         "match_index",
         "matched_round",
@@ -92,8 +92,8 @@ class FollowerProgress:
         self.due = True
         """An append must go out at the next ready(), whether or not it carries batches."""
         self.probe_sent = False
-        self.is_full = False
-        """Its disk is full, so it probably drops what it is sent."""
+        self.appends_max: int | None = None
+        """While its disk is full: how many appends may be in flight. Probes are not limited."""
         self.wants_commit = False
         self.sent_commit = 0
         """The highest commit index that it can have learnt from what was sent."""
@@ -111,8 +111,8 @@ class FollowerProgress:
     def may_send_batches(self, window_batches: int, window_bytes: int) -> bool:
         """Return whether an append with batches may go out now."""
         if self.state is ProgressState.PIPELINE:
-            if self.is_full:
-                return not self.inflight_batches
+            if self.appends_max is not None:
+                return len(self._inflight) < self.appends_max
             return self.inflight_batches < window_batches and self.inflight_bytes < window_bytes
         return self.state is ProgressState.PROBE and not self.probe_sent
 

@@ -257,10 +257,14 @@ class LeaderState:
         """The size of the proposals that are not committed yet."""
         return self._uncommitted_bytes
 
-    def set_full_followers(self, full: Set[NodeId]) -> None:
-        """Limit these followers to one append in flight."""
+    def set_full_followers(self, full: Set[NodeId], backlog_bytes: int) -> None:
+        """Send these followers one append at a time, or none if they lack more than the backlog."""
+        log = self._state.log
         for peer, progress in self._replication.progress.items():
-            progress.is_full = peer in full
+            progress.appends_max = None
+            if peer in full:
+                fits = log.is_tail_within(progress.match_index, backlog_bytes)
+                progress.appends_max = 1 if fits else 0
 
     def _reachable(self, now: float) -> list[FollowerProgress]:
         silent_since = now - self._state.config.election_timeout_s

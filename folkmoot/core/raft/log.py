@@ -30,6 +30,9 @@ BATCH_OVERHEAD_BYTES = 256
 """What Python needs for a batch beside its data. For one small write it is most of the cost."""
 _DROPPED = Batch(0, 0, 0, 0, 0, b"")
 
+TAIL_BATCHES_MAX = 512
+"""The most batches that `is_tail_within` looks at."""
+
 
 class LogView:
     """Boundaries, terms and log times of the whole log behind its start; bytes of its end.
@@ -302,6 +305,14 @@ class LogView:
                 break
             found.append(batch)
         return found
+
+    def is_tail_within(self, index: int, bytes_max: int) -> bool:
+        """Return whether the batches after `index` are few, in memory, and within that size."""
+        position = bisect_left(self._ends, index + 1)
+        if index < self.start_index or position < self._cache_first:
+            return False
+        tail = self._cache[position : position + TAIL_BATCHES_MAX + 1]
+        return len(tail) <= TAIL_BATCHES_MAX and sum(len(one.data) for one in tail) <= bytes_max
 
     def get(self, index: int) -> Batch | None:
         """Return the batch that holds `index`; None when it is not in memory (ask the storage)."""

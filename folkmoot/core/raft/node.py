@@ -298,10 +298,10 @@ class Raft(RaftQueries):
         """Say whether the disk has space for a leader's first entries. Without it, no campaign."""
         self.state.has_log_space = has_log_space
 
-    def set_full_followers(self, full: Set[NodeId]) -> None:
-        """Name the followers that drop appends for lack of space. They get one at a time."""
+    def set_full_followers(self, full: Set[NodeId], backlog_bytes: int) -> None:
+        """Name the followers whose disks are full, and the largest backlog that they are sent."""
         if self._leader is not None:
-            self._leader.set_full_followers(full)
+            self._leader.set_full_followers(full, backlog_bytes)
 
     def log_read(self, peer: NodeId, batches: Sequence[Batch]) -> None:
         """Answer a Ready.log_reads: batches from its first_index on, or none if reading failed."""

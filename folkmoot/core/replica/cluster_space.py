@@ -120,7 +120,10 @@ class ClusterSpace:
             self._disk.allowance_bytes, limit.allowance_bytes - in_flight_bytes
         )
         if raft.role is Role.LEADER:
-            raft.set_full_followers({one for one in matches if reports[one].is_full})
+            # A full member that the majority needs stores what it is sent. An old backlog of
+            # writes would take the space that it needs to recover.
+            full = {one for one in matches if reports[one].is_full}
+            raft.set_full_followers(full, local.config.storage.segment_bytes // 2)
             self._announce(raft.term)
 
     def _announce(self, term: int) -> None:

@@ -24,7 +24,7 @@ from typing import Any
 import attrs
 
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import Overloaded, RemoteProtocolError
+from folkmoot.core.errors import Overloaded, RemoteProtocolError, Unavailable
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.levels import PROGRAM, level_of
@@ -237,7 +237,7 @@ class Replica:
             read_gate,
             answers,
             meter,
-            lambda: self.is_drained,
+            self._why_closed,
         )
         handlers: dict[int, Handler] = {
             FrameType.COMMANDS: self.gate.take,
@@ -325,6 +325,17 @@ class Replica:
         """Whether an operator wants it to serve no clients and not to lead."""
         return self.peer_handshake.own.is_drained
 
+    def _why_closed(self) -> str:
+        """Return why this server takes no sessions, or an empty string."""
+        if self.is_drained:
+            return "this server is drained"
+        return "this server's disk is full" if self.space.is_refusing else ""
+
+    def _dismiss_sessions(self) -> None:
+        """Send clients to other servers: this one cannot store their commands to answer them."""
+        for connection in list(self.table.by_session.values()):
+            self.table.refuse(connection, Unavailable("this server's disk is full"))
+
     # inputs
 
     def peer_frame(self, sender: NodeId, frame_type: int, body: bytes, now: float) -> None:
@@ -337,6 +348,8 @@ class Replica:
             if type(message) is Append and message.batches:
                 admitted = self.space.admit_append(message, now)
                 if admitted is None:
+                    if message.commit_index > self.raft.last_index:
+                        self._dismiss_sessions()
                     return
                 message = admitted
             self.raft.step(sender, message, now)

@@ -18,6 +18,7 @@ from folkmoot.core.budget.disk import DiskBudget, DiskFull
 from folkmoot.core.budget.memory import MemoryBudget
 from folkmoot.core.protocol.batch import BATCH_HEADER, GROUP_HEADER
 from folkmoot.core.protocol.space_shortage import Shortage
+from folkmoot.core.raft import Role
 from folkmoot.core.raft.messages import Append
 from folkmoot.core.replica.cluster_space import MEASURE_S, ClusterSpace
 from folkmoot.core.replica.local_member import LocalMember
@@ -60,6 +61,15 @@ class SpaceMonitor:
     def is_low(self) -> bool:
         """Whether this server is low on disk space or memory."""
         return self.disk.shortage is not None or self.memory.shortage is not None
+
+    @property
+    def is_refusing(self) -> bool:
+        """Whether this follower cannot answer clients, because it has no space for an append."""
+        return (
+            self._refused_bytes > 0
+            and self.disk.is_full
+            and self._local.raft.role is not Role.LEADER
+        )
 
     def measure(self, now: float) -> None:
         """Update both budgets, and report the result to the other members."""
@@ -145,9 +155,11 @@ class SpaceMonitor:
         size_bytes = payload_bytes + _GROUP_BYTES * groups + _HEADERS_BYTES
         cost_bytes = size_bytes + self.memory.entry_bytes * entries
         if cost_bytes > self._unmeasured_bytes:
-            self._refused_bytes = 0
+            self._refused_bytes, was_low = 0, self.is_low
             self.measure(now)
-            self._timer.look()
+            # A leader's own entry is retried at each look, so a refusal must not request another.
+            if self.is_low != was_low:
+                self._timer.look()
             if (shortage := self.cluster.shortage_for(size_bytes)) is not None:
                 self._unmeasured_bytes -= cost_bytes
                 return shortage

@@ -203,6 +203,12 @@ class CompactionPolicy:
         return self._applied_bytes >= self._threshold
 
     @property
+    def is_urgent(self) -> bool:
+        """Whether a low disk needs the log since the last freeze to be compacted."""
+        is_needed = self.has_reached_threshold or self._budget.must_compact_now(self._applied_bytes)
+        return is_needed and self._budget.shortage is not None
+
+    @property
     def is_slicing(self) -> bool:
         """Whether there is a slice to serialize, so that the next turn is due at once."""
         return self.phase is Phase.FREEZING

@@ -9,7 +9,7 @@ import pytest
 
 from folkmoot.core.budget.disk import DiskFull
 from folkmoot.core.protocol.batch import Group, Kind
-from folkmoot.core.protocol.client_frames import encode_commands
+from folkmoot.core.protocol.client_frames import FrameType, encode, encode_commands
 from folkmoot.core.raft import Role
 from folkmoot.core.replica.member_frames import SHORTAGE, SPACE
 from folkmoot.core.snapshot.compaction_policy import RETRY_S
@@ -27,6 +27,7 @@ from tests.core.disks import (
     status,
 )
 from tests.core.members import Members
+from tests.core.replica.serving.test_backlog import Client
 
 
 def with_full_follower():
@@ -64,6 +65,7 @@ def test_a_full_follower_recovers(remedy, restarts):
     world, writer = with_full_follower()
     if restarts:
         restart(world, world[3])
+        assert world[3].replica.storage_tasks.status()["storage"]["full"]
     if remedy == "add space":
         world[3].files.capacity_bytes = LARGE
     else:
@@ -84,9 +86,48 @@ def test_a_full_follower_is_sent_one_append_at_a_time():
         writer.set(key, b"")
         assert world.leader.replica.raft.status()["progress"][3]["inflight_batches"] < 30
     progress = world.leader.replica.raft._leader._replication.progress[3]
-    assert progress.is_full
+    assert progress.appends_max == 1
     world.until(lambda: progress.inflight_batches)
     assert not progress.may_send_batches(256, LARGE)
+
+
+def test_a_full_follower_sends_its_clients_away():
+    world = cluster(LARGE, LARGE, LARGE, log_keep_bytes=LARGE, log_keep_bytes_max=LARGE)
+    writer, aside = Writer(world), Writer(world, 3)
+    leave_free(world[3], 0)
+    world.run(1.5)
+    writer.set("a", b"")
+    world.run(0.5)
+    assert "disk is full" in str(aside.heard(FrameType.REFUSED))
+    late = Client(world, 3, opens=False)
+    late.tell(encode(FrameType.OPEN_SESSION, bytes(16), 10_000, "late"))
+    world.run(0.1)
+    assert "disk is full: it takes no sessions" in str(late.heard(FrameType.REFUSED))
+
+
+def test_a_new_leader_sends_a_full_follower_no_old_backlog():
+    """Until it commits, its commit index makes every entry look as if the quorum needed it."""
+    world = cluster(LARGE, LARGE, LARGE, log_keep_bytes=LARGE, compaction_log_bytes=LARGE)
+    writer = Writer(world)
+    leave_free(world[3], 8 * SEGMENT)
+    for key in range(30):
+        writer.set(key)
+    world[1].kill()
+    world[2].kill()
+    world[2].start()
+    world.run(10)
+    assert world.leader_id == 2
+    assert world[3].files.free_bytes() > STORAGE.log_room_bytes + SEGMENT
+
+
+def test_a_refused_proposal_asks_for_no_further_turn():
+    """A leader retries its own entries in every turn with maintenance, so it would spin."""
+    world = cluster(LARGE)
+    replica = world[1].replica
+    leave_free(world[1], 0)
+    world.run(2)
+    assert replica.space.admit_proposal(1, 1, 1, world.now) is not None
+    assert replica.timer.due_at > world.now
 
 
 def test_a_full_follower_replaces_entries_that_were_never_committed():

@@ -25,6 +25,7 @@ from folkmoot.core.state.machine import Context, Registry, command
 from folkmoot.core.state.machine_faults import MachineFault, NotSaved, ResourceFailed
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack
+from tests.core.disks import leave_free
 from tests.core.members import STORAGE, Members
 from tests.core.scratch import Other, Scratch
 
@@ -340,6 +341,24 @@ def test_a_machine_that_cannot_say_its_state_is_not_asked_again_at_once_on_a_low
     world.pass_on = lambda one: [one]
     settle(world)
     assert broken(world) == [["bad"]] * 3
+
+
+def test_a_full_disk_does_not_repeat_a_failed_freeze_at_the_same_index():
+    world = Members(
+        3, attrs.evolve(STORAGE, reserve_bytes=1 << 20), registry=Registry.of([Unsaved, Other])
+    )
+    world.start()
+    world.open()
+    follower = next(one for one in world.up if one is not world.leader)
+    world.pass_on = lambda one: [] if one.frame_type == FORWARD else [one]
+    world.do([BAD, "add", [1]])
+    world.until(world.are_equal)
+    follower.replica.compacting.request(follower.replica.multiplexer.index)
+    follower.replica.timer.look()
+    world.until(lambda: follower.events(NotSaved))
+    leave_free(follower, STORAGE.log_room_bytes)
+    world.run(3)
+    assert len(follower.events(NotSaved)) == 1
 
 
 def test_a_low_disk_retries_a_failed_freeze_as_its_log_grows():

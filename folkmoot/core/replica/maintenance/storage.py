@@ -95,6 +95,8 @@ class StorageMaintenance:
         # Earlier releases called the snapshot "prefix".
         found |= {f"prefix_{unit}": found.get(f"snapshot_{unit}") for unit in ("bytes", "files")}
         receiving = self._snapshots.status()["receiving"]
+        if self._compacting.needs_snapshot and receiving is None:
+            found["full"] = True  # it can store nothing until the leader's snapshot fits
         return {"backups": len(self._snapshots.backups), "receiving": receiving, "storage": found}
 
     def hold_compaction(self) -> None:
@@ -103,13 +105,11 @@ class StorageMaintenance:
         A hold never lets log accumulate on a low disk: the report that ends it may be behind more
         entries than the disk can store.
         """
-        disk = self._space.disk
-        is_low = disk.shortage is not None
-        is_urgent = disk.is_full or (is_low and self._compacting.has_reached_threshold)
+        is_low = self._space.disk.shortage is not None
         is_forbidden = (
             self._findings.forbids_freeze(is_disk_low=is_low) or self._versions.is_pending
         )
-        self._compacting.hold(is_held=is_forbidden and not is_urgent)
+        self._compacting.hold(is_held=is_forbidden and not self._compacting.is_urgent)
 
     def _compact(self, now: float) -> None:
         """Take a step towards the next compaction, and remove log that is not needed."""

@@ -59,7 +59,7 @@ class ClientSessions:
         read_gate: ReadGate,
         answers: ClientOutput,
         meter: WorkMeter,
-        is_drained: Callable[[], bool],
+        why_closed: Callable[[], str],
     ) -> None:
         self._local = local
         self._table = table
@@ -71,7 +71,7 @@ class ClientSessions:
         self._answers = answers
         self._meter = meter
         self._load = LoadGauge(router.counts, outstanding, meter)
-        self._is_drained = is_drained
+        self._why_closed = why_closed
         self._disconnected: dict[int, float] = {}
         """Sessions whose connection was here last, as far as is known, and when it ended."""
         self._opening: dict[bytes, ClientConnection] = {}
@@ -81,7 +81,7 @@ class ClientSessions:
         secret, timeout_ms, name = decode(FrameType.OPEN_SESSION, body)
         _check_secret(secret)
         self._access_control.check_client(connection)
-        self._check_drained()
+        self._check_open()
         if connection.has_session:
             raise RemoteProtocolError("OPEN_SESSION on a connection that has a session")
         limits = self._local.config.limits
@@ -107,7 +107,7 @@ class ClientSessions:
         session_id, secret, event_index, first_sequence = decode(FrameType.RESUME_SESSION, body)
         _check_secret(secret)
         self._access_control.check_client(connection)
-        self._check_drained()
+        self._check_open()
         if connection.has_session:
             raise RemoteProtocolError("RESUME_SESSION on a connection that has a session")
         if first_sequence < 1:
@@ -116,9 +116,9 @@ class ClientSessions:
         self._read_gate.when_current(PendingRead(connection, 0, 0, 0, 0, b"", 0, resume))
         connection.is_resuming = True
 
-    def _check_drained(self) -> None:
-        if self._is_drained():
-            raise Unavailable("this server is drained: it takes no sessions")
+    def _check_open(self) -> None:
+        if reason := self._why_closed():
+            raise Unavailable(f"{reason}: it takes no sessions")
 
     def resume(self, connection: ClientConnection, resume: tuple[int, bytes, int, int]) -> None:
         """Hand a session over to this connection; what it has missed is told behind SESSION."""

@@ -128,8 +128,8 @@ def test_a_new_leader_takes_another_turn_for_what_has_waited_for_it(count: int) 
 def test_the_disk_is_looked_at_when_much_is_written() -> None:
     world = started()
     replica = quiet(world)
-    replica.space.admit_proposal(1 << 17, 1, 1, world.now)
-    assert replica.timer.look_at <= world.now
+    replica.space.admit_proposal(1 << 17, 1, 1, world.now + 0.5)
+    assert replica.space.measure_at == world.now + 1.5
 
 
 def take(world: Members, *groups: Group) -> float:
