@@ -15,7 +15,6 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -49,8 +48,10 @@ def _reports(clients: list[subprocess.Popen[str]], *, ask: bool = True) -> dict[
         if not (text := client.stdout.readline()):
             raise RuntimeError(f"a client process exited with status {client.wait()}")
         reports.append(json.loads(text))
-    combine = {"lost": sum, "silence_s": max}
-    return {key: combine[key](one[key] for one in reports) for key in reports[0]}
+    combined = {"lost": sum(one["lost"] for one in reports)}
+    if "silence_s" in reports[0]:
+        combined["silence_s"] = max(one["silence_s"] for one in reports)
+    return combined
 
 
 def measure(system: System, workers: int, timeout_s: int, observe_s: float) -> dict[str, float]:
@@ -68,8 +69,8 @@ def measure(system: System, workers: int, timeout_s: int, observe_s: float) -> d
         time.sleep(1)  # the last workers move to the leader
         leader = system.leader()
 
-        def used() -> Counter[str]:
-            return Counter(system.cpu_by_role(leader), client=sum(cpu_s(c.pid) for c in clients))
+        def used() -> dict[str, float]:
+            return system.cpu_by_role(leader) | {"client": sum(cpu_s(one.pid) for one in clients)}
 
         before, interval_s = used(), timeout_s / 3
         time.sleep(interval_s)
