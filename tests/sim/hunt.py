@@ -120,7 +120,6 @@ BY_MIX_UPS = {
 
 BY_SMALL_DISKS = {
     "follower_outruns_its_compaction": "LogHasSpace",
-    "only_the_leaders_disk_counts": "",
 }
 """The same, for runs on disks of fixed capacity."""
 
