@@ -19,7 +19,6 @@ def crashes(world):
 def test_sessions_survive_on_their_standbys(fault, monkeypatch):
     monkeypatch.setattr(Addresses, "needs_standby", lambda self, present: True)
     monkeypatch.setattr(Addresses, "standby_delay_s", lambda self: 0.3)
-    monkeypatch.setattr(Addresses, "standby_at", lambda self, now: now + 0.3)
     standbys = []
 
     def strike(world):

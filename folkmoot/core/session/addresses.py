@@ -76,8 +76,6 @@ _MOVES_PER_S = 256
 """Of many so many a second, and only after a session's timeout: any server works for them, and the
 new leader has others to see to first, whose sessions would else end.
 """
-_STANDBYS_PER_S = 256
-"""The most standby connections that all clients together open per second."""
 _WAIT_MAX_S = 30.0
 _FEW = 256
 """So many clients may connect at once when a server has died."""
@@ -154,10 +152,6 @@ class Addresses:
         """When the next address may be tried."""
         self._failover_until = -NEVER
         self._postponed_until = -NEVER
-        self._lost_at = -NEVER
-        """When a server that carried the session last failed."""
-        self._no_standby = ""
-        """The address that the next standby avoids: that server's, or the previous standby's."""
         self._jitter = rng.uniform(1.0, 1.25)
         """What this client stretches its patience by, so that not all lose it at once."""
         self.doubt_s = min(_DOUBT_S, config.session_timeout_s / 5) * self._jitter
@@ -183,7 +177,7 @@ class Addresses:
         if leader_id not in (0, self._leader):
             wait_s = self._rng.uniform(0.0, max(_SPREAD_S, self._crowd / _MOVES_PER_S))
             if self._crowd > _FEW:
-                wait_s += self._recovery_s
+                wait_s += min(self._config.session_timeout_s, _WAIT_MAX_S)
             self._leader_at = now + (wait_s if self._leader else 0.0)
             self._leader = leader_id
 
@@ -206,29 +200,16 @@ class Addresses:
         is_possible = present.limits.get("standby") and present.limits.get("members")
         return bool(is_possible and self._config.tls.directory and self._crowd > _FEW)
 
-    def standby_at(self, now: float) -> float:
-        """Draw the time of a first attempt: soon, but not while others recover from a failover."""
-        return max(now, self._lost_at + self._recovery_s) + self._standby_spread_s()
-
     def standby_delay_s(self) -> float:
-        """Draw the delay before another attempt. The lost server may have caused a failover."""
-        return self._recovery_s + self._standby_spread_s()
-
-    def _standby_spread_s(self) -> float:
-        return self._rng.uniform(0.0, self._sessions / _STANDBYS_PER_S)
-
-    @property
-    def _recovery_s(self) -> float:
-        """How long after a failover other sessions may still be at risk."""
-        return min(self._config.session_timeout_s, _WAIT_MAX_S)
+        """Draw a delay that outlasts a failover and spreads the crowd's handshakes."""
+        spread_s = self._rng.uniform(0.0, self._crowd / _MOVES_PER_S)
+        return min(self._config.session_timeout_s, _WAIT_MAX_S) + spread_s
 
     def for_standby(self, present: Peer) -> Peer:
         """Begin an attempt at an address that may lead to another server."""
         known = [*self.cluster.given, *self.cluster.members]
         others = [address for address in known if address != present.address]
-        untried = [address for address in others if address != self._no_standby]
-        peer = self._begin(self._rng.choice(untried or others or known))
-        self._no_standby = peer.address
+        peer = self._begin(self._rng.choice(others or known))
         peer.is_standby = True
         return peer
 
@@ -374,7 +355,6 @@ class Addresses:
             self._postpone_if_silent(peer, now)
         else:
             self._failover_until = now + _FAILOVER_S
-            self._lost_at, self._no_standby = now, peer.address
             if now - peer.ready_at >= _STABLE_S:
                 self._rounds = 0
         self._new_round(peer.address, now)

@@ -31,7 +31,7 @@ class Standby:
         """Decide whether the session, which is now on `present`, needs a standby."""
         self._backoff, self._next_at = 1, NEVER
         if self._addresses.needs_standby(present):
-            self._next_at = self._addresses.standby_at(now)
+            self._next_at = now + self._addresses.standby_delay_s()
 
     def postpone(self, now: float) -> None:
         """Back off after an attempt, or after losing the connection."""

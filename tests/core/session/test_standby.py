@@ -7,8 +7,8 @@ from folkmoot.core.protocol.client_frames import FrameType
 from tests.core.client_driver import Driver
 
 
-def settled(directory="certs", addresses=("a:1", "b:1"), **told):
-    client = Driver(ClientConfig(tls=TlsConfig(directory=directory)), addresses)
+def settled(directory="certs", **told):
+    client = Driver(ClientConfig(tls=TlsConfig(directory=directory)), ("a:1", "b:1"))
     client.members |= {"sessions": 1024, "standby": True} | told
     client.accept()
     client.session(timeout_ms=3_600_000)
@@ -31,23 +31,6 @@ def with_standby(node=2):
 @pytest.mark.parametrize("options", [{"directory": ""}, {"sessions": 64}, {"standby": False}])
 def test_no_standby_without_tls_a_crowd_and_room(options):
     assert len(settled(**options).connecting) == 1
-
-
-def test_new_client_opens_its_standby_without_waiting_for_a_session_timeout():
-    client = settled()
-    assert client.now - client.core.connector.present.ready_at <= 1024 / 256
-
-
-def test_next_standby_follows_the_failover_and_avoids_the_lost_server():
-    client = settled(addresses=("a:1", "b:1", "c:1"), resuming_is_a_sign=True)
-    client.trial_welcomed(node=2, leader=2)
-    connector = client.core.connector
-    lost, lost_at = connector.address, client.now
-    client.lose()
-    client.session(timeout_ms=3_600_000)
-    wait_for_trial(client)
-    assert 5 <= client.now - lost_at <= 5 + 1024 / 256
-    assert connector.trial.address not in (lost, connector.address)
 
 
 def test_lost_connection_resumes_on_the_standby():
