@@ -48,9 +48,9 @@ def _async_error(function: object) -> UsageError:
 class _Run:
     """A callback's subscription and thread in one process."""
 
-    def __init__(self) -> None:
+    def __init__(self, stream: Any = None) -> None:
         self.process = thread.this_process()
-        self.stream: Any = None
+        self.stream = stream
         self.is_closed = False
         self.calls = Calls()
         self.finished = Lost()
@@ -99,8 +99,7 @@ class Callback:
         self._cluster = reader._cluster  # noqa: SLF001 - it takes over the reader
         self._function: Callable[[Any], object] = function
         self._restarts: bool | None = None
-        self._run = run = _Run()
-        run.stream = reader._async  # noqa: SLF001
+        self._run = run = _Run(reader._async)  # noqa: SLF001
         try:
             self._cluster.run(run.subscribe)
             self._revision: int = getattr(run.stream, "revision", 0)
