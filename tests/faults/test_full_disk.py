@@ -435,8 +435,8 @@ async def test_three_servers_on_a_disk_that_runs_full(
             server.kill()
         servers.start()
         await servers.wait_ready(20)
-        with pytest.raises(StorageFull, match="which the majority needs"):
-            await users.set("refused", b"")
+        count, error = await write_until_refused(users, count)  # compaction has freed a little
+        assert "which the majority needs" in str(error)
         await check_all_there(users, count, deleted="user-0")
         assert await aside.map("users").delete("no such key") is None
         pids = [server.pid for server in servers.servers]

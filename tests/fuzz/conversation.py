@@ -200,11 +200,15 @@ class Conversation:
         self._compare()
 
     def _fill_disks(self, is_low: bool) -> None:
-        """Let all disks seem almost full, or have room again."""
+        """Let all disks seem low, or have room again. A full member would stay behind."""
         self.is_low, self.was_low = is_low, self.was_low or is_low
         for member in self.members.up:
             member.desk.usage = lambda store=member.desk.store: attrs.evolve(
-                store.usage(), free_bytes=100 if self.is_low else 1 << 40
+                store.usage(),
+                free_bytes=STORAGE.reserve_bytes * 7 // 10 if self.is_low else 1 << 40,
+                uncompacted_bytes=0,
+                state_bytes=0,
+                snapshot_bytes=0,
             )
 
     def _serve(self, rng: Random) -> None:

@@ -51,7 +51,7 @@ def test_nothing_else_shows_the_secret(tmp_path, monkeypatch, capfd, caplog):
     caplog.set_level(logging.DEBUG, "folkmoot")
     spans, provider = InMemorySpanExporter(), TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(spans))
-    monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
+    monkeypatch.setattr(trace, "_TRACER_PROVIDER", provider)
     client, peer = (f"127.0.0.1:{port}" for port in free_ports(2))
     monkeypatch.setenv("FOLKMOOT_URL", f"folkmoot://{client}")
     monkeypatch.setenv("FOLKMOOT_HISTORY", "history.jsonl")
