@@ -157,7 +157,7 @@ class SpaceMonitor:
         if cost_bytes > self._unmeasured_bytes:
             self._refused_bytes, was_low = 0, self.is_low
             self.measure(now)
-            # A leader's own entry is retried at each look, so a refusal must not request another.
+            # Maintenance retries a leader's own entries, so a refusal must not request maintenance.
             if self.is_low != was_low:
                 self._timer.look()
             if (shortage := self.cluster.shortage_for(size_bytes)) is not None:
