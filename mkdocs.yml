@@ -1,4 +1,4 @@
-# The documentation as a website: `make docs` builds it into site/, `make docs SERVE=1` shows it.
+# The documentation as a website: `make docs` builds it into site/, `mkdocs serve` shows it.
 site_name: Folkmoot
 site_description: Distributed locks, maps, elections, counters and topics for Python
 docs_dir: docs

@@ -17,6 +17,15 @@ from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).parent.parent
 _COMMENT = re.compile(r"^<!-- (?:ci|snippet): .*?-->\n", re.M)
+_STYLE = """\
+/* Leave room for comments at the end of code lines. */
+.md-grid { max-width: 82rem; }
+/* Do not break a name to narrow its column. A wide table scrolls instead. */
+.md-typeset table code { word-break: normal; }
+@media (max-width: 45em) {
+  .md-typeset table:not([class]) :is(td, th) { padding: 0.6em; min-width: 0; }
+}
+"""
 
 
 def on_config(config: Any) -> None:
@@ -41,7 +50,7 @@ def on_files(files: Files, config: Any) -> Files:
         "contributing.md": (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8"),
         "threat-model.md": (ROOT / "SECURITY.md").read_text(encoding="utf-8"),
         "changelog.md": (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"),
-        "wide.css": ".md-grid { max-width: 82rem; }\n",  # for programs with remarks at their side
+        "wide.css": _STYLE,
         **reference.pages(),
     }
     rows = []
