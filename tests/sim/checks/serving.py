@@ -33,6 +33,8 @@ class ServedSoon(Checker):
     _clients: dict[SimClient, float] = attrs.field(factory=dict)
     _served_at: dict[SimClient, float] = attrs.field(factory=dict)
     _over_quota: set[SimClient] = attrs.field(factory=set)
+    _servers: dict[SimClient, str] = attrs.field(factory=dict)
+    """The address of each client that was served at its last turn."""
 
     def step(self, step: Step) -> None:
         """A client whose session is ended for its rights begins anew."""
@@ -49,11 +51,14 @@ class ServedSoon(Checker):
         state = self._circumstances(leader)
         if state != self._state:
             self._state, self._since = state, now
-        served = client.core.state is ConnectionState.CONNECTED
+        served, connector = client.core.state is ConnectionState.CONNECTED, client.core.connector
         if served:
             self._served_at[client] = now
             self._over_quota.discard(client)
-        elif any("quota of" in why for why in client.core.connector.addresses.causes.values()):
+            self._servers[client] = connector.address
+        elif "disk is full" in connector.addresses.causes.get(self._servers.pop(client, ""), ""):
+            self._clients[client] = now  # its server has just become full: that is the last fault
+        elif any("quota of" in why for why in connector.addresses.causes.values()):
             self._over_quota.add(client)  # a cause is forgotten as soon as a session is resumed
         limit_s = DOUBT_S + ATTEMPT_S * (options.nodes + 1) + REST_S
         quiet_s = now - max(self._since, self._clients.setdefault(client, now))
