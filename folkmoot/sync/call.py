@@ -18,7 +18,7 @@ from folkmoot.core.client.blocks import ENCLOSING
 from folkmoot.core.errors import ClosedError, FolkmootError, UsageError
 from folkmoot.core.session.loan import DIRECT_CALL
 from folkmoot.sync.blocks import Block
-from folkmoot.sync.host import Caller
+from folkmoot.sync.host import Caller, Gate
 from folkmoot.sync.loop_thread import LoopThread, ended_error
 from folkmoot.sync.process import this_process
 from folkmoot.transport.backend import ON_BEHALF_OF
@@ -29,6 +29,12 @@ _INTERRUPTIBLE_S = 0.2 if sys.platform == "win32" else -1
 """Waiting for a lock lets Ctrl-C in at once, but on Windows only between two waits."""
 _CANCELLATION_TURNS = 5
 """A cancelled call ends within this many turns of the event loop, unless it is shielded."""
+
+
+def pass_gate(gate: Gate) -> None:
+    """Wait until the event loop opens the gate."""
+    while not gate.acquire(timeout=_INTERRUPTIBLE_S):
+        pass
 
 
 class Call(Generic[R]):
@@ -103,8 +109,7 @@ class Call(Generic[R]):
     def wait(self) -> R:
         """Return what the function returned, or raise what it raised."""
         while True:
-            while not self._gate.acquire(timeout=_INTERRUPTIBLE_S):
-                pass
+            pass_gate(self._gate)
             request, self._request = self._request, None
             if request is None:
                 break

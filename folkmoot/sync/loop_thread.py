@@ -70,6 +70,10 @@ class LoopThread:
         self.lender: Lender | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._wake: Callable[[], object]
+        self._round = 0
+        """How often the loop has begun to empty `posted`."""
+        self._woken_in = -1
+        """The last round in which a caller is known to have woken the loop for the next one."""
         self._ident: int | None = None
         self._is_stopped = False
         self._resumed = native.SimpleQueue[None]()
@@ -95,7 +99,10 @@ class LoopThread:
         if self._is_stopped or sys.is_finalizing():  # then Python has frozen all daemon threads
             raise ended_error()
         self.posted.append(function)
-        self._wake()
+        current = self._round
+        if self._woken_in != current:
+            self._wake()
+            self._woken_in = current  # only now, because a signal handler may raise in between
 
     def start_cleanup(self, function: Callable[[], Awaitable[object]]) -> asyncio.Task[None]:
         """Await `function()` in a new task and ignore its `FolkmootError`. In the event loop."""
@@ -172,5 +179,6 @@ class LoopThread:
         await self._stopping.wait()
 
     def _take_posted(self) -> None:
+        self._round += 1
         while self.posted:
             self.posted.popleft()()

@@ -239,13 +239,7 @@ class ClusterBase:
 
     def make(self, function: Callable[[], R]) -> R:
         """Call `function()`, which uses what the event loop owns, and does no I/O."""
-        if not self.session().is_started or thread.is_in_loop():
-            return function()
-
-        async def call() -> R:
-            return function()
-
-        return thread.run(call, is_interruptible=False)
+        return thread.evaluate(function) if self.session().is_started else function()
 
     def start(self) -> Self:
         """Start connecting now instead of on first use. Does not wait for a connection.

@@ -18,13 +18,14 @@ import threading
 from asyncio import _get_running_loop  # what `asyncio` offers to event loops
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from contextvars import copy_context
 from functools import partial
 from typing import NoReturn, TypeVar
 
 from folkmoot.core.diagnostics.usage_hints import warn
 from folkmoot.core.errors import ClosedError, UsageError
 from folkmoot.sync.blocks import update_request
-from folkmoot.sync.call import Call, present_call
+from folkmoot.sync.call import Call, pass_gate, present_call
 from folkmoot.sync.host import Caller, Host
 from folkmoot.sync.host_detection import detect_host
 from folkmoot.sync.process import this_caller, this_process
@@ -33,6 +34,7 @@ __all__ = [
     "Call",
     "Caller",
     "end_daemon",
+    "evaluate",
     "is_in_loop",
     "is_in_trio",
     "is_left_behind",
@@ -86,6 +88,39 @@ def run(
         ):
             raise caller.silent_exit from None
         raise
+
+
+def evaluate(function: Callable[[], R]) -> R:
+    """Call `function()` in the event loop, and return its result.
+
+    It needs no task, which makes this cheaper than `run`. The function must obtain nothing that
+    has to be given back, because it also runs if the caller is interrupted.
+    """
+    process = this_process()
+    thread = process.thread or process.start()
+    if thread.is_here:
+        return function()
+    gate, context = thread.host.new_gate(), copy_context()
+    results: list[R] = []
+    errors: list[BaseException] = []
+
+    def in_loop() -> None:
+        try:
+            results.append(context.run(function))
+        except BaseException as error:  # noqa: BLE001 - raised in the caller
+            errors.append(error)
+        gate.release()
+
+    try:
+        thread.post(in_loop)
+    except ClosedError:
+        if is_left_behind(caller := this_caller()):
+            raise caller.silent_exit from None
+        raise
+    pass_gate(gate)
+    if errors:
+        raise errors.pop()
+    return results.pop()
 
 
 def _refuse_late_patch(host: Host) -> None:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from folkmoot.sync.direct.loan import Loan, Socket
 
 UNUSED_LOANS_MAX = 3
-"""After this many unused loans in a row, a session is not lent until the next call."""
+"""After this many unused loans in a row, lending pauses."""
 PAUSE_CALLS_MAX = 255
 """The most calls that go through the event loop before the direct path is tried again."""
 WORTHWHILE_OPERATIONS = 4
@@ -43,12 +43,12 @@ class Lane:
         """Note a call that found no loan."""
         if self._pause_left > 0:
             self._pause_left -= 1
-        else:
+        elif self not in self._lender.wanted:
             self._loans_left = UNUSED_LOANS_MAX
             self._lender.wanted.add(self)
 
     def back_off(self) -> None:
-        """Note a call that began as a direct one, and needed the event loop."""
+        """Note that lending was wasted: a call needed the event loop after all, or none came."""
         loan = self.loan
         if loan is not None and loan.progress[0] + loan.progress[1] >= WORTHWHILE_OPERATIONS:
             self._pause = 0
@@ -93,6 +93,8 @@ class Lane:
             self.back_off()
         elif loan.progress is loan.session.start:
             self._loans_left -= 1
+            if self._loans_left == 0:
+                self.back_off()
         else:
             self._loans_left, self._pause = UNUSED_LOANS_MAX, self._pause // 2
         self.loan = None
