@@ -17,7 +17,7 @@ from tests.thorough import scaled
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform == "win32", reason="no shared://")]
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="the direct path needs epoll")
-SLOW_FAULTS = ("disconnect",)
+SLOW_FAULTS = ("disconnect", "expire")
 """The client waits before it connects again."""
 
 
@@ -52,6 +52,7 @@ def lend(program: Program, step: str) -> None:
         *itertools.product(["overwrite_and_read", "hold", "with_mutex"], ["time limit"]),
         ("read", "wake"),
         ("acquire", "evict"),
+        ("with_lock", "expire"),
     ],
 )
 def test_a_fault_at_every_point_of_the_direct_path(rival: Rival, step: str, fault: str) -> None:

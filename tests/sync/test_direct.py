@@ -15,6 +15,7 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.sync import thread
+from folkmoot.sync.direct import lender
 from tests.programs.blocking import Rival, serving
 from tests.sync.generator import DIRECT
 
@@ -136,6 +137,25 @@ def test_a_loss_is_reported_between_calls(cluster: folkmoot.sync.Cluster, rival:
         grant.release()
 
 
+@pytest.mark.parametrize("then", ["check", "acquire", "write"])
+def test_direct_calls_resume_once_a_loss_is_known(cluster: folkmoot.sync.Cluster, then) -> None:
+    lock, values = cluster.lock(f"expired before {then}"), cluster.map("values")
+    client, grant = cluster.session().cluster.client, lock.acquire()
+
+    async def expire() -> None:
+        client.core.deadline_passed(client.now())
+        client._take_turn()
+
+    thread.run(expire)
+    assert lender._needs_loop(client), "the next write must fail, which only the loop decides"
+    if then == "acquire":
+        lock.acquire().release()
+    else:
+        with pytest.raises((folkmoot.LockLost, folkmoot.SessionExpired)):
+            grant.check() if then == "check" else values.set("key", 1)
+    assert directly(cluster, lambda: values.get("missing")) is None
+
+
 def test_reentry_is_refused(cluster: folkmoot.sync.Cluster) -> None:
     lock = cluster.lock("twice")
 
@@ -213,3 +233,12 @@ def test_no_collection_starts_within_an_atomic_step(cluster: folkmoot.sync.Clust
         gc.callbacks.remove(on_collection)
     assert is_held
     assert not any(is_held)
+
+
+def test_unused_loans_become_rare(cluster: folkmoot.sync.Cluster, monkeypatch) -> None:
+    """A proxy per call cannot use a loan, so offering one for each call only costs time."""
+    loans, take_back = [], lender.Lane.take_back
+    monkeypatch.setattr(lender.Lane, "take_back", lambda lane: loans.append(take_back(lane)))
+    for number in range(300):
+        cluster.map(f"per call {number}").get("key")
+    assert len(loans) < 100

@@ -34,8 +34,8 @@ class ExitCode(enum.IntEnum):
     """The server cannot start: its address is in use, or another process has its data directory; or
     it was removed from its cluster, or belongs to another one."""
     STORAGE = 74
-    """The disk failed, is full or holds damaged data, and the server stopped; or the leader's is
-    so nearly full that the write was refused."""
+    """The disk failed or holds damaged data, and the server stopped; or a write was refused because
+    the cluster is low on disk space."""
     NOT_GRANTED = 75
     """The lock or the leadership was not granted in time; the command was not run."""
     PROTOCOL = 76

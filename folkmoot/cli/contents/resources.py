@@ -164,9 +164,9 @@ def inspect(options: Options, name: str) -> int:
 def explain(options: Options, name: str, token: int | None) -> int:
     """Show the recent history of the resource NAME, such as why a holder lost a lock.
 
-    For a queue, only items of lost workers are recorded. Piped columns: time, event, client,
-    token, description. Exits with 1 if there is no record of NAME, or of the end of the grant
-    with TOKEN.
+    For a queue, it shows jobs that failed, lost their worker, or were dead-lettered, retried or
+    discarded. Piped columns: time, event, client, token, description. Exits with 1 if there is no
+    record of NAME, or of the end of the grant with TOKEN.
     """
     import attrs
 

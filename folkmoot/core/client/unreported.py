@@ -44,6 +44,12 @@ class UnreportedLosses(dict[ref[Any], dict[str, LostGrant]]):
         """Drop a loss, because its acquirer starts over with a new grant."""
         self.get(acquired_by, {}).pop(title, None)
 
+    @property
+    def is_any_pending(self) -> bool:
+        """Whether `check_write` would raise for some caller."""
+        grants = (grant for lost in tuple(self.values()) for grant in lost.values())
+        return not all(grant.is_loss_reported for grant in grants)
+
     def check_write(self) -> None:
         """Raise SessionExpired, once, if the caller has lost a grant without knowing."""
         for grant in self.pop(acquirer(caller()), {}).values():

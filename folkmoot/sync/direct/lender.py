@@ -72,6 +72,7 @@ class Lane:
         descriptor = link.idle_descriptor() if isinstance(link, ProtocolLink) else None
         if descriptor is None or (handles := self._lender.handles()) is None:
             self._loans_left = 0
+            self.back_off()
             return False
         from folkmoot.sync.direct.loan import Loan, Socket  # it imports ctypes
 
@@ -107,7 +108,7 @@ def _needs_loop(client: SessionDriver[Any]) -> bool:
     """Return whether an operation would have to consult or change more than the session."""
     return bool(
         client.stopped_blocks
-        or client.unreported
+        or (client.unreported and client.unreported.is_any_pending)
         or client.transactions
         or client.is_ending
         or client.leaving is not None
