@@ -17,7 +17,7 @@ from folkmoot.gateway.problems import Problem, invalid, overloaded, problem_of
 from folkmoot.gateway.state import Gateway
 from folkmoot.gateway.streams import failed_stream
 
-_PROBES = ("/healthz", "/readyz")
+_PROBES = ("/healthz", "/readyz", "/metrics")
 _LISTS = {b"accept": b",", b"cookie": b";", b"if-match": b",", b"if-none-match": b","}
 _HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+?)\.?)(?::[0-9]+)?", re.ASCII)
 

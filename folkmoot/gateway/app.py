@@ -47,6 +47,11 @@ _ROUTERS = (
 )
 _ROUTES = tuple(route for router in _ROUTERS for route in router.routes)
 _DISPATCHER = Dispatcher(_ROUTES)
+_METRICS = """\
+# HELP folkmoot_certificate_reload_failed 1 while the certificate files are unusable.
+# TYPE folkmoot_certificate_reload_failed gauge
+folkmoot_certificate_reload_failed {}
+"""
 
 
 class _Api(FastAPI):
@@ -90,6 +95,13 @@ def create_app(gateway: Gateway, reachability: Reachability | None) -> ASGIApp:
         elif not gateway.clients.is_connected:
             raise Problem(503, "unavailable", "the gateway is not connected: check the cluster")
         return {"status": "ok"}
+
+    @api.get("/metrics", include_in_schema=False)
+    async def read_metrics() -> Response:
+        for one in gateway.certificates:
+            one.current()  # notices new files before the next connection does
+        has_failed = any(one.has_reload_failed for one in gateway.certificates)
+        return Response(_METRICS.format(int(has_failed)), media_type="text/plain; version=0.0.4")
 
     app = Admission(api, _DISPATCHER, gateway)
     if origins := gateway.settings.allowed_origins:

@@ -81,10 +81,11 @@ def _check_settings(gateway: Gateway) -> None:
             raise ConfigError(f"--allow-host is {host!r}: expected one host name, without a port")
 
 
-def _reachability(settings: Settings) -> Reachability:
+def _reachability(gateway: Gateway) -> Reachability:
     """This also reports a bad URL or CA file at startup, not to the first caller."""
-    addresses = [parse_address(one) for one in addresses_of(settings.url)]
-    credentials = Credentials(settings.client.tls.directory, anonymous_in="any")
+    addresses = [parse_address(one) for one in addresses_of(gateway.settings.url)]
+    credentials = Credentials(gateway.settings.client.tls.directory, anonymous_in="any")
+    gateway.certificates.append(credentials)
     return Reachability(addresses, credentials)
 
 
@@ -92,7 +93,7 @@ def _configure(gateway: Gateway) -> uvicorn.Config:
     settings = gateway.settings
     protocol: Any = partial(Connection, settings.limits, {})
     config = uvicorn.Config(
-        create_app(gateway, _reachability(settings) if gateway.clients.needs_token else None),
+        create_app(gateway, _reachability(gateway) if gateway.clients.needs_token else None),
         http=protocol,
         ws="none",
         lifespan="off",
@@ -105,7 +106,9 @@ def _configure(gateway: Gateway) -> uvicorn.Config:
     )
     config.load()
     if settings.https_cert and settings.https_key:
-        config.ssl = HttpsCertificate(settings.https_cert, settings.https_key).context
+        certificate = HttpsCertificate(settings.https_cert, settings.https_key)
+        gateway.certificates.append(certificate)
+        config.ssl = certificate.context
     return config
 
 

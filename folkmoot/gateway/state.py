@@ -5,6 +5,7 @@ from folkmoot.gateway.feeds import Feeds
 from folkmoot.gateway.interruptions import Interruptions
 from folkmoot.gateway.resource_settings import SettingsReporter
 from folkmoot.gateway.settings import Settings
+from folkmoot.transport.credentials import Credentials, HttpsCertificate
 
 
 class Gateway:
@@ -18,3 +19,5 @@ class Gateway:
         self.resource_settings = SettingsReporter()
         self.feeds = Feeds(settings.limits.heartbeat_s)
         self.interruptions = Interruptions()
+        self.certificates: list[Credentials | HttpsCertificate] = []
+        """The files that are reloaded when they change."""

@@ -245,15 +245,22 @@ class HttpsCertificate:
         self._seen = _versions_of(map(Path, self._files))
         self.context = self._current = self._read()
         self.context.sni_callback = self._on_handshake
+        self.has_reload_failed = False
+        """Whether the files were unusable when `current` last read them."""
 
-    def _on_handshake(self, connection: Any, _name: object, _context: object) -> None:
+    def current(self) -> SSLContext:
+        """Return the context for new connections, after reloading files that have changed."""
         if (seen := _versions_of(map(Path, self._files))) != self._seen:
             self._seen = seen
             try:
-                self._current = self._read()
+                self._current, self.has_reload_failed = self._read(), False
             except ConfigError as error:
+                self.has_reload_failed = True
                 logger.error("%s; the previous certificate stays in use", error)
-        connection.context = self._current
+        return self._current
+
+    def _on_handshake(self, connection: Any, _name: object, _context: object) -> None:
+        connection.context = self.current()
 
     def _read(self) -> SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)  # noqa: TID251

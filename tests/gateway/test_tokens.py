@@ -8,6 +8,7 @@ import subprocess
 
 import anyio
 import pytest
+from prometheus_client.parser import text_string_to_metric_families
 
 import folkmoot
 from folkmoot.cli.local.processes import local_cluster
@@ -186,3 +187,22 @@ async def test_https_certificate_is_reloaded(tmp_path):
             await client.ok("POST counters/c/add")
         async with Api(api.gateway, verify=install("new")) as client:
             assert await client.ok("GET counters/c") == {"value": 1}
+
+
+async def test_a_failed_certificate_reload_is_a_metric(tmp_path):
+    async def metric():
+        response = await api.get(f"{api.gateway.address}/metrics", headers={"Host": "pod.test"})
+        (family,) = text_string_to_metric_families(response.text)
+        assert family.name == "folkmoot_certificate_reload_failed"
+        return family.samples[0].value
+
+    certificates.make_authority(tmp_path, "ours")
+    issued, _ = certificates.issue(tmp_path, "node", "1", hosts=["127.0.0.1"])
+    key = issued / "tls.key"
+    async with running(https_cert=f"{issued}/tls.crt", https_key=str(key)) as api:
+        assert await metric() == 0
+        good = key.read_bytes()
+        key.write_bytes(good[:40])
+        assert await metric() == 1
+        key.write_bytes(good)
+        assert await metric() == 0
