@@ -30,6 +30,8 @@ from folkmoot.core.session.pipeline import SentOperation, errors_by_offset
 from folkmoot.core.session.resources import Target
 from folkmoot.core.types import Consistency
 
+_LINEARIZABLE, _SEQUENTIAL = Consistency.LINEARIZABLE, Consistency.SEQUENTIAL
+
 
 class Query(SentOperation):
     """One read."""
@@ -116,30 +118,36 @@ class Reads:
 
     def take_frames(self, commands_sent: int, last_sequence: int, seen_index: int) -> list[bytes]:
         """Build READ frames of what may be asked now, as far as the limit on frames reaches."""
-        if not self.queued or not self._has_room(0):
-            return []
+        frames: list[bytes] = []
+        if self.asked and not self._has_room(0):
+            return frames
+        for chunk in self._sendable(commands_sent):
+            consistency, at_least, after = chunk[0].consistency, chunk[0].at_least, 0
+            if consistency is _SEQUENTIAL:
+                after, at_least = last_sequence, max(at_least, seen_index)
+            bodies = [query.head() + query.body for query in chunk]
+            frame = read_frame(self._request_id + 1, consistency, at_least, after, bodies)
+            size_bytes = READ_OVERHEAD_BYTES + len(frame)
+            if self.asked and not self._has_room(size_bytes):
+                break
+            self._request_id += 1
+            frames.append(frame)
+            self.asked[self._request_id] = _Asked(chunk, size_bytes)
+            self.asked_bytes += size_bytes
+            for query in chunk:
+                del self.queued[query.number]
+        return frames
+
+    def _sendable(self, commands_sent: int) -> list[list[Query]]:
+        """Return the reads whose preceding commands were sent, in one list for each frame."""
+        if len(self.queued) == 1:  # the usual case, in which grouping is a tenth of a read's cost
+            (query,) = self.queued.values()
+            return [[query]] if query.after <= commands_sent else []
         groups: dict[tuple[Consistency, int], list[Query]] = defaultdict(list)
         for query in self.queued.values():
             if query.after <= commands_sent:
                 groups[query.consistency, query.at_least].append(query)
-        frames: list[bytes] = []
-        for (consistency, at_least), queries in groups.items():
-            after = 0
-            if consistency is Consistency.SEQUENTIAL:
-                after, at_least = last_sequence, max(at_least, seen_index)
-            for chunk in self._chunks(queries):
-                bodies = [query.head() + query.body for query in chunk]
-                frame = read_frame(self._request_id + 1, consistency, at_least, after, bodies)
-                size_bytes = READ_OVERHEAD_BYTES + len(frame)
-                if not self._has_room(size_bytes):
-                    return frames
-                self._request_id += 1
-                frames.append(frame)
-                self.asked[self._request_id] = _Asked(chunk, size_bytes)
-                self.asked_bytes += size_bytes
-                for query in chunk:
-                    del self.queued[query.number]
-        return frames
+        return [chunk for queries in groups.values() for chunk in self._chunks(queries)]
 
     def _has_room(self, size_bytes: int) -> bool:
         """Whether the server will let another frame wait that counts for so much."""
@@ -189,7 +197,7 @@ class Reads:
                 f"READ_RESULTS: {len(values)} answers to {len(queries)} reads"
             )
         failed = errors_by_offset(errors, len(values)) if errors else {}
-        is_linearizable = queries[0].consistency is Consistency.LINEARIZABLE
+        is_linearizable = queries[0].consistency is _LINEARIZABLE
         answered = 0
         try:
             for query, value in zip(queries, values, strict=False):
