@@ -27,8 +27,8 @@ R = TypeVar("R")
 
 _INTERRUPTIBLE_S = 0.2 if sys.platform == "win32" else -1
 """Waiting for a lock lets Ctrl-C in at once, but on Windows only between two waits."""
-_CANCELLATION_TURNS = 5
-"""A cancelled call ends within this many turns of the event loop, unless it is shielded."""
+_UNDO_TURNS = 10
+"""An interrupted call ends, and sends its undo, within this many turns unless it is shielded."""
 
 
 def pass_gate(gate: Gate) -> None:
@@ -147,7 +147,7 @@ class Call(Generic[R]):
                 block.calls.add(self.interrupt)
             self._notice_loss()
         try:
-            if self._caller.abandoned not in (None, self):
+            if self._caller.abandoned not in (None, self._gate):
                 await self._let_abandoned_call_end()
             self.error = self._interruption
             if self.error is None:
@@ -169,17 +169,16 @@ class Call(Generic[R]):
         # The task is to be freed here: in the thread, its finalizers would swallow a Ctrl-C.
         self._task, self._scope, self._is_over = None, None, True
         if self._is_abandoned:
-            if self._caller.abandoned is self:
-                self._caller.abandoned = None
             self._give_back()
         self._open()
 
     async def _let_abandoned_call_end(self) -> None:
-        """Yield to the caller's interrupted call, whose open request would look like re-entry."""
-        for _ in range(_CANCELLATION_TURNS):
-            if self._caller.abandoned in (None, self):
-                return
+        """Let the caller's interrupted call withdraw its request or return its grant first."""
+        earlier = self._caller.abandoned
+        for _ in range(_UNDO_TURNS):
             await asyncio.sleep(0)
+        if self._caller.abandoned is earlier:
+            self._caller.abandoned = None
 
     def _open(self) -> None:
         """Let the thread go on. Where it was interrupted, it has left the gate open."""
@@ -196,8 +195,7 @@ class Call(Generic[R]):
     def abandon(self) -> None:
         """Nobody waits any more. What it has obtained by now is given back."""
         self._is_abandoned = True
-        if self._task is not None:
-            self._caller.abandoned = self
+        self._caller.abandoned = self._gate  # unlike the call, its gate keeps nothing alive
         if self._called_back is not None:
             self._called_back.set()
         if self._scope is not None:

@@ -33,7 +33,7 @@ class Caller:
     def __init__(self) -> None:
         self.thread = threading.current_thread()
         self.abandoned: object = None
-        """Its latest call that was interrupted and has not ended. For the event loop only."""
+        """The gate of an interrupted call, until the next call has yielded to it. Loop only."""
 
     @property
     def is_alive(self) -> bool:

@@ -329,3 +329,26 @@ def test_a_lock_can_be_requested_again_right_after_ctrl_c(
         lock.acquire()
     with lock as grant:
         assert grant.held
+
+
+@pytest.mark.parametrize("name", ["lock", "mutex"])
+def test_a_lock_is_free_right_after_an_interrupted_acquisition(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, name: str
+) -> None:
+    """The grant has arrived when the signal does, and the next call must not overtake its undo."""
+    lock, wait = getattr(cluster, name)("job"), thread.Call.wait
+    with lock:
+        pass
+
+    def interrupted(call: thread.Call[Any]) -> None:
+        wait(call)
+        monkeypatch.undo()
+        raise KeyboardInterrupt
+
+    for _ in range(20):
+        monkeypatch.setattr(thread.Call, "wait", interrupted)
+        with pytest.raises(KeyboardInterrupt), lock:
+            pass
+        assert lock.acquire(timeout=0)
+        lock.release()
+    assert not caplog.records
