@@ -316,7 +316,7 @@ class Pipeline:
         if self.paused_until is not None:
             return frames
         while self.outbox and self.sent_sequence >= self.last_sequence:
-            taken = self._gather()
+            taken = self._take_lone() or self._gather()
             if not taken:
                 break
             first = self.last_sequence + 1
@@ -334,6 +334,19 @@ class Pipeline:
         if not self.outbox:
             self._congestion = None
         return frames
+
+    def _take_lone(self) -> list[Command] | None:
+        """Take the only command of an idle session, if it needs no limit checked and no name."""
+        if self.in_flight or len(self.outbox) != 1 or self._any_together:
+            return None
+        (command,) = self.outbox.values()
+        target = command.target
+        if not target.known or command.claim is not None:
+            return None
+        head = target.head(fenced=command.fenced)
+        command.by_name, command.head_bytes, command.resource_id = False, len(head), target.id
+        command.body, self.outbox = head + command.body, {}
+        return [command]
 
     def _gather(self) -> list[Command]:
         """Take from the outbox what goes into one frame, each with its head before its body."""
