@@ -324,6 +324,8 @@ def why(error: Exception) -> str:
     if isinstance(error, ssl.SSLError) and error.reason:
         words = re.sub(r".*_ALERT_", "the other side refuses: ", error.reason)
         return _WRONG_HANDSHAKE.get(error.reason, words.replace("_", " ").lower())
+    if isinstance(error, ssl.SSLError) and "PEM lib" in str(error):
+        return "the certificate or the key is not valid PEM"
     return getattr(error, "strerror", None) or Exception.__str__(error)
 
 

@@ -281,7 +281,7 @@ async def test_what_a_kill_leaves_of_a_save_is_no_backup(
     assert left.suffix == ".partial"
     inspected = run("snapshot", "inspect", str(left))
     assert inspected.returncode == ExitCode.STORAGE
-    assert "it ends here" in inspected.stderr
+    assert "it is truncated" in inspected.stderr
 
 
 def test_nobody_there_is_told_and_nothing_is_written(tmp_path: Path) -> None:

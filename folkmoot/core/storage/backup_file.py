@@ -204,7 +204,7 @@ class Backup:
         if head[: len(_MAGIC)] != _MAGIC:
             raise _damaged(where, 0, f"it begins with {head[: len(_MAGIC)]!r}: this is no backup")
         if len(head) < _HEAD.size:
-            raise _damaged(where, len(head), "it ends here")
+            raise _damaged(where, len(head), "it is truncated")
         _, version, table_bytes, crc = _HEAD.unpack(head)
         if crc != zlib.crc32(head[: -_CRC.size]):
             raise _damaged(where, 0, "its head does not verify")
@@ -305,7 +305,8 @@ def _check_length(files: Files, name: str, size_bytes: int, description_at: int)
     where = files.describe(name)
     least = description_at + _TAIL_BYTES
     if size_bytes < least:
-        raise _damaged(where, size_bytes, f"it ends here, and has at least {least} bytes")
+        why = f"it is truncated: the complete file has at least {least} bytes"
+        raise _damaged(where, size_bytes, why)
     tail_at = size_bytes - _TAIL_BYTES
     said: int = _SIZE.unpack(files.read(name, tail_at, _SIZE.size))[0]
     if description_at + said != tail_at:

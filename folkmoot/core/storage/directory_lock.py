@@ -114,8 +114,9 @@ class DirectoryLock:
             holder = (self._root / _NAME).read_text("utf-8", "replace").strip()
         return DirectoryLocked(
             f"{self._root} is held by {holder or 'another process'}: stop that process. If it is a "
-            "`folkmoot server`, you can connect to its folkmoot:// address instead. Programs can "
-            f"share the directory if all of them, including that one, open shared://{self._root}"
+            "`folkmoot server`, you can connect to its folkmoot:// address instead. Unless it "
+            "belongs to a cluster of several servers, programs can share the directory if all of "
+            f"them, including that one, open shared://{self._root}"
         )
 
 
