@@ -53,11 +53,16 @@ def _simulated(table: Table) -> str:
     return f"{table['seeds']} seeds, {table['crashes']} crashes, {table['partitions']} partitions"
 
 
+def _programs(table: Table) -> str:
+    return f"{table['seeds']} programs, {table['faults']} faults"
+
+
 AMOUNTS: dict[str, Callable[[Table], str]] = {
     "sim": _simulated,
     "disks": _simulated,
     "leases": _simulated,
-    "programs": lambda table: f"{table['seeds']} programs, {table['faults']} faults",
+    "programs": _programs,
+    "blocking": _programs,
     "faults": lambda table: f"{table.total('faults')} faults, {table.total('calls checked')} calls",
     "load": lambda table: f"{sum(map(bool, table.column('trial')))} scenarios",
     "bugs": lambda table: (
