@@ -5,6 +5,8 @@ Pure: no I/O, no clock, no randomness.
 Every member reports each measurement to all others, so a new leader already knows them. The leader
 announces the cluster's shortage, and every server then rejects commands that add data. Reports and
 announcements expire: a lost frame can let commands through for a moment, but cannot keep them out.
+A full member spends its last space only during a shortage, so the leader answers each of its
+reports with the current announcement. A lost one is then corrected within a round trip.
 """
 
 from __future__ import annotations
@@ -76,6 +78,8 @@ class ClusterSpace:
     def heard_report(self, report: SpaceReport, now: float) -> None:
         """Record another member's measurement."""
         self._reports[report.node_id] = report, now
+        if report.is_full and self._local.raft.role is Role.LEADER:
+            self._tell(report.node_id)
 
     def heard_shortage(
         self, sender: NodeId, term: int, shortage: Shortage | None, now: float
@@ -133,8 +137,11 @@ class ClusterSpace:
             return
         for node_id in sorted(self._local.raft.configuration.members):
             if node_id != self._local.node_id:
-                frame = encode_shortage(term, shortage, names_member=node_id in self._listeners)
-                self._post(node_id, frame)
+                self._tell(node_id)
+
+    def _tell(self, node_id: NodeId) -> None:
+        term, is_listener = self._local.raft.term, node_id in self._listeners
+        self._post(node_id, encode_shortage(term, self.own_shortage, names_member=is_listener))
 
     def shortage_for(self, size_bytes: int) -> Shortage | None:
         """Return why the leader may not add this much data, if it may not."""

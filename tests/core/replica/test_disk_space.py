@@ -10,6 +10,7 @@ import pytest
 from folkmoot.core.budget.disk import DiskFull
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import FrameType, encode, encode_commands
+from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.raft import Role
 from folkmoot.core.replica.member_frames import SHORTAGE, SPACE
 from folkmoot.core.snapshot.compaction_policy import RETRY_S
@@ -118,6 +119,21 @@ def test_a_new_leader_sends_a_full_follower_no_old_backlog():
     world.run(10)
     assert world.leader_id == 2
     assert world[3].files.free_bytes() > STORAGE.log_room_bytes + SEGMENT
+
+
+def test_a_full_follower_learns_that_a_shortage_has_ended():
+    """If it missed that announcement, it would store new data as if the quorum needed it."""
+    world = cluster(LARGE, LARGE, LARGE)
+    writer = Writer(world)
+    leave_free(world[3], 3 * SEGMENT)
+    world.run(2)
+    assert status(world[3])["full"]
+    follower = world[3].replica
+    follower.space.cluster.heard_shortage(1, follower.raft.term, Shortage(3, 0, 1), world.now)
+    stored = follower.raft.last_index
+    for key in range(6):
+        assert writer.set(key) is None
+    assert follower.raft.last_index <= stored + 1
 
 
 def test_a_refused_proposal_asks_for_no_further_turn():
