@@ -52,6 +52,7 @@ class Call(Generic[R]):
         "_called_back",
         "_caller",
         "_context",
+        "_earlier",
         "_function",
         "_gate",
         "_interruption",
@@ -91,6 +92,8 @@ class Call(Generic[R]):
         self._task: asyncio.Task[None] | None = None
         self._scope: anyio.CancelScope | None = None
         """Around the function, while that runs."""
+        self._earlier: ref[Call[Any]] | None = None
+        """The caller's interrupted call, while this one yields to it."""
         self._is_abandoned = False
         self._is_over = False
         self._request: Callable[[], None] | None = None
@@ -134,6 +137,7 @@ class Call(Generic[R]):
 
     def start(self) -> None:
         """Begin, in a task of its own."""
+        self._earlier, self._caller.abandoned = self._caller.abandoned, None
         self._task = self._thread.loop.create_task(self._run(), context=self._context)
 
     async def _run(self) -> None:
@@ -147,8 +151,8 @@ class Call(Generic[R]):
                 block.calls.add(self.interrupt)
             self._notice_loss()
         try:
-            if self._caller.abandoned not in (None, self._gate):
-                await self._let_abandoned_call_end()
+            if self._earlier is not None:
+                await self._let_abandoned_call_end(self._earlier)
             self.error = self._interruption
             if self.error is None:
                 with anyio.CancelScope() as self._scope:
@@ -172,13 +176,15 @@ class Call(Generic[R]):
             self._give_back()
         self._open()
 
-    async def _let_abandoned_call_end(self) -> None:
+    async def _let_abandoned_call_end(self, earlier: ref[Call[Any]]) -> None:
         """Let the caller's interrupted call withdraw its request or return its grant first."""
-        earlier = self._caller.abandoned
-        for _ in range(_UNDO_TURNS):
-            await asyncio.sleep(0)
-        if self._caller.abandoned is earlier:
-            self._caller.abandoned = None
+        try:
+            while getattr(earlier(), "_earlier", None):  # noqa: ASYNC110 - it is counting turns too
+                await asyncio.sleep(0)
+            for _ in range(_UNDO_TURNS):
+                await asyncio.sleep(0)
+        finally:
+            self._earlier = None
 
     def _open(self) -> None:
         """Let the thread go on. Where it was interrupted, it has left the gate open."""
@@ -195,7 +201,8 @@ class Call(Generic[R]):
     def abandon(self) -> None:
         """Nobody waits any more. What it has obtained by now is given back."""
         self._is_abandoned = True
-        self._caller.abandoned = self._gate  # unlike the call, its gate keeps nothing alive
+        if self._task is not None or self._is_over:  # otherwise it was never started
+            self._caller.abandoned = ref(self)
         if self._called_back is not None:
             self._called_back.set()
         if self._scope is not None:

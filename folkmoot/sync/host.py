@@ -32,8 +32,8 @@ class Caller:
 
     def __init__(self) -> None:
         self.thread = threading.current_thread()
-        self.abandoned: object = None
-        """The gate of an interrupted call, until the next call has yielded to it. Loop only."""
+        self.abandoned: Any = None
+        """A weak reference to its interrupted call, until the next call starts. Loop only."""
 
     @property
     def is_alive(self) -> bool:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import dis
 import gc
+import inspect
 import itertools
 import os
 import signal
@@ -423,7 +424,14 @@ def program(rival: Rival, seed: int, plan: Plan) -> Iterator[Program]:
         warnings.filterwarnings("ignore", ".*was never (entered|awaited)", RuntimeWarning)
         warnings.filterwarnings("ignore", ".*use of fork", DeprecationWarning)
         found = Program(rival, cluster, seed, plan)
-        sys.unraisablehook = lambda unraisable: found.dropped.append(unraisable.exc_value)
+
+        def note(unraisable: Any) -> None:
+            # CPython cannot import `warnings` to say "never awaited" while it builds a named tuple.
+            is_warning = repr(unraisable.exc_value) == "KeyError('__import__')"
+            if not (is_warning and inspect.iscoroutine(unraisable.object)):
+                found.dropped.append(unraisable.exc_value)
+
+        sys.unraisablehook = note
         try:
             yield found
             gc.collect(1)

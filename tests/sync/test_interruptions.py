@@ -352,3 +352,25 @@ def test_a_lock_is_free_right_after_an_interrupted_acquisition(
         assert lock.acquire(timeout=0)
         lock.release()
     assert not caplog.records
+
+
+@pytest.mark.parametrize("turns", range(4))
+def test_a_lock_is_free_right_after_two_interrupted_acquisitions(
+    cluster: Cluster, turns: int
+) -> None:
+    """The second one waits for the first, and the next call has to wait for both."""
+    lock, caller = cluster.lock("job")._async, thread.this_caller()
+    loop = thread.this_process().thread
+    arguments = caller, loop, lock.acquire, lambda grant: grant.release(), []
+    calls = [thread.Call(*arguments, is_interruptible=True) for _ in range(3)]
+
+    async def interrupt_twice() -> None:
+        for call in calls[:2]:
+            call.start()
+            for _ in range(turns):
+                await anyio.lowlevel.checkpoint()
+            call.abandon()
+        calls[2].start()
+
+    thread.run(interrupt_twice)
+    assert calls[2].wait().held
