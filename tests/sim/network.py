@@ -64,9 +64,12 @@ class Network:
         if options.tail and not self.calm and rng.random() < options.tail:
             return rng.random() ** 2 * options.tail_s
         delay_s = options.latency_s * (0.5 + rng.random())
-        if self._added_delays_s and not self.calm:
-            delay_s += max(self._added_delays_s)
-        return delay_s
+        return delay_s + self.added_delay_s
+
+    @property
+    def added_delay_s(self) -> float:
+        """What lasting delays add to each frame now."""
+        return max(self._added_delays_s) if self._added_delays_s and not self.calm else 0.0
 
     def add_delay(self, delay_s: float, duration_s: float) -> None:
         """Delay every frame for a while. Of overlapping delays, the longest applies."""

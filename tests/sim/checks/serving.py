@@ -20,6 +20,8 @@ ATTEMPT_S = 0.5
 """What one server that does not answer may cost it, and what it may pause between two rounds."""
 REST_S = 1.0
 """For all that works: sessions that are opened and closed, members that connect again."""
+DELAY_MAX_S = 0.06
+"""The timeouts cover round trips of 120 ms. A longer delay is a fault for as long as it lasts."""
 LAG_MAX = 20
 DISTURBANCES = ("links broken", "clock changes", "clients paused", "pauses")
 
@@ -49,7 +51,7 @@ class ServedSoon(Checker):
             return  # frames that are late, lost or overtaken are faults without an end
         now, leader = world.scheduler.now, world.leader()
         state = self._circumstances(leader)
-        if state != self._state:
+        if state != self._state or world.network.added_delay_s > DELAY_MAX_S:
             self._state, self._since = state, now
         served, connector = client.core.state is ConnectionState.CONNECTED, client.core.connector
         if served:
