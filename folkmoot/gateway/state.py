@@ -1,11 +1,21 @@
 """What all requests of one gateway share."""
 
+from typing import Protocol
+
 from folkmoot.gateway.clients import ClientPool
 from folkmoot.gateway.feeds import Feeds
 from folkmoot.gateway.interruptions import Interruptions
 from folkmoot.gateway.resource_settings import SettingsReporter
 from folkmoot.gateway.settings import Settings
-from folkmoot.transport.credentials import Credentials, HttpsCertificate
+
+
+class Reloaded(Protocol):
+    """Certificate files that are read again when they change."""
+
+    has_reload_failed: bool
+
+    def current(self) -> object:
+        """Reload the files if they have changed."""
 
 
 class Gateway:
@@ -19,5 +29,4 @@ class Gateway:
         self.resource_settings = SettingsReporter()
         self.feeds = Feeds(settings.limits.heartbeat_s)
         self.interruptions = Interruptions()
-        self.certificates: list[Credentials | HttpsCertificate] = []
-        """The files that are reloaded when they change."""
+        self.certificates: list[Reloaded] = []
