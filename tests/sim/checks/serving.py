@@ -66,7 +66,7 @@ class ServedSoon(Checker):
         quiet_s = now - max(self._since, self._clients.setdefault(client, now))
         if quiet_s < limit_s or leader is None or not leader.raft.is_leader_ready:
             return
-        if served or client.is_stranded:
+        if served or client.is_stranded or self._is_quorum_hung(leader):
             return
         if client in self._over_quota:
             # It was sent away for its rate, or waits until the session of an earlier life expires.
@@ -92,6 +92,13 @@ class ServedSoon(Checker):
         led = None if leader is None else (leader.raft.term, leader.raft.configuration.index)
         is_misled = world.strangers.present is not None
         return world.network.changes, is_misled, members, clients, disturbances, led
+
+    def _is_quorum_hung(self, leader: Member) -> bool:
+        """Whether no majority can store entries, because syncs hang."""
+        hung = {one.raft.node_id for one in self.world.up if one.disk.is_hung}
+        working = {one.raft.node_id for one in self.world.up} - hung
+        quorums = leader.raft.configuration.quorums
+        return any(voters & hung and 2 * len(voters & working) <= len(voters) for voters in quorums)
 
     @staticmethod
     def _lags(member: Member, index: int) -> bool:
