@@ -179,7 +179,8 @@ class Call(Generic[R]):
     async def _let_abandoned_call_end(self, earlier: ref[Call[Any]]) -> None:
         """Let the caller's interrupted call withdraw its request or return its grant first."""
         try:
-            while getattr(earlier(), "_earlier", None):  # noqa: ASYNC110 - it is counting turns too
+            # That call may itself be waiting here, and its turns count only afterwards.
+            while getattr(earlier(), "_earlier", None):  # noqa: ASYNC110 - for a few turns
                 await asyncio.sleep(0)
             for _ in range(_UNDO_TURNS):
                 await asyncio.sleep(0)

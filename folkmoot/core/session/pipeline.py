@@ -336,7 +336,7 @@ class Pipeline:
         return frames
 
     def _take_lone(self) -> list[Command] | None:
-        """Take the only command of an idle session, if it needs no limit checked and no name."""
+        """Shortcut for `_gather`: an idle session's only command, if it is sent by resource ID."""
         if self.in_flight or len(self.outbox) != 1 or self._any_together:
             return None
         (command,) = self.outbox.values()

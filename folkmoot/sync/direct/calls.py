@@ -75,7 +75,8 @@ def is_plain(proxy: Any) -> bool:
     """Return whether an async proxy runs no code of the application to encode and decode values."""
     if not type(proxy).__module__.startswith("folkmoot."):
         return False
-    inner = getattr(proxy, "__dict__", {}).get("_map", proxy)  # a missing attribute is slow
+    # For a missing attribute, `getattr` would build an error message, which is slow.
+    inner = getattr(proxy, "__dict__", {}).get("_map", proxy)
     values = getattr(inner, "_values", None)
     return values is None or bool(getattr(values, "_is_plain", False))
 
