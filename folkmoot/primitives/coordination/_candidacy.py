@@ -143,6 +143,7 @@ class Candidacy(Generic[T]):
                 except LeadershipLost:
                     pass  # it was evicted while waiting
                 except FolkmootError as error:
+                    self.client.check_running()  # no retry can succeed once the client has ended
                     if retry.covers(error):
                         await retry.after(error)
                     else:
