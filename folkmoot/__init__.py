@@ -1,10 +1,22 @@
-"""Folkmoot: distributed primitives on one Raft log.
+"""Distributed locks, leader elections, maps and queues, replicated with Raft.
 
-Each name is imported when it is first used: a client needs no server, and the command line, which
-lives in this package, starts without either.
+    import folkmoot.sync
 
-Start with `open`, which returns a `Cluster`. docs/architecture.md describes the packages.
+    with folkmoot.sync.open("shared://./data") as cluster:    # no server to set up
+        with cluster.lock("nightly").hold(timeout=5):
+            print(cluster.counter("runs").add(1))
+
+`folkmoot.open()` is the same API for asyncio and trio, with `async with` and `await`.
+
+Where to look next:
+
+    help(folkmoot.open)       URLs and client options
+    help(folkmoot.Cluster)    the list of primitives
+    help(folkmoot.Lock)       one primitive; likewise Election, Map, Queue and Topic
 """
+
+# Names are imported on first use, so that a client does not load the server, and the command line
+# starts without either.
 
 from importlib import import_module
 from typing import TYPE_CHECKING, Any

@@ -191,6 +191,25 @@ async def test_a_hint_gives_the_intended_result(program, kind, before, mistake, 
                 ("semaphore(name, timeout=5)", "semaphore(name, permits=3).hold(timeout=5)"),
             ]
         ],
+        *[
+            (
+                f"{api}.open('memory://', session_timeout_s=15)",
+                "`config=folkmoot.ClientConfig.from_environment(session_timeout_s=...)`",
+                f"{api}.open('memory://', "
+                "config=folkmoot.ClientConfig.from_environment(session_timeout_s=15))",
+            )
+            for api in ["folkmoot", "folkmoot.sync"]
+        ],
+        (
+            "folkmoot.open('memory://').mutex(name)",
+            "`async with cluster.lock(name):`, or in threads `folkmoot.sync.open().mutex(name)`",
+            "async with cluster.lock(name): pass",
+        ),
+        (
+            "folkmoot.sync.open('memory://').lock(name).acquire(blocking=False)",
+            "use `cluster.mutex(name)`",
+            "with folkmoot.sync.open('memory://') as c: assert c.mutex(name).acquire(False)",
+        ),
         ("folkmoot.sync.connect", "folkmoot.sync.open(url)", "folkmoot.sync.open('memory://')"),
         ("folkmoot.connect", "folkmoot.open(url)", "folkmoot.open('memory://')"),
     ],
@@ -210,3 +229,17 @@ async def test_only_misspellings_are_corrected():
     known = ["codec", "ttl", "lock", "set", "timeout"]
     guesses = ["model", "reset", "tll", "lcok", "timeout_s"]
     assert [corrected(one, known) for one in guesses] == ["", "", "ttl", "lock", "timeout"]
+
+
+async def test_repr_of_a_lease_shows_its_state(program):
+    await program.run("lease = await cluster.lease(600, label='job')")
+    assert re.fullmatch(r"<Lease \d+ 'job', \d{3}\.\d s left>", repr(program.names["lease"]))
+    await program.run("await lease.revoke()")
+    assert re.fullmatch(r"<Lease \d+ 'job', ended: .*revoked>", repr(program.names["lease"]))
+
+
+@pytest.mark.slow
+async def test_the_example_in_the_package_help_runs(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    exec(textwrap.dedent("\n".join(folkmoot.__doc__.split("\n\n")[1:3])), {})
+    assert capsys.readouterr().out == "1\n"

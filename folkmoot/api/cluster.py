@@ -133,6 +133,7 @@ Leases = list[LeaseInfo]
         "with": "async with folkmoot.open() as cluster:",
         "await": "async with folkmoot.open() as cluster:",
         "connect": "await cluster.start()",
+        "mutex": "async with cluster.lock(name):`, or in threads `folkmoot.sync.open().mutex(name)",
         "lock(timeout=)": "cluster.lock(name)`, or to wait for 5 s at most `.hold(timeout=5)",
         "lock(blocking_timeout=)": "cluster.lock(name).hold(timeout=5)",
         "lock(ttl=)": "cluster.lock(name).hold(ttl=30)",
@@ -1188,6 +1189,10 @@ class Cluster:
         """Return the arguments of `_described`. Equal ones give interchangeable clients."""
         machines = self._machines if self._shared_dir else ()  # it may have to start the server
         return tuple(self._addresses or ()), self._client.config, machines
+
+    def __dir__(self) -> Iterable[str]:
+        """Omit the method that only the package itself calls."""
+        return {*super().__dir__()} - {"again"}
 
     def __repr__(self) -> str:
         if self._addresses is not None:

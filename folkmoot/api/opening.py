@@ -18,10 +18,10 @@ from folkmoot.api.relative_path import anchored
 from folkmoot.api.url import (
     MEMORY,
     URL_VARIABLE,
+    advice_for_share,
     check_secure,
     configured_url,
     is_ambiguous,
-    is_suspicious_share,
     place_of,
     shared_path,
 )
@@ -113,18 +113,25 @@ def open(
             *(url, os.path.abspath(url), url, url),
             extra={"folkmoot_event": "directory"},
         )
-    if is_suspicious_share(url):
+    if advice := advice_for_share(url):
         logger.warning(
-            "open(%r) creates a directory: everything after shared:// is a literal path. Use "
-            "folkmoot://HOST:PORT for a server, and config= for options.",
-            url,
+            "open(%r) creates the directory %s: everything after shared:// is a literal path. %s",
+            *(url, shared_path(str(url)), advice),
             extra={"folkmoot_event": "directory"},
         )
     return Cluster(addresses, directory and anchored(directory), machines=classes, config=config)
 
 
+SETTING_HINTS = {
+    f"open({name}=)": f"config=folkmoot.ClientConfig.from_environment({name}=...)"
+    for name in attrs.fields_dict(ClientConfig)
+}
+"""What to write instead of passing a client setting directly to `open()`."""
+
 if not TYPE_CHECKING:
-    open = explained(open, {"open(timeout=)": "await cluster.wait_ready(timeout=5)"})
+    open = explained(
+        open, {**SETTING_HINTS, "open(timeout=)": "await cluster.wait_ready(timeout=5)"}
+    )
 
 
 def _has_variables() -> bool:

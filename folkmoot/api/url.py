@@ -99,14 +99,19 @@ def is_ambiguous(url: object) -> bool:
     return isinstance(url, str) and not os.path.dirname(with_scheme(url)) and not os.path.isdir(url)
 
 
-def is_suspicious_share(url: object) -> bool:
-    """Return whether a `shared://` URL names a missing path that looks like an address or query."""
+def advice_for_share(url: object) -> str:
+    """Return what to write instead if a `shared://` URL names a new path by mistake, or ""."""
     if not isinstance(url, str) or not url.startswith(SHARED):
-        return False
+        return ""
     path = url.removeprefix(SHARED)
-    return (
-        bool(_LIKE_AN_ADDRESS.match(path) or re.search(r"\?\w+=", path)) and not Path(path).exists()
-    )
+    if os.path.exists(path):
+        return ""
+    if _LIKE_AN_ADDRESS.match(path) or re.search(r"\?\w+=", path):
+        return "Use folkmoot://HOST:PORT for a server, and config= for options."
+    top, _, rest = path.partition("/")
+    if top and rest and os.path.isdir(f"/{top}") and not os.path.exists(top):
+        return f"Write {SHARED}/{path} for /{path}, or {SHARED}./{path} to silence this warning."
+    return ""
 
 
 def configured_url(url: str | None, setting: str) -> str | None:

@@ -116,7 +116,9 @@ def open(
 
 
 if not TYPE_CHECKING:  # for them it takes what is written above
-    open = explained(open, {"open(timeout=)": "cluster.wait_ready(timeout=5)"})
+    open = explained(
+        open, {**_opening.SETTING_HINTS, "open(timeout=)": "cluster.wait_ready(timeout=5)"}
+    )
 
     def __getattr__(name: str) -> object:
         hint = ": write `folkmoot.sync.open(url)`" if name == "connect" else ""

@@ -851,7 +851,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         "await": "grant = lock.acquire()",
         "locked": "lock.describe().holder",
         "try_acquire": "lock.acquire_nowait()",
-        "acquire(blocking=)": "lock.acquire()` to wait, or `lock.acquire_nowait()",
+        "acquire(blocking=)": "lock.acquire()` to wait, or `lock.acquire_nowait()`. For the "
+        "interface of threading.Lock, use `cluster.mutex(name)",
         "acquire()": "lock.acquire(timeout=5)` to wait, or `lock.acquire_nowait()",
         "unlock": "lock.release()",
         "token": "with lock as held:` and `held.token",

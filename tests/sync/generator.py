@@ -175,6 +175,10 @@ AS_DICT = '''
         return MapDict(self)
 '''
 """Only the blocking `Map` has this, because the methods of a mapping cannot be awaited."""
+MUTEX_HINTS = {
+    "acquire(blocking=)": "lock.acquire()` to wait, or `lock.acquire_nowait()`. For the interface "
+    "of threading.Lock, use `cluster.mutex(name)",
+}
 DICT_HINTS = {
     "x[key]": "m.as_dict()[key]",
     "x[key] =": "m.as_dict()[key] = value",
@@ -314,8 +318,12 @@ class Writer:
             one.name for owner, _ in family for one in owner.body if isinstance(one, _FUNCTION)
         }
         slips = _slips(name, node, is_entered="__aenter__" in dunders)
-        slips |= DICT_HINTS if name == "Map" else {}
-        lines = [f"@instead({slips})\nclass {name}({base}):", _indented(_docstring(node, 4))]
+        slips |= {"Map": DICT_HINTS, "Lock": MUTEX_HINTS}.get(name, {})
+        slips.pop("mutex", None)  # only the async cluster lacks it
+        lines = [
+            f"@instead({_literal(slips)})\nclass {name}({base}):",
+            _indented(_docstring(node, 4)),
+        ]
         lines += [derived] if derived else []
         if name == "Map":
             self.imports["MapDict"] = "folkmoot.sync.map_dict"
@@ -448,6 +456,15 @@ def _slips(name: str, node: ast.ClassDef, *, is_entered: bool) -> dict[str, str]
     if is_entered:
         slips["async with"] = slips.pop("with")
     return slips
+
+
+def _literal(slips: dict[str, str]) -> str:
+    """Return the source of a table of hints. The formatter joins the pieces that fit on a line."""
+    items = (
+        f"{slip!r}: " + " ".join(map(repr, textwrap.wrap(form, 66, drop_whitespace=False)))
+        for slip, form in slips.items()
+    )
+    return "{" + ", ".join(items) + "}"
 
 
 def _passed(arguments: ast.arguments) -> str:

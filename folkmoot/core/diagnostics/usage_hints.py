@@ -118,7 +118,9 @@ def instead(forms: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
     return teach
 
 
-def explained(function: Callable[..., object], forms: Mapping[str, str]) -> Callable[..., object]:
+def explained(
+    function: Callable[..., object], forms: Mapping[str, str], raises: type[Exception] = UsageError
+) -> Callable[..., object]:
     """Make a function say what it takes when it is called with something else."""
     is_named = any(form.startswith(f"{function.__name__}(") for form in forms)
     is_async = inspect.iscoroutinefunction(function)
@@ -147,7 +149,11 @@ def explained(function: Callable[..., object], forms: Mapping[str, str]) -> Call
                 and "given" in str(error)
             ):
                 right = f"pass these as keyword arguments: {', '.join(by_name)}"
-            raise UsageError(f"{error}: {right}") from None
+            text = str(error)
+            if "self" in names and args:  # the method may be defined in an internal base class
+                public_name = f"{type(args[0]).__name__}.{function.__name__}"
+                text = text.replace(function.__qualname__, public_name)
+            raise raises(f"{text}: {right}") from None
 
     return call
 

@@ -196,7 +196,11 @@ class Lease:
 
     def __repr__(self) -> str:
         label = f" {self.label!r}" if self.label else ""
-        return f"<Lease {self.number}{label}>"
+        if self._state.ending is not None:
+            state = f"ended: {self._state.ending.cause}"
+        else:
+            state = f"{left_s:.1f} s left" if (left_s := self.remaining) else "past its deadline"
+        return f"<Lease {self.number}{label}, {state}>"
 
 
 _KEEPER = ClaimKind(
