@@ -16,6 +16,7 @@ from folkmoot.core.errors import FolkmootError
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.replica.member_frames import (
     DIGESTS,
+    FINISH_UPGRADE,
     FORWARD,
     INFO,
     SHORTAGE,
@@ -39,6 +40,7 @@ _OF_MEMBERS = {
     TRANSFER: "transfer",
     DIGESTS: "digests",
     VERSION_DIGESTS: "version digests",
+    FINISH_UPGRADE: "finish upgrade",
 }
 _IN_WORDS = {
     "start": "starts: life {}, term {}, log from {}, compacted to {}, last entry {}",

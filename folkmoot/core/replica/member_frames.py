@@ -13,6 +13,7 @@ Pure: no I/O, no clock, no randomness.
     TRANSFER   an operator has asked a follower that leadership be handed over: term, and to whom
     DIGESTS    of some resources at an entry, to compare (maintenance/state_comparison.py)
     VERSION_DIGESTS   the same, for a member with a newer machine (maintenance/version_check.py)
+    FINISH_UPGRADE    a follower's client uses the named feature (membership/upgrade.py)
 
 Frame types 32 to 63 are the messages of consensus (core/raft/messages.py), 32 above their own
 numbers.
@@ -46,6 +47,8 @@ INFO = 80
 TRANSFER = 81
 DIGESTS = 82
 VERSION_DIGESTS = 83
+FINISH_UPGRADE = 95
+_FEATURE_BYTES_MAX = 100
 DIGESTS_MAX = 64
 """Resources in one frame."""
 DIGEST_BYTES = 8
@@ -167,6 +170,18 @@ def decode_transfer(body: bytes) -> tuple[int, int]:
     if len(body) != _TRANSFER.size:
         raise RemoteProtocolError(f"TRANSFER: {len(body)} bytes, {_TRANSFER.size} are needed")
     return _TRANSFER.unpack(body)
+
+
+def encode_finish_upgrade(feature: str) -> bytes:
+    """Return the frame that asks the leader to finish the upgrade for a feature."""
+    return encode_frame(FINISH_UPGRADE, feature.encode())
+
+
+def decode_finish_upgrade(body: bytes) -> str:
+    """Return the feature's name. Raises only RemoteProtocolError."""
+    if len(body) > _FEATURE_BYTES_MAX or not body.isascii() or not body.decode().isprintable():
+        raise RemoteProtocolError(f"FINISH_UPGRADE: {body[:40]!r} is not the name of a feature")
+    return body.decode()
 
 
 def encode_digests(index: int, digests: Digests, frame_type: int = DIGESTS) -> bytes:

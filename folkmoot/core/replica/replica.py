@@ -45,6 +45,7 @@ from folkmoot.core.replica.maintenance.storage import StorageMaintenance
 from folkmoot.core.replica.maintenance_timer import MaintenanceTimer
 from folkmoot.core.replica.member_frames import (
     DIGESTS,
+    FINISH_UPGRADE,
     FORWARD,
     INFO,
     SHORTAGE,
@@ -53,6 +54,7 @@ from folkmoot.core.replica.member_frames import (
     VERSION_DIGESTS,
     decode_consensus,
     decode_digests,
+    decode_finish_upgrade,
     decode_forward,
     decode_shortage,
     decode_space,
@@ -65,6 +67,7 @@ from folkmoot.core.replica.membership.handshake import PeerHandshake
 from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
 from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.replica.membership.status import MemberStatus
+from folkmoot.core.replica.membership.upgrade import Upgrade
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.ports import PeerPort, StoragePort
 from folkmoot.core.replica.process_watch import ProcessWatch
@@ -150,7 +153,8 @@ class Replica:
             raft, self.compacting, storage, kept, memory, self._free_memory, self.post, self._trace
         )
         self.reads = ReadQueue()
-        self.member_types = MemberTypes(multiplexer.directory.calls())
+        directory = multiplexer.directory
+        self.member_types = MemberTypes(directory.calls(), directory.level_rules)
         self.member_types.follow(self.node_id, raft.configuration, raft.committed_configuration)
         self._outbox: dict[NodeId, list[bytes]] = {}
         """Frames of this turn for other members."""
@@ -205,6 +209,9 @@ class Replica:
         self.member_requests = MemberRequests(
             local, table, self.peer_handshake, self.member_changes, self.post
         )
+        self.upgrade = Upgrade(
+            local, self.peer_handshake, self.member_types, self.member_changes, self.post
+        )
 
     def _create_client_side(self) -> None:
         local, table, outstanding, meter = self.local, self.table, self.outstanding, WorkMeter()
@@ -222,7 +229,15 @@ class Replica:
         )
         shortage = self.space.cluster.shortage
         self.gate = CommandGate(
-            local, table, outstanding, access, self.member_types, read_gate, shortage, meter
+            local,
+            table,
+            outstanding,
+            access,
+            self.member_types,
+            self.upgrade,
+            read_gate,
+            shortage,
+            meter,
         )
         self.client_handshake = ClientHandshake(
             local, table, self.lifecycle, self.peer_handshake, access, meter
@@ -260,13 +275,14 @@ class Replica:
             local, self.lifecycle, self.peer_handshake, self.member_changes, snapshots.sender
         )
         sections = [
-            one.status for one in (members, self.comparison, self.table, self.storage_tasks)
+            one.status
+            for one in (members, self.upgrade, self.comparison, self.table, self.storage_tasks)
         ]
         self.report = StatusReport(
             local, sections, self.counts, self.timings, self.reads, self.outstanding, meter
         )
         self.session_requests = SessionRequests(local, self.outstanding, meter)
-        parts = self.report, self.session_requests, self.member_requests
+        parts = self.report, self.session_requests, self.member_requests, self.upgrade
         return AdminRequests(parts, snapshots.backups, self.access_control, read_gate, meter)
 
     def _create_maintenance(self, faults: FaultReporter) -> None:
@@ -365,6 +381,8 @@ class Replica:
             self.peer_handshake.heard_info(sender, body)
         elif frame_type == TRANSFER:
             self.member_requests.transfer_requested(now, *decode_transfer(body))
+        elif frame_type == FINISH_UPGRADE:
+            self.upgrade.requested(now, decode_finish_upgrade(body))
         elif frame_type == DIGESTS:
             self.comparison.heard(sender, *decode_digests(body))
         elif frame_type == VERSION_DIGESTS:

@@ -22,6 +22,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.client_frames import PROBE, FrameType, encode, parts_max
 from folkmoot.core.protocol.codec_record import CodecMismatch, decode_refusal, followed
+from folkmoot.core.protocol.releases import FINISHING
 from folkmoot.core.session.connector import Connector
 from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.events import Event, EventChain
@@ -237,7 +238,8 @@ class Traffic:
 
         Where the disk is full, that is said of one frame. What was sent behind it was not looked
         at, and some of it may well be taken (a release, a delete): it is sent again, in its place.
-        Under overload the same goes for each command that `keeps_place`, after a pause.
+        Under overload the same goes for each command that `keeps_place`, after a pause. While
+        an upgrade is being finished, every command keeps its place.
         """
         index, records = decode_refusal(message) if code == CodecMismatch.code else (0, {})
         end = self.pipeline.frame_end(first)
@@ -253,6 +255,9 @@ class Traffic:
         if code == StorageFull.code:
             kept = [command for command in freed if command.sequence > end]
             freed = freed[: len(freed) - len(kept)]
+        elif code == FINISHING:
+            kept, freed = freed, []
+            self.pipeline.paused_until = now + PAUSE_S
         else:
             kept = [command for command in freed if command.keeps_place]
             freed = [command for command in freed if not command.keeps_place]

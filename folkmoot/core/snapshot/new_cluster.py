@@ -28,7 +28,7 @@ import attrs
 from folkmoot.core.config import Member, replicated_limits
 from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.protocol.batch import Batch, encode_batch
-from folkmoot.core.protocol.levels import calls_of
+from folkmoot.core.protocol.levels import PROGRAM, calls_of, level_of
 from folkmoot.core.protocol.log_write import LogPoint
 from folkmoot.core.protocol.snapshot_data import RecordKey, RecordKind
 from folkmoot.core.protocol.snapshot_files import ArchiveTable
@@ -84,7 +84,8 @@ def beginning(
     assert 1 <= bump <= BUMP_MAX, f"a bump of {bump}"
     first = LogPoint(point.index + bump, point.term, point.log_time)
     epoch = table.epoch + 1
-    calls = calls_of(state.directory.calls())
+    level = level_of(state.levels, PROGRAM)
+    calls = state.directory.level_rules.calls_at(level, calls_of(state.directory.calls()))
     configuration = attrs.evolve(Configuration.bootstrap(members), levels=state.levels, calls=calls)
     core = encode_core(
         first.index, state.time, state.sessions, state.epoch, state.levels, state.unix_offset

@@ -365,11 +365,30 @@ def needs(action: Action) -> Callable[[F], F]:
     return mark
 
 
-def needs_level(level: Callable[..., int]) -> Callable[[F], F]:
-    """Mark a command that is refused until the feature level `level(*args)` is in force."""
+@attrs.frozen
+class LevelRule:
+    """The feature level that a command needs. See `needs_level`."""
+
+    level: int | Callable[..., int]
+    feature: str
+
+    def level_for(self, args: Sequence[object]) -> int:
+        """Return the level that a call with these arguments needs."""
+        return self.level if isinstance(self.level, int) else self.level(*args)
+
+
+def needs_level(level: int | Callable[..., int], feature: str = "") -> Callable[[F], F]:
+    """Mark a command that stays out of the log until a feature level is in force.
+
+    Args:
+        level: The level that added the command, or a function from a call's arguments to the level
+            that it needs. A function that can exceed `AUTOMATIC_LEVEL` needs a `feature`.
+        feature: The name by which users know the new feature. If it is given, the first call
+            finishes the upgrade. Otherwise calls are refused until something else has finished it.
+    """
 
     def mark(function: F) -> F:
-        function.folkmoot_level = level  # type: ignore[attr-defined]
+        function.folkmoot_level = LevelRule(level, feature)  # type: ignore[attr-defined]
         return function
 
     return mark

@@ -49,6 +49,7 @@ from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.deadlock import NAMED_MAX, BlockedTask, Claim, Place, deadlock
 from folkmoot.core.state.leases.commands import LeaseCommands
 from folkmoot.core.state.leases.table import Lease
+from folkmoot.core.state.level_rules import LevelRules
 from folkmoot.core.state.machine import (
     Machine,
     Registry,
@@ -142,6 +143,7 @@ class Directory(LeaseCommands):
         """Those of them that are broken."""
         self.itself = Resource(DIRECTORY, "", self.type_name, 1, {}, 0, self)
         self.types = ResourceTypes(registry, limits)
+        self.level_rules = LevelRules({**registry.machines, self.type_name: Directory})
         self.authorizer = Authorizer(self, sessions)
         self.quotas = Quotas(self, sessions, changes)
         self.codecs = CodecRecords(self.itself, sessions, changes)

@@ -13,7 +13,9 @@ from collections.abc import Mapping
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError, ConfigError, UsageError, text_of
 from folkmoot.core.protocol.codec_record import CODEC_KEY, without_claim
-from folkmoot.core.state.machine import Machine, Registry, declares
+from folkmoot.core.protocol.levels import PROGRAM, level_of
+from folkmoot.core.protocol.releases import AUTOMATIC_LEVELS
+from folkmoot.core.state.machine import Machine, Registry, declares, is_built_in
 from folkmoot.core.state.resource import unknown
 from folkmoot.core.state.signature import Operation, Size
 from folkmoot.transport.codec import pack, unpack
@@ -48,6 +50,14 @@ class ResourceTypes:
         """The highest version of each type that this server knows, and its own level."""
         self._check_name = Size("name_bytes_max", least=1).under(limits)
         kinds = registry.machines.items()
+        built_in = [PROGRAM, *(name for name, kind in kinds if is_built_in(kind))]
+        self.built_in_levels = {name: self.levels[name] for name in built_in}
+        """The levels that depend on the release: those of the program and its own machines."""
+        self.automatic_levels = {
+            **self.levels,
+            **{name: min(self.levels[name], level_of(AUTOMATIC_LEVELS, name)) for name in built_in},
+        }
+        """How far the levels of an existing store rise before its upgrade is finished."""
         self.commands = {name: _under(limits, kind.commands) for name, kind in kinds}
         self._queries = {name: _under(limits, kind.queries) for name, kind in kinds}
         self.operating = frozenset(

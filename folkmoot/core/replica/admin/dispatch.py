@@ -15,6 +15,7 @@ from folkmoot.core.protocol.client_frames import FrameType, decode, encode
 from folkmoot.core.replica.admin.member_requests import MemberRequests
 from folkmoot.core.replica.admin.session_requests import SessionRequests
 from folkmoot.core.replica.admin.status import StatusReport
+from folkmoot.core.replica.membership.upgrade import Upgrade
 from folkmoot.core.replica.serving.access_control import AccessControl
 from folkmoot.core.replica.serving.backlog import WorkMeter
 from folkmoot.core.replica.serving.connection import ClientConnection
@@ -32,6 +33,7 @@ _OPERATIONS: Mapping[type, str] = {
     SessionRequests: "sessions owners lease explain report_loss",
     MemberRequests: "transfer_leader request_transfer drain probe "
     "join remove_member promote_member demote_member",
+    Upgrade: "finish_upgrade",
 }
 ADMIN_OPERATIONS: Mapping[str, Operation] = {
     name: operation_of("admin", getattr(owner, name))
@@ -61,7 +63,7 @@ class AdminRequests:
 
     def __init__(
         self,
-        parts: tuple[StatusReport, SessionRequests, MemberRequests],
+        parts: tuple[StatusReport, SessionRequests, MemberRequests, Upgrade],
         backups: Backups,
         access_control: AccessControl,
         read_gate: ReadGate,

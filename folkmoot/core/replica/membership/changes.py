@@ -180,11 +180,19 @@ class MemberChanges:
         return self._begin(attrs.evolve(present, members=said), ", ".join(moved), now)
 
     def _raise_levels(self, now: float) -> bool:
-        """Put in force what all members know by now."""
+        """Put in force what all members support, as far as that keeps the way back open."""
+        return self._raise_to(self._local.multiplexer.directory.types.automatic_levels, now)
+
+    def raise_all_levels(self, now: float, news: str) -> None:
+        """Put in force everything that all members support, unless another change is running."""
+        newest = self._local.multiplexer.directory.types.levels
+        if self._is_settled() and self._raise_to(newest, now):
+            self._tell(news, 0)
+
+    def _raise_to(self, wanted: Levels, now: float) -> bool:
         present = self._local.raft.configuration
-        known = self._member_types.known_by_all(self._local.multiplexer.directory.types.levels)
-        levels = higher(present.levels, known)
-        calls = self._member_types.calls_due(present.calls)
+        levels = higher(present.levels, self._member_types.known_by_all(wanted))
+        calls = self._member_types.calls_due(present.calls, levels)
         if levels == present.levels and calls == present.calls:
             return False
         raised = [

@@ -25,6 +25,7 @@ import attrs
 
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.protocol.levels import (
+    PROGRAM,
     SETTING,
     Calls,
     Levels,
@@ -37,6 +38,7 @@ from folkmoot.core.protocol.levels import (
     replaced_types,
 )
 from folkmoot.core.raft import Configuration
+from folkmoot.core.state.level_rules import LevelRules
 from folkmoot.core.state.signature import Operation
 from folkmoot.core.types import NodeId
 
@@ -53,8 +55,9 @@ class _Said:
 class MemberTypes:
     """What the other members know: by their own word, or by that of the log."""
 
-    def __init__(self, shapes: Shapes | None = None) -> None:
-        """`shapes` are this server's own."""
+    def __init__(self, shapes: Shapes | None = None, rules: LevelRules | None = None) -> None:
+        """`shapes` and `rules` are this server's own."""
+        self._rules = rules or LevelRules({})
         self._shapes = shapes or {}
         self._own = calls_of(self._shapes)
         self._others: Sequence[NodeId] = ()
@@ -125,8 +128,29 @@ class MemberTypes:
             for name, level in own.items()
         }
 
-    def calls_due(self, present: Calls) -> Calls:
-        """Return which calls are to be in force, where `present` are.
+    def level(self, type_name: str) -> int:
+        """Return the version of a type that is in force."""
+        return level_of(self._levels, type_name)
+
+    def obstacle(self, levels: Levels) -> str:
+        """Say which member keeps these levels from being put in force, and what to do about it."""
+        for node_id in self._others:
+            said = self._linked.get(node_id)
+            if said is None:
+                return (
+                    f"member {node_id} is unreachable and may run an older release: "
+                    "start it, or remove it"
+                )
+            if any(said.versions.get(name, 0) < level for name, level in levels.items()):
+                return f"member {node_id} runs an older release: upgrade it"
+        return ""
+
+    def calls_due(self, present: Calls, levels: Levels) -> Calls:
+        """Return the calls to put in force with `levels`, in the place of `present`."""
+        return self._rules.calls_at(level_of(levels, PROGRAM), self._common_calls(present))
+
+    def _common_calls(self, present: Calls) -> Calls:
+        """Return the calls that the members have, where `present` are in force.
 
         One comes when all members have it, and goes when none has: were it to go with the first
         member that is started without it by mistake, those who use it would be held up.
@@ -147,7 +171,7 @@ class MemberTypes:
 
     def lacking(self, present: Calls, calls: Calls) -> str:
         """Say what a newcomer with `calls` lacks of those in force, or about to be, if anything."""
-        for type_name, listed in sorted(self.calls_due(present).items()):
+        for type_name, listed in sorted(self.calls_due(present, self._levels).items()):
             missing = checksums(listed) - checksums(calls.get(type_name, b""))
             if type_name not in calls:
                 return f"machine {type_name!r} is in force, and is not known here"

@@ -16,7 +16,8 @@ nothing may pass here that was not judged, unless it will not reach a machine.
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.errors import BadCommand
@@ -36,6 +37,7 @@ from folkmoot.core.protocol.lease_scope import (
     acts_for_lease,
 )
 from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL, level_of
+from folkmoot.core.protocol.releases import AUTOMATIC_LEVEL
 from folkmoot.core.state.access.rule_validation import check_rule
 from folkmoot.core.state.leases.commands import LEASE_COMMANDS
 from folkmoot.core.state.resource_directory import TOGETHER
@@ -51,12 +53,22 @@ REASON_MAX = 200
 """Characters of an error in a marker, lest it be larger than what it stands for."""
 MANY = 4
 """From so many commands on it is worth looking whether they are alike."""
+_NAME = itemgetter(1)
+
+
+class UpgradeNeeded(Exception):
+    """A command uses a new feature that all members support, but whose level is not in force."""
+
+    def __init__(self, feature: str) -> None:
+        super().__init__(f"the upgrade is being finished for {feature}")
+        self.feature = feature
 
 
 def admitted(group: Group, state: Multiplexer, members: MemberTypes) -> Group:
     """Return a client's frame with markers for the commands that are wrong.
 
     Where there are none this server need not check the frame again when it applies it.
+    Raises UpgradeNeeded.
     """
     level = level_of(state.levels, PROGRAM)
     if level < CODEC_LEVEL:
@@ -67,7 +79,7 @@ def admitted(group: Group, state: Multiplexer, members: MemberTypes) -> Group:
     if level < LEASE_LEVEL:
         found |= _needing_leases(group.decoded)
     if level < PROGRAM_LEVEL:
-        found |= _premature(group.decoded, state, found)
+        found |= _premature(group.decoded, state, members, found)
     if not found:
         group.is_checked = True
         return group
@@ -129,21 +141,41 @@ def wrong_codecs(operations: list[Any], first: int, directory: Directory) -> dic
 
 
 def _premature(
-    operations: list[Any], state: Multiplexer, refused: Container[int]
+    operations: list[Any],
+    state: Multiplexer,
+    members: MemberTypes,
+    doubted: Mapping[int, BadCommand | None],
 ) -> dict[int, BadCommand]:
-    """Find the valid commands that need a higher feature level than the one in force."""
-    directory, found = state.directory, {}
+    """Refuse the valid commands that need a higher feature level, or raise UpgradeNeeded."""
+    directory, in_force = state.directory, level_of(state.levels, PROGRAM)
+    rules = directory.level_rules
+    found: dict[int, BadCommand] = {}
+    if in_force >= AUTOMATIC_LEVEL and rules.recent_names.isdisjoint(map(_NAME, operations)):
+        return found
     for position, (reference, name, args, *_) in enumerate(operations):
-        if position in refused or reference == DIRECTORY:
+        if position in doubted and not isinstance(doubted[position], _NewerVersion):
             continue
-        by_name = type(reference) is list
-        type_name = reference[1] if by_name else directory.resources[reference].type_name
-        needed = getattr(directory.types.commands[type_name][name].function, "folkmoot_level", None)
-        if needed and (level := needed(*args)) > level_of(state.levels, PROGRAM):
-            found[position] = BadCommand(
-                f"This call of {name!r} needs feature level {level}. Upgrade all members first."
-            )
+        rule = rules.by_command.get((_type_of(reference, directory), name))
+        if rule is None or (level := rule.level_for(args)) <= in_force:
+            continue
+        if level <= AUTOMATIC_LEVEL:
+            text = f"This call of {name!r} needs feature level {level}. Upgrade all members first."
+        elif not rule.feature:
+            text = f"{name!r} needs feature level {level}: run `folkmoot upgrade finish`"
+        elif obstacle := members.obstacle(directory.types.built_in_levels):
+            text = f"{rule.feature} needs feature level {level}, but {obstacle}"
+        else:
+            raise UpgradeNeeded(rule.feature)
+        found[position] = BadCommand(text)
     return found
+
+
+def _type_of(reference: list[Any] | int, directory: Directory) -> str:
+    if isinstance(reference, list):
+        return str(reference[1])
+    return (
+        directory.type_name if reference == DIRECTORY else directory.resources[reference].type_name
+    )
 
 
 def _instead(operation: list[Any], error: BadCommand) -> list[object]:
@@ -172,7 +204,7 @@ def _in_version(reference: list[object], version: int) -> list[object]:
 
 
 class _NewerVersion(BadCommand):
-    """A resource exists in `version`, and is asked for in one that some member does not know.
+    """A resource exists in `version`, and is asked for in one that is not available yet.
 
     It is found all the same. But if it is deleted before the command is applied, the command makes
     a new one: so it asks for the version that all know.
@@ -311,6 +343,11 @@ def _check_made(
     """Check what a command by name may make: also where the resource exists, as it may be deleted
     before the command is applied.
     """
+    if version > 1 and type_name in directory.types.built_in_levels:
+        allowed = max(directory.types.automatic_levels[type_name], members.level(type_name))
+        if version > allowed:  # a resource of that version would lock out the previous release
+            _check_made(directory, members, name, type_name, allowed, config)
+            raise _NewerVersion(allowed)
     found = directory.named(name)
     if found is None or found.type_name != type_name:
         members.check(type_name, version)

@@ -34,12 +34,14 @@ from folkmoot.core.protocol.client_frames import (
     frame_parts_max,
 )
 from folkmoot.core.protocol.codec_record import CODEC_KEY, CodecMismatch, encode_refusal
+from folkmoot.core.protocol.releases import FINISHING
 from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.membership.machine_versions import MemberTypes
+from folkmoot.core.replica.membership.upgrade import Upgrade
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.serving.access_control import AccessControl
-from folkmoot.core.replica.serving.admission import admitted, marked, wrong_codecs
+from folkmoot.core.replica.serving.admission import UpgradeNeeded, admitted, marked, wrong_codecs
 from folkmoot.core.replica.serving.backlog import WorkMeter
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
@@ -62,6 +64,7 @@ class CommandGate:
         outstanding: OutstandingCommands,
         access_control: AccessControl,
         member_types: MemberTypes,
+        upgrade: Upgrade,
         read_gate: ReadGate,
         shortage: Callable[[float], Shortage | None],
         meter: WorkMeter,
@@ -71,6 +74,7 @@ class CommandGate:
         self._outstanding = outstanding
         self._access_control = access_control
         self._member_types = member_types
+        self._upgrade = upgrade
         self._read_gate = read_gate
         self._shortage = shortage
         self._meter = meter
@@ -101,7 +105,12 @@ class CommandGate:
         group = Group(Kind.COMMANDS, count, body, operations)
         if self._local.multiplexer.sessions.policy.is_active:  # first: other refusals tell more
             group = self._access_control.sift(connection, group, now)
-        group = admitted(group, self._local.multiplexer, self._member_types)
+        try:
+            group = admitted(group, self._local.multiplexer, self._member_types)
+        except UpgradeNeeded as needed:
+            self._upgrade.request(now, needed.feature)
+            self._refuse(connection, first, FINISHING, str(needed))
+            return
         if _CODEC_KEY_BYTES in body:  # cheaper than a loop over the operations
             state = self._local.multiplexer
             if records := wrong_codecs(group.decoded, first, state.directory):

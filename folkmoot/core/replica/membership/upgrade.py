@@ -1,0 +1,94 @@
+"""Finishes an upgrade: raises the levels that do not rise by themselves.
+
+Pure: no I/O, no clock, no randomness.
+
+An operator asks the leader. A command of a new feature asks through its client's server:
+
+    1. the server refuses the command's frame with FINISHING, and passes the request to the leader
+    2. the leader appends a configuration with the new levels
+    3. the client resends the frame until its server has applied that entry
+
+No server remembers a request. One that is lost is repeated in step 3, and one that cannot be
+fulfilled does not end the way back at some later time.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from folkmoot.core.errors import BadCommand, FolkmootError
+from folkmoot.core.protocol.levels import PROGRAM, higher, level_of
+from folkmoot.core.protocol.releases import oldest_release, waiting_above
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.member_frames import encode_finish_upgrade
+from folkmoot.core.replica.membership.changes import MemberChanges
+from folkmoot.core.replica.membership.handshake import PeerHandshake
+from folkmoot.core.replica.membership.machine_versions import MemberTypes
+from folkmoot.core.replica.ports import Post
+from folkmoot.core.state.machine import operates
+
+
+class Upgrade:
+    """Takes requests to finish the upgrade, and reports whether it is finished."""
+
+    def __init__(
+        self,
+        local: LocalMember,
+        peer_handshake: PeerHandshake,
+        member_types: MemberTypes,
+        member_changes: MemberChanges,
+        post: Post,
+    ) -> None:
+        self._local = local
+        self._peer_handshake = peer_handshake
+        self._member_types = member_types
+        self._member_changes = member_changes
+        self._post = post
+        self._newest = local.multiplexer.directory.types.built_in_levels
+
+    @operates
+    def finish_upgrade(self, now: float) -> int | None:
+        """Return the newest feature level once it is in force. None: ask again."""
+        self._finish(now, "`folkmoot upgrade finish`")
+        applied = self._local.multiplexer.levels
+        return level_of(applied, PROGRAM) if higher(applied, self._newest) == applied else None
+
+    def request(self, now: float, feature: str) -> None:
+        """Ask the leader to finish, for a client of this server. All members must be ready."""
+        leader = self._local.raft.leader
+        if leader is None or leader == self._local.node_id:
+            self.requested(now, feature)
+        else:
+            self._post(leader, encode_finish_upgrade(feature))
+
+    def requested(self, now: float, feature: str) -> None:
+        """Finish because a client uses a feature, if this server can do so now."""
+        with suppress(FolkmootError):  # the client asks again
+            self._finish(now, f"the first use of {feature}")
+
+    def _finish(self, now: float, cause: str) -> None:
+        self._peer_handshake.check_leader()
+        present = self._local.raft.configuration.levels
+        if higher(present, self._newest) == present:
+            return
+        if obstacle := self._member_types.obstacle(self._newest):
+            raise BadCommand(f"the upgrade cannot be finished, because {obstacle}")
+        oldest = oldest_release(self._newest[PROGRAM])
+        news = f"{cause} finished the upgrade: releases before {oldest} can no longer open the data"
+        self._member_changes.raise_all_levels(now, news)
+
+    def status(self) -> dict[str, object]:
+        """Return this part of the server's status."""
+        # Even an uncommitted entry keeps an earlier release from starting.
+        present = self._local.raft.configuration.levels
+        level = level_of(present, PROGRAM)
+        is_finished = higher(present, self._newest) == present
+        return {
+            "upgrade": {
+                "level": level,
+                "oldest_release": oldest_release(level),
+                "finished": is_finished,
+                "finishing_brings": waiting_above(level),
+                "obstacle": "" if is_finished else self._member_types.obstacle(self._newest),
+            }
+        }
