@@ -7,7 +7,7 @@ import contextvars
 import os
 import sys
 from collections.abc import Awaitable, Callable
-from functools import partial
+from contextlib import suppress
 from typing import Any, Generic, TypeVar
 from weakref import ref
 
@@ -27,8 +27,8 @@ R = TypeVar("R")
 
 _INTERRUPTIBLE_S = 0.2 if sys.platform == "win32" else -1
 """Waiting for a lock lets Ctrl-C in at once, but on Windows only between two waits."""
-_UNDO_TURNS = 10
-"""An interrupted call ends, and sends its undo, within this many turns unless it is shielded."""
+_UNDO_TIMEOUT_S = 0.5
+"""How long a call waits for the caller's interrupted call, which may be waiting for a server."""
 
 
 def pass_gate(gate: Gate) -> None:
@@ -64,6 +64,7 @@ class Call(Generic[R]):
         "_task",
         "_thread",
         "_undo",
+        "_undone",
         "_value",
         "blocks",
         "error",
@@ -92,8 +93,10 @@ class Call(Generic[R]):
         self._task: asyncio.Task[None] | None = None
         self._scope: anyio.CancelScope | None = None
         """Around the function, while that runs."""
-        self._earlier: ref[Call[Any]] | None = None
-        """The caller's interrupted call, while this one yields to it."""
+        self._earlier: asyncio.Event | None = None
+        """The `_undone` of the caller's previous call, if that was abandoned."""
+        self._undone: asyncio.Event
+        """Created when it is abandoned. Set once it has sent its withdrawal or release."""
         self._is_abandoned = False
         self._is_over = False
         self._request: Callable[[], None] | None = None
@@ -176,16 +179,11 @@ class Call(Generic[R]):
             self._give_back()
         self._open()
 
-    async def _let_abandoned_call_end(self, earlier: ref[Call[Any]]) -> None:
+    @staticmethod
+    async def _let_abandoned_call_end(undone: asyncio.Event) -> None:
         """Let the caller's interrupted call withdraw its request or return its grant first."""
-        try:
-            # That call may itself be waiting here, and its turns count only afterwards.
-            while getattr(earlier(), "_earlier", None):  # noqa: ASYNC110 - for a few turns
-                await asyncio.sleep(0)
-            for _ in range(_UNDO_TURNS):
-                await asyncio.sleep(0)
-        finally:
-            self._earlier = None
+        with anyio.move_on_after(_UNDO_TIMEOUT_S):
+            await undone.wait()
 
     def _open(self) -> None:
         """Let the thread go on. Where it was interrupted, it has left the gate open."""
@@ -201,9 +199,9 @@ class Call(Generic[R]):
 
     def abandon(self) -> None:
         """Nobody waits any more. What it has obtained by now is given back."""
-        self._is_abandoned = True
+        self._is_abandoned, self._undone = True, asyncio.Event()
         if self._task is not None or self._is_over:  # otherwise it was never started
-            self._caller.abandoned = ref(self)
+            self._caller.abandoned = self._undone
         if self._called_back is not None:
             self._called_back.set()
         if self._scope is not None:
@@ -212,8 +210,15 @@ class Call(Generic[R]):
             self._give_back()
 
     def _give_back(self) -> None:
-        if self._undo is not None and self.error is None:
-            self._thread.start_cleanup(partial(self._undo, self._value))
+        self._thread.start_cleanup(self._undo_result)
+
+    async def _undo_result(self) -> None:
+        try:
+            if self._undo is not None and self.error is None:
+                await self._undo(self._value)
+        finally:
+            with suppress(ClosedError):  # after any release that the undo has only posted
+                self._thread.post(self._undone.set)
 
     async def call_back(self, function: Callable[[], Any], cancelled: Callable[[], None]) -> Any:
         """Run a function in the thread that waits for this call, and return what it returns.

@@ -33,7 +33,7 @@ class Caller:
     def __init__(self) -> None:
         self.thread = threading.current_thread()
         self.abandoned: Any = None
-        """A weak reference to its interrupted call, until the next call starts. Loop only."""
+        """The event that its next call awaits, if the last one was interrupted. Loop only."""
 
     @property
     def is_alive(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import dis
 import gc
 import itertools
@@ -374,3 +375,27 @@ def test_a_lock_is_free_right_after_two_interrupted_acquisitions(
 
     thread.run(interrupt_twice)
     assert calls[2].wait().held
+
+
+@pytest.mark.parametrize("is_stuck", [False, True])
+def test_a_call_waits_for_the_undo_of_an_interrupted_one_but_not_forever(
+    cluster, monkeypatch, is_stuck
+):
+    monkeypatch.setattr("folkmoot.sync.call._UNDO_TIMEOUT_S", 0.01 if is_stuck else 60)
+    undone, resume = [], thread.evaluate(asyncio.Event)
+
+    async def undo(_):
+        await (resume.wait() if is_stuck else anyio.sleep(0.05))
+        undone.append(True)
+
+    async def look():
+        resume.set()
+        return bool(undone)
+
+    loop = thread.this_process().thread
+    function = anyio.lowlevel.checkpoint
+    call = thread.Call(thread.this_caller(), loop, function, undo, [], is_interruptible=True)
+    loop.post(call.start)
+    call.wait()
+    loop.post(call.abandon)
+    assert thread.run(look) is not is_stuck
