@@ -19,8 +19,8 @@ from folkmoot.primitives.base.proxy import Proxy as AsyncProxy
 from folkmoot.primitives.base.proxy_recipe import Recipe, call_recipe, recipe_of
 from folkmoot.primitives.watching import callbacks, watch
 from folkmoot.sync.callbacks import Watchable
-from folkmoot.sync.grant import Entered, Guarded, counterpart_of, obtain_all, thread_grant
-from folkmoot.sync.lease import async_lease
+from folkmoot.sync.grant import Entered, Guarded, obtain_all, release_through, thread_grant
+from folkmoot.sync.lease import async_argument
 from folkmoot.sync.proxy import ClusterBase, Proxy
 from folkmoot.sync.reader import Watch
 from folkmoot.sync.thread import run_later
@@ -43,8 +43,8 @@ class _Custom(Proxy[Any]):
         cluster, result = self._cluster, None
 
         def begin() -> Any:
-            named = {key: _for_loop(value) for key, value in options.items()}
-            return getattr(self._async, name)(*map(_for_loop, args), **named)
+            named = {key: async_argument(value) for key, value in options.items()}
+            return getattr(self._async, name)(*map(async_argument, args), **named)
 
         async def perform() -> dict[str, Any]:
             nonlocal result
@@ -71,7 +71,7 @@ def blocking_proxy(
 
     def describe(value: object) -> Recipe:
         counterpart = cluster.session().cluster
-        return recipe_of(counterpart if value is cluster else _for_loop(value), counterpart)
+        return recipe_of(counterpart if value is cluster else async_argument(value), counterpart)
 
     return _from_recipe(cluster, kind, call_recipe(kind, args, options, describe))
 
@@ -99,17 +99,11 @@ def _blocking_method(name: str, function: Callable[..., object]) -> Callable[...
         return self._call(name, args, options)
 
     def release(self: _Custom, grant: object = None) -> None:
-        self._cluster.clean_up(lambda: self._async.release(counterpart_of(grant)))
+        release_through(self, grant)
 
     blocking = release if function is grant_proxy.Held.release else method
     blocking.__name__ = name  # by which a transaction and `wait_any` find the counterpart
     return blocking
-
-
-def _for_loop(value: object) -> object:
-    if isinstance(value, Proxy):
-        return value._async  # noqa: SLF001 - its counterpart
-    return async_lease(counterpart_of(value))
 
 
 def _for_thread(cluster: ClusterBase, value: Any) -> Any:

@@ -85,15 +85,17 @@ from folkmoot.sync.grant import (
     exclusive,
     obtain,
     obtain_any,
+    release_through,
 )
 from folkmoot.sync.hand_over import HandOver
 from folkmoot.sync.kept import Membership, Registration
 from folkmoot.sync.lease import Lease, async_lease
 from folkmoot.sync.map_dict import MapDict
 from folkmoot.sync.mutex import ClusterWithMutexes
-from folkmoot.sync.proxy import Proxy
+from folkmoot.sync.proxy import Proxy, queue_call
 from folkmoot.sync.reader import Consumer, Messages, StateChanges, Watch
 from folkmoot.sync.resource import ResourceHandle
+from folkmoot.sync.thread import is_in_loop
 from folkmoot.sync.transaction import Transaction
 from folkmoot.sync.views import MapView, SetView, ValueView
 
@@ -380,6 +382,13 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Raises:
             ConditionFailed: `if_version` does not match.
         """
+        if is_in_loop():
+            return queue_call(
+                self._cluster,
+                lambda: self._async.delete(
+                    key, if_version=if_version, if_value=if_value, **options
+                ),
+            )
         return self._run_method(
             lambda proxy: proxy.delete(key, if_version=if_version, if_value=if_value, **options),
             is_simple=if_value is _UNSET,
@@ -400,6 +409,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Raises:
             TooLarge: The keys do not fit in one request.
         """
+        if is_in_loop():
+            return queue_call(self._cluster, lambda: self._async.delete_many(keys, **options))
         return self._run(lambda: self._async.delete_many(keys, **options))
 
     def delete_prefix(self, prefix: str, **options: Unpack[WriteOptions]) -> int:
@@ -418,6 +429,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Raises:
             UsageError: It was called in a transaction.
         """
+        if is_in_loop():
+            return queue_call(self._cluster, lambda: self._async.delete_prefix(prefix, **options))
         return self._run(lambda: self._async.delete_prefix(prefix, **options))
 
     def clear(self, **options: Unpack[WriteOptions]) -> int:
@@ -429,6 +442,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         Returns:
             The revision of the change.
         """
+        if is_in_loop():
+            return queue_call(self._cluster, lambda: self._async.clear(**options))
         return self._run(lambda: self._async.clear(**options))
 
     def touch(
@@ -978,6 +993,10 @@ class Lock(Watchable, Entered[_lock.Lock]):
         Raises:
             NotHeld: `token` is not the current holder's token.
         """
+        if is_in_loop():
+            return queue_call(
+                self._cluster, lambda: self._async.break_lock(token=token, timeout=timeout)
+            )
         return self._run(lambda: self._async.break_lock(token=token, timeout=timeout))
 
     def watch(
@@ -1047,7 +1066,7 @@ class Lock(Watchable, Entered[_lock.Lock]):
             NotHeld: The grant was lost, or the calling thread holds none.
             UsageError: The grant belongs to another resource.
         """
-        self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
+        release_through(self, grant)
 
     def extend(
         self,
@@ -1279,6 +1298,8 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
         Returns:
             Whether the grant existed.
         """
+        if is_in_loop():
+            return queue_call(self._cluster, lambda: self._async.evict(token, timeout=timeout))
         return self._run(lambda: self._async.evict(token, timeout=timeout))
 
     def watch(
@@ -1318,7 +1339,7 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
             NotHeld: The grant was lost, or the calling thread holds none.
             UsageError: The grant belongs to another resource.
         """
-        self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
+        release_through(self, grant)
 
     def extend(
         self,
@@ -1551,7 +1572,7 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
             NotHeld: The grant was lost, or the calling thread holds none.
             UsageError: The grant belongs to another resource.
         """
-        self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
+        release_through(self, grant)
 
     def extend(
         self,
@@ -1589,6 +1610,8 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
         Returns:
             Whether the grant existed.
         """
+        if is_in_loop():
+            return queue_call(self._cluster, lambda: self._async.evict(token, timeout=timeout))
         return self._run(lambda: self._async.evict(token, timeout=timeout))
 
     def watch(
@@ -1810,6 +1833,8 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
         Returns:
             The number of candidates withdrawn.
         """
+        if is_in_loop():
+            return queue_call(self._cluster, lambda: self._async.resign(candidate, timeout=timeout))
         return self._run(lambda: self._async.resign(candidate, timeout=timeout))
 
     def proclaim(self, value: V | None, *, timeout: Duration | None = None) -> int:
@@ -1871,6 +1896,8 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
         Returns:
             Whether the candidate existed.
         """
+        if is_in_loop():
+            return queue_call(self._cluster, lambda: self._async.evict(candidate, timeout=timeout))
         return self._run(lambda: self._async.evict(candidate, timeout=timeout))
 
     def watch(
@@ -2636,6 +2663,8 @@ class List(Watchable, Proxy[_list.List[V]], Generic[V]):
         Returns:
             Whether a value was removed.
         """
+        if is_in_loop():
+            return queue_call(self._cluster, lambda: self._async.remove(value, **options))
         return self._run(lambda: self._async.remove(value, **options))
 
     def clear(self, **options: Unpack[WriteOptions]) -> None:
@@ -2644,6 +2673,9 @@ class List(Watchable, Proxy[_list.List[V]], Generic[V]):
         Args:
             **options: Write options: `fence` and `timeout`.
         """
+        if is_in_loop():
+            queue_call(self._cluster, lambda: self._async.clear(**options))
+            return
         self._run(lambda: self._async.clear(**options))
 
     def get(self, at: int, **options: Unpack[ReadOptions]) -> V | None:
@@ -2808,6 +2840,8 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
         Returns:
             Whether the pair existed.
         """
+        if is_in_loop():
+            return queue_call(self._cluster, lambda: self._async.remove(key, value, **options))
         return self._run(lambda: self._async.remove(key, value, **options))
 
     def delete(self, key: str, **options: Unpack[WriteOptions]) -> int:
@@ -2820,6 +2854,8 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
         Returns:
             The number of values removed.
         """
+        if is_in_loop():
+            return queue_call(self._cluster, lambda: self._async.delete(key, **options))
         return self._run(lambda: self._async.delete(key, **options))
 
     def clear(self, **options: Unpack[WriteOptions]) -> None:
@@ -2828,6 +2864,9 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
         Args:
             **options: Write options: `fence` and `timeout`.
         """
+        if is_in_loop():
+            queue_call(self._cluster, lambda: self._async.clear(**options))
+            return
         self._run(lambda: self._async.clear(**options))
 
     def get(self, key: str, **options: Unpack[ReadOptions]) -> list[V]:
@@ -3136,6 +3175,10 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         Returns:
             The number of items deleted.
         """
+        if is_in_loop():
+            return queue_call(
+                self._cluster, lambda: self._async.discard(item, if_dead=if_dead, **options)
+            )
         return self._run(lambda: self._async.discard(item, if_dead=if_dead, **options))
 
     def limit(
@@ -3336,7 +3379,7 @@ class Schedule(Proxy[_schedule.Schedule]):
             NotHeld: The grant was lost, or the calling thread holds none.
             UsageError: The grant belongs to another resource.
         """
-        self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
+        release_through(self, grant)
 
     def extend(
         self,
@@ -3604,6 +3647,8 @@ class Set(Watchable, Proxy[_set.Set]):
         Returns:
             Whether it was present.
         """
+        if is_in_loop():
+            return queue_call(self._cluster, lambda: self._async.discard(element, **options))
         return self._run_method(lambda proxy: proxy.discard(element, **options))
 
     def clear(self, **options: Unpack[WriteOptions]) -> None:
@@ -3612,6 +3657,9 @@ class Set(Watchable, Proxy[_set.Set]):
         Args:
             **options: Write options: `fence` and `timeout`.
         """
+        if is_in_loop():
+            queue_call(self._cluster, lambda: self._async.clear(**options))
+            return
         self._run(lambda: self._async.clear(**options))
 
     def contains(self, element: str, **options: Unpack[ReadOptions]) -> bool:
@@ -3923,6 +3971,13 @@ class Tree(Watchable, Proxy[_tree.Tree[V]], Generic[V]):
             ConditionFailed: The node has children and `recursive` is false, or `if_version` does
                 not match.
         """
+        if is_in_loop():
+            return queue_call(
+                self._cluster,
+                lambda: self._async.delete(
+                    path, recursive=recursive, if_version=if_version, **options
+                ),
+            )
         return self._run(
             lambda: self._async.delete(path, recursive=recursive, if_version=if_version, **options)
         )
@@ -4201,6 +4256,11 @@ class Value(Watchable, Proxy[_value.Value[V]], Generic[V]):
         Returns:
             Whether it was deleted.
         """
+        if is_in_loop():
+            return queue_call(
+                self._cluster,
+                lambda: self._async.delete(if_version=if_version, if_value=if_value, **options),
+            )
         return self._run_method(
             lambda proxy: proxy.delete(if_version=if_version, if_value=if_value, **options),
             is_simple=if_value is _UNSET,
@@ -4401,6 +4461,10 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
         Returns:
             Whether the cursor existed.
         """
+        if is_in_loop():
+            return queue_call(
+                self._cluster, lambda: self._async.delete_cursor(name, timeout=timeout)
+            )
         return self._run(lambda: self._async.delete_cursor(name, timeout=timeout))
 
     def subscribers(self, **options: Unpack[ReadOptions]) -> tuple[tuple[int, str], ...]:
@@ -5075,6 +5139,8 @@ class Cluster(ClusterWithMutexes):
         Returns:
             Whether the resource existed.
         """
+        if is_in_loop():
+            return queue_call(self, lambda: self._async.delete(name, timeout=timeout))
         return self.run(lambda: self.session().cluster.delete(name, timeout=timeout))
 
     def exists(self, name: str, *, timeout: Duration | None = None) -> bool:
@@ -5208,6 +5274,8 @@ class Cluster(ClusterWithMutexes):
         Returns:
             Whether the lease existed.
         """
+        if is_in_loop():
+            return queue_call(self, lambda: self._async.revoke_lease(number, timeout=timeout))
         return self.run(lambda: self.session().cluster.revoke_lease(number, timeout=timeout))
 
     def status(self, *, timeout: Duration | None = None) -> dict[str, Any]:

@@ -24,7 +24,7 @@ from inspect import (
 )
 from types import AsyncGeneratorType, GeneratorType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, ParamSpec, Self, TypeVar
-from weakref import finalize
+from weakref import finalize, ref
 
 from folkmoot.api.lock_names import Key, lock_chooser
 from folkmoot.core.client.blocks import Statements
@@ -51,6 +51,7 @@ from folkmoot.sync.statement import unless_left, watched
 from folkmoot.sync.thread import (
     Caller,
     end_daemon,
+    is_in_loop,
     is_left_behind,
     present_call,
     run_later,
@@ -86,6 +87,8 @@ class Grant:
         self._loan: Loan | None = None
         """The loan during which it was acquired, if that was on the direct path."""
         self._forgotten: finalize[..., Any] | None = None
+        if self._body.claim.scope is not None:
+            self._body.claim.handle = ref(self)
 
     @property
     def token(self) -> int:
@@ -118,6 +121,7 @@ class Grant:
             gone = Lost()  # without the parent's callbacks
             gone.set()
             return gone
+        self._body.claim.handle = None
         return self._body.lost
 
     def on_lost(self, callback: Callable[[], object]) -> None:
@@ -131,6 +135,7 @@ class Grant:
             check_callback(callback, takes_argument=False)
         except UsageError as error:  # raising would stop programs that never lose a grant
             loggers.general.warning("%r.on_lost(): %s", self, error)
+        self._body.claim.handle = None
         self._body.lost.add(callback)
 
     def check(self) -> None:
@@ -615,6 +620,25 @@ async def _stay_behind(counterparts: Iterable[_guarded_grant.Grant]) -> None:
 def counterpart_of(grant: Any) -> Any:
     """Return what the event loop knows a grant by; anything else as it is, to be refused there."""
     return grant._async if isinstance(grant, Grant) else grant  # noqa: SLF001
+
+
+def release_through(proxy: Proxy[Any], grant: object) -> None:
+    """Implement `proxy.release(grant)`.
+
+    A finalizer in the loop's thread has acquired nothing, so without an argument it releases the
+    client's only grant that has no block.
+    """
+    if grant is None and is_in_loop():
+        resource = proxy._async._resource  # noqa: SLF001 - its counterpart
+        claims = [one for one in resource.client.requests.of(resource) if one.is_granted]
+        bare = [one for one in claims if one.is_held and one.owner is None]
+        if len(bare) != 1:
+            raise NotHeld(
+                f"a finalizer called release() on {proxy!r}, of which this client has {len(bare)} "
+                "grants outside `with` blocks: call release() on the grant instead"
+            )
+        grant = _guarded_grant.Grant(bare[0])
+    proxy.cluster.clean_up(lambda: proxy._async.release(counterpart_of(grant)))  # noqa: SLF001
 
 
 def call_here(function: Callable[[V], R]) -> Callable[[V], Awaitable[R]]:

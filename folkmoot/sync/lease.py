@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Awaitable, Callable
+from functools import partial
 from types import TracebackType
 from typing import Any, NoReturn, Self
+from weakref import finalize, ref
 
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
+from folkmoot.core.session.claim_states import Input
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base import lease as _lease
+from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.sync.grant import Grant, Guarded
 from folkmoot.sync.lost import Lost
-from folkmoot.sync.proxy import ClusterBase
+from folkmoot.sync.proxy import ClusterBase, Proxy, queue_call
 from folkmoot.sync.statement import unless_left, watched
-from folkmoot.sync.thread import this_process
+from folkmoot.sync.thread import is_in_loop, run_later, this_process
 
 
 @instead({"async with": "with lease:", "await": "lease.renew()", "release": "lease.revoke()"})
@@ -40,6 +44,8 @@ class Lease:
         """The grant behind its `with` block."""
         self._lost: tuple[object, Lost] | None = None
         """The event of `lost`, and the process that it belongs to."""
+        self._with_callbacks: set[Lost] = set()
+        """Events that must outlive this object. Their claims keep the set alive."""
 
     @property
     def _async(self) -> _lease.Lease:
@@ -94,7 +100,9 @@ class Lease:
                 own asyncio event loop.
         """
         check_callback(callback, takes_argument=False)
-        self._loss().add(callback)
+        lost = self._loss()
+        self._with_callbacks.add(lost)
+        lost.add(callback)
 
     def _loss(self) -> Lost:
         if self._lost is None or self._lost[0] is not this_process():
@@ -106,7 +114,8 @@ class Lease:
         process = this_process()
         if self._lost is None or self._lost[0] is not process:
             lost = Lost(lambda: process is not this_process() or claim.loss() is not None)
-            claim = self._async._watch(lost.set)  # noqa: SLF001 - its counterpart
+            claim = self._async._watch(partial(_set, ref(lost), self._with_callbacks))  # noqa: SLF001
+            finalize(lost, _stop_watching, ref(claim), process).atexit = False
             self._lost = process, lost
 
     def check(self) -> None:
@@ -142,7 +151,10 @@ class Lease:
             self._lost = self._lost or (this_process(), Lost())
             await self._async.revoke(timeout=timeout)
 
-        self._cluster.run(revoke)
+        if is_in_loop():
+            queue_call(self._cluster, revoke)
+        else:
+            self._cluster.run(revoke)
 
     def __enter__(self) -> Self:
         undo, grant = unless_left(self), None
@@ -181,6 +193,27 @@ class Lease:
 
     def __repr__(self) -> str:
         return repr(self._found)
+
+
+def _set(event: ref[Lost], _keep_alive: object) -> None:
+    if (lost := event()) is not None:
+        lost.set()
+
+
+def _stop_watching(watch: ref[Claim], process: object) -> None:
+    """Drop the claim behind a `lost` event that was garbage collected."""
+
+    async def drop() -> None:
+        if (claim := watch()) is not None:
+            claim.apply(Input.RETURN_APPLIED)
+
+    if process is this_process():
+        run_later(drop)
+
+
+def async_argument(value: Any) -> Any:
+    """Return the counterpart of a proxy, grant or lease, and any other argument unchanged."""
+    return value._async if isinstance(value, Proxy | Grant | Lease) else value  # noqa: SLF001
 
 
 def async_lease(lease: Any) -> Any:

@@ -8,6 +8,7 @@ the grant of another thread.
 from __future__ import annotations
 
 import threading
+from _thread import RLock
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
@@ -15,7 +16,7 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from folkmoot.api.cluster import Cluster as AsyncCluster
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.diagnostics.usage_hints import instead, warn
 from folkmoot.core.errors import GrantLost, LockTimeout, NotHeld, SessionExpired
 from folkmoot.core.runtime import real_time
 from folkmoot.core.types import DURATION_MAX_S, Duration
@@ -25,7 +26,7 @@ from folkmoot.sync.grant import Grant, LockRequest, obtain
 from folkmoot.sync.process import Process
 from folkmoot.sync.proxy import ClusterBase, Proxy, Session
 from folkmoot.sync.statement import unless_left, watched
-from folkmoot.sync.thread import this_caller, this_process
+from folkmoot.sync.thread import is_in_loop, this_caller, this_process
 from folkmoot.sync.workers.sharing import copy_of
 
 
@@ -42,6 +43,25 @@ class _Hold:
         self.loss: GrantLost | None = None
         """A loss that `Condition.wait()` found, to be raised by the last release."""
         self._has_gate: list[bool] = []
+        self._counting = RLock()
+        """Protects `depth` from a finalizer that releases in the event loop's thread."""
+
+    def count(self, change: int) -> int:
+        """Add to the depth unless it is 0, and return the new depth."""
+        with self._counting:
+            if self.depth:
+                self.depth += change
+            return self.depth
+
+    def reenter(self) -> bool:
+        """Acquire it once more, unless it has ended. Raises LockLost."""
+        try:
+            if (grant := self.grant) is not None:
+                grant.check()
+        except NotHeld:
+            if self.depth:  # otherwise a finalizer has just released it
+                raise
+        return self.count(1) > 0
 
     def take_gate(self, timeout_s: float | None) -> bool:
         # One call into C, so that a signal handler cannot raise before the result is recorded.
@@ -66,7 +86,7 @@ class _Local:
 @instead(
     {
         "async with": "with mutex:",
-        "is_locked": "mutex.locked()",
+        "is_locked": "mutex.locked()  # true for any holder, not only for the caller",
         "token": "mutex.grant.token",
         "acquire(block=)": "mutex.acquire(blocking=False)",
     }
@@ -115,7 +135,11 @@ class Mutex:
             LockLost: A reentrant lock was lost since this thread first acquired it.
             Deadlock: Waiting would complete a cycle of holders that wait for each other.
         """
-        return self._acquire(self._next_hold(), _timeout_s(timeout, is_blocking=bool(blocking)))
+        _warn_of_duration(blocking)
+        timeout_s = _timeout_s(timeout, is_blocking=bool(blocking))
+        if self._is_reentrant and (hold := self._own_hold()) and hold.reenter():
+            return True
+        return self._acquire(_Hold(self._local().gate), timeout_s)
 
     def release(self) -> None:
         """Release the lock. Any thread of the process may do so, unless the lock is reentrant.
@@ -124,7 +148,7 @@ class Mutex:
             RuntimeError: This process does not hold the lock, or this thread the reentrant lock.
             LockLost: The lock was lost while it was held. The release still counts.
         """
-        self._release(None)
+        self._release(self._hold_to_release(), None)
 
     def locked(self) -> bool:
         """Return whether any thread or process holds the lock. Queries the cluster if necessary."""
@@ -134,9 +158,14 @@ class Mutex:
         return lock._run(lambda: lock._async.describe()).holder is not None  # noqa: SLF001
 
     def __enter__(self) -> Grant:
-        undo, hold = unless_left(self), self._next_hold()
-        undo.append(partial(self._unwind, hold, hold.depth))
-        hold.is_block |= not hold.depth
+        undo = unless_left(self)
+        if self._is_reentrant and (hold := self._own_hold()):
+            undo.append(partial(self._unwind, hold, hold.depth))
+            if hold.reenter():
+                return self.grant
+        hold = _Hold(self._local().gate)
+        undo.append(partial(self._unwind, hold, 0))
+        hold.is_block = True
         self._acquire(hold, None)
         return self.grant
 
@@ -147,7 +176,7 @@ class Mutex:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._release(error)
+        self._release(self._hold_to_release(ends_block=True), error)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _unpickled, (self._cluster, self.name, self._is_reentrant)
@@ -182,16 +211,17 @@ class Mutex:
         return self._locals.get(process) or self._locals.setdefault(process, _Local())
 
     def _own_hold(self) -> _Hold | None:
-        """Return the hold that the caller may release, if any."""
+        """Return the caller's hold, if any."""
         hold = self._local().hold
         is_foreign = hold is not None and self._is_reentrant and hold.owner is not this_caller()
         return None if is_foreign else hold
 
-    def _next_hold(self) -> _Hold:
-        return (self._own_hold() if self._is_reentrant else None) or _Hold(self._local().gate)
-
-    def _hold_to_release(self) -> _Hold:
-        if (hold := self._own_hold()) is None:
+    def _hold_to_release(self, *, ends_block: bool = False) -> _Hold:
+        hold = self._own_hold()
+        # A finalizer acts for the owner, but leaves a running `with` block its own acquisition.
+        if hold is None and is_in_loop() and (other := self._local().hold):
+            hold = other if ends_block or other.depth > other.is_block else None
+        if hold is None:
             raise RuntimeError(f"{self._not_held()}: release it once for each acquisition")
         return hold
 
@@ -200,10 +230,6 @@ class Mutex:
         return f"this {holder} does not hold the mutex {self.name!r}"
 
     def _acquire(self, hold: _Hold, timeout_s: float | None) -> bool:
-        if hold.grant is not None:
-            hold.grant.check()
-            hold.depth += 1
-            return True
         deadline = None if timeout_s is None else real_time.monotonic() + timeout_s
         try:
             if hold.take_gate(timeout_s):
@@ -237,12 +263,10 @@ class Mutex:
             except SessionExpired:
                 continue  # nothing is held, so the next session can ask again
 
-    def _release(self, error: BaseException | None) -> None:
-        hold = self._hold_to_release()
-        if hold.depth > 1 and hold.grant is not None:
-            hold.depth -= 1
+    def _release(self, hold: _Hold, error: BaseException | None) -> None:
+        if (grant := hold.grant) is not None and hold.count(-1):
             if error is None:
-                hold.grant.check()
+                grant.check()
             return
         self._leave(hold, error)
         if hold.loss is not None and error is None:
@@ -356,6 +380,15 @@ def _representative(mutex: Mutex) -> Mutex:
     if found is None or found._cluster._session.is_closed:  # noqa: SLF001
         found = _BY_DESCRIPTION[key] = mutex
     return found
+
+
+def _warn_of_duration(blocking: object) -> None:
+    is_flag = isinstance(blocking, int) and blocking in (0, 1)
+    if isinstance(blocking, int | float | timedelta) and not is_flag:
+        warn(
+            f"mutex.acquire({blocking!r}) takes its first argument as blocking={bool(blocking)}, "
+            f"not as a time limit: write acquire(timeout={blocking!r}), and check the result"
+        )
 
 
 def _timeout_s(timeout: Duration | None, *, is_blocking: bool) -> float | None:

@@ -12,17 +12,21 @@ import os
 import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 import anyio
+import anyio.lowlevel
 
 from folkmoot.api.surroundings import SURROUNDINGS
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import instead
-from folkmoot.core.errors import ClosedError, OperationTimeout, UsageError
+from folkmoot.core.errors import ClosedError, FolkmootError, OperationTimeout, UsageError
 from folkmoot.core.session.loan import NeedsLoop
+from folkmoot.core.session.requests import Request
 from folkmoot.core.types import ConnectionState, Duration, seconds
+from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.base.proxy_recipe import recipe_of
 from folkmoot.sync import thread
 from folkmoot.sync.direct.calls import DirectCall, borrow, is_plain
@@ -125,7 +129,24 @@ class Session:
 
     def let_go(self) -> None:
         """Close it without waiting, because its cluster was garbage collected."""
-        thread.run_later(self.close)
+        thread.run_later(partial(self._close_collected, self.close))
+
+    async def _close_collected(self, close: Callable[[], Awaitable[None]]) -> None:
+        await anyio.lowlevel.checkpoint()  # finalizers of the same collection may release first
+        claims = [one for one in self.requests() if isinstance(one, Claim)]
+        held = dict.fromkeys(one.title for one in claims if one.is_relied_on and one.is_held)
+        if held and not self.is_closed:
+            logger.warning(
+                "%s was garbage collected, which releases %s. Keep a reference to the cluster or "
+                "the grant for as long as you rely on it",
+                repr(self.cluster),
+                ", ".join(held),
+            )
+        await close()
+
+    def requests(self) -> list[Request]:
+        """Return the open requests that its calls have made."""
+        return self.cluster.client.requests.all() if self.is_started else []
 
 
 _OPEN: set[Session] = set()
@@ -292,6 +313,24 @@ class ClusterBase:
     def _blocking_proxy(self, kind: type, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
         """Return the blocking form of a custom proxy. The public class implements it."""
         raise NotImplementedError
+
+
+def queue_call(cluster: ClusterBase, function: Callable[[], Awaitable[R]]) -> R:
+    """Start a revocation or deletion for a finalizer in the loop's thread, which cannot wait.
+
+    Returns None in place of the result, and logs any error.
+    """
+
+    async def perform() -> None:
+        try:
+            if not (session := cluster.session()).is_started:
+                await session.start()
+            await function()
+        except FolkmootError as error:
+            logger.warning("a call that a finalizer made has failed: %s", str(error))
+
+    thread.run_later(perform)
+    return None  # type: ignore[return-value]
 
 
 def enter(cluster: ClusterBase, entered: object, counterpart: Any) -> None:

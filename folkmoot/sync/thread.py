@@ -20,6 +20,8 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
+from inspect import currentframe
+from traceback import walk_stack
 from typing import NoReturn, TypeVar
 
 from folkmoot.core.diagnostics.usage_hints import warn
@@ -70,7 +72,7 @@ def run(
     if thread.lock_type is not threading.Lock and is_interruptible:
         _refuse_late_patch(thread.host)
     if thread.is_here:
-        raise UsageError("this runs in the event loop of folkmoot.sync, and may not wait for it")
+        raise _cannot_wait()
     update_request(caller)
     blocks = process.blocks.enclosing(caller)
     call = Call(caller, thread, function, undo, blocks, is_interruptible=is_interruptible)
@@ -123,6 +125,15 @@ def evaluate(function: Callable[[], R]) -> R:
     return results.pop()
 
 
+def _cannot_wait() -> UsageError:
+    codes = (frame.f_code for frame, _ in walk_stack(currentframe()))
+    finalizer = next((code.co_qualname for code in codes if code.co_name == "__del__"), None)
+    return UsageError(
+        f"{finalizer or 'this'} runs in the event loop of folkmoot.sync, and may not wait for it: "
+        "a finalizer can only release, revoke and delete. Make this call from your own thread"
+    )
+
+
 def _refuse_late_patch(host: Host) -> None:
     if type(detect_host()) is not type(host):
         raise UsageError(
@@ -173,8 +184,9 @@ def is_left_behind(caller: Caller) -> bool:
 def warn_of_blocking() -> None:
     """Say so where an event loop of the application runs in this thread: it stands still."""
     in_trio = "trio" in sys.modules and is_in_trio()
+    in_asyncio = _get_running_loop() is not None and not is_in_loop()
     # A notebook's cells run in an event loop, one at a time.
-    if (in_trio or _get_running_loop() is not None) and "ipykernel" not in sys.modules:
+    if (in_trio or in_asyncio) and "ipykernel" not in sys.modules:
         warn(
             "folkmoot.sync blocks the event loop that runs in this thread: use folkmoot.open() and "
             "await there, or call this in a thread (asyncio.to_thread, trio.to_thread)",

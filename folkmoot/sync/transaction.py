@@ -7,7 +7,8 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar
 
 from folkmoot.core.diagnostics.usage_hints import instead
-from folkmoot.sync.grant import Grant, counterpart_of
+from folkmoot.sync.grant import Grant
+from folkmoot.sync.lease import async_argument
 from folkmoot.sync.proxy import ClusterBase, Proxy
 from folkmoot.sync.reader import Consumer, Delivery
 from folkmoot.sync.thread import present_call
@@ -56,10 +57,10 @@ class Transaction:
         if not isinstance(owner, Proxy | Grant | Delivery | Consumer):
             raise self._async._not_a_method(operation)  # noqa: SLF001 - its counterpart
         counterpart: Any = getattr(owner._async, operation.__name__)  # noqa: SLF001 - what it calls
-        how = {name: counterpart_of(value) for name, value in options.items()}
+        how = {name: async_argument(value) for name, value in options.items()}
         if options.get("owned"):
             self._cluster.session().note_session_state()
-        outcome: Outcome[R] = self._async.do(counterpart, *args, **how)
+        outcome: Outcome[R] = self._async.do(counterpart, *map(async_argument, args), **how)
         if isinstance(owner, Grant):
             self._grants.append(owner)
         return outcome

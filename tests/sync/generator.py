@@ -45,6 +45,7 @@ HELPERS = (
     "Term",
     "Locks",
     "obtain_any",
+    "release_through",
     "LockRequest",
 )
 GRANTS = {"Grant", "Term", "Task", "Firing"}
@@ -111,7 +112,7 @@ BY_HAND = {
         return Guarded(self._cluster, Grant, make, f"{self!r}.hold()", request)
     """,
     "Held.release": """
-        self._run(lambda: self._async.release(counterpart_of(grant)), is_interruptible=False)
+        release_through(self, grant)
     """,
     "Schedule.run": """
         job = call_under(self._cluster, function, Firing)
@@ -169,6 +170,11 @@ DIRECT = {
     ),
 }
 """The methods that may take the direct path (`folkmoot/sync/direct/calls.py`), and when."""
+QUEUED = {
+    *("delete", "delete_many", "delete_prefix", "delete_cursor", "discard", "remove", "clear"),
+    *("revoke_lease", "resign", "evict", "break_lock"),
+}
+"""The methods that a finalizer may call in the event loop's thread, where they cannot wait."""
 AS_DICT = '''
     def as_dict(self) -> MapDict[V]:
         """Return a `MutableMapping` that reads and writes this map."""
@@ -365,6 +371,8 @@ class Writer:
         lines.append(_indented(_docstring(node, 8)))
         body = BY_HAND.get(f"{owner}.{node.name}")
         if body is None:
+            if node.name in QUEUED:
+                lines += self.queued(owner, node, returned)
             lines.append("    " + self.body(owner, node, returned))
         else:
             given = [one.arg for one in (*node.args.args[1:], *node.args.kwonlyargs)]
@@ -373,6 +381,14 @@ class Writer:
             self.imports.update({name: "folkmoot.sync.grant" for name in HELPERS if name in body})
             lines += [f"    {line.strip()}" for line in body.strip().splitlines()]
         return "\n".join(lines)
+
+    def queued(self, owner, node, returned):
+        self.imports["is_in_loop"] = "folkmoot.sync.thread"
+        cluster = "self" if owner == "Cluster" else "self._cluster"
+        call = f"queue_call({cluster}, lambda: self._async.{node.name}({_passed(node.args)}))"
+        self.imports["queue_call"] = "folkmoot.sync.proxy"
+        ending = [call, "return"] if returned == "None" else [f"return {call}"]
+        return ["    if is_in_loop():", *(f"        {line}" for line in ending)]
 
     def body(self, owner: str, node: ast.FunctionDef | ast.AsyncFunctionDef, returned: str) -> str:
         kind = returned.partition("[")[0]

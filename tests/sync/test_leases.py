@@ -45,3 +45,13 @@ def test_a_closed_directory_keeps_a_lease_and_counts_the_time(tmp_path):
         cluster.lock("short").acquire_nowait()
         found = cluster.find_lease(long.id)
         assert cluster.lock("long").acquire_nowait(lease=found).token == token
+
+
+def test_a_transaction_writes_for_a_lease():
+    with folkmoot.sync.open("memory://") as cluster:
+        lease, status = cluster.lease(60), cluster.map("status")
+        with cluster.transaction() as t:
+            t.do(status.set, "17", "running", lease=lease)
+        assert status.get("17") == "running"
+        lease.revoke()
+        assert status.get("17") is None

@@ -142,3 +142,16 @@ def test_an_interrupted_wait_leaves_nothing_behind(cluster):
 def test_a_bad_name_is_refused_at_once(cluster):
     with pytest.raises(folkmoot.FolkmootError, match="name"):
         cluster.mutex("")
+
+
+@pytest.mark.parametrize("duration", [5, 0.5, 1.0, timedelta(seconds=5)])
+def test_a_duration_as_blocking_warns_and_still_acquires(cluster, duration):
+    with pytest.warns(UserWarning, match=r"write acquire\(timeout=") as caught:
+        assert cluster.mutex("a").acquire(duration)
+    assert caught[0].filename == __file__
+    cluster.mutex("a").release()
+
+
+def test_the_hint_for_is_locked_says_that_locked_differs(cluster):
+    with pytest.raises(AttributeError, match="any holder"):
+        _ = cluster.mutex("a").is_locked

@@ -127,6 +127,10 @@ class RequestTable:
         """Return the keys in use on a resource."""
         return self._rows.get(resource, ())
 
+    def with_key(self, resource: object, key: object) -> list[Request]:
+        """Return the requests with this key, oldest first."""
+        return list(self._rows.get(resource, {}).get(key, ()))
+
     def find(self, resource: object, key: object) -> Request | None:
         """Return the oldest request with this key."""
         return next(iter(self._rows.get(resource, {}).get(key, ())), None)

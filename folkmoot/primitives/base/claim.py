@@ -103,6 +103,8 @@ class Claim(Request):
     """The task that created the acquiring call, which another may have run (`call_origin.py`)."""
     scope: LeaseScope | None = None
     """For a claim of a lease: what each command on the grant must pass as its fence."""
+    handle: ref[Any] | None = None
+    """For a claim of a lease: the application's only way to observe it, if there is just one."""
 
     def __init__(
         self, resource: ResourceHandle, kind: ClaimKind, *, part: int = 1, cursor: str = ""

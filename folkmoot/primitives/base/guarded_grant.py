@@ -19,6 +19,7 @@ from collections.abc import Awaitable, Callable
 from inspect import isawaitable
 from types import TracebackType
 from typing import Generic, NoReturn, Protocol, Self, TypeVar
+from weakref import ref
 
 from folkmoot.core.client.block_scope import BlockScope
 from folkmoot.core.client.resource import ResourceHandle
@@ -52,6 +53,8 @@ class Grant:
         self._claim = holding
         self._scope: BlockScope | None = None
         self._raised: GrantLost | None = None
+        if holding.scope is not None and holding.handle is None and holding.on_lost is None:
+            holding.handle = ref(self)
 
     @property
     def token(self) -> int:

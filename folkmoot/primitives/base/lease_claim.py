@@ -112,6 +112,27 @@ class LeaseClaim(Claim):
         """Register it with the client and the lease."""
         super().open()
         self.lease.add(self)
+        if self.request.is_repeatable:
+            self._forget_duplicates()
+
+    def _forget_duplicates(self) -> None:
+        """Drop the claims that earlier calls made for this grant, and no code refers to any more.
+
+        Each living caller keeps one, for `release()` without an argument.
+        """
+        kept: dict[object, LeaseClaim] = {}
+        for other in self.client.requests.with_key(self.resource, self.key):
+            if isinstance(other, LeaseClaim) and other.is_unobserved:
+                who = other.requester[1]()
+                callers = getattr(who, "is_alive", True) and who, other.creator and other.creator()
+                if kept.setdefault(callers, other) is not other:
+                    other.apply(Input.RETURN_APPLIED)
+
+    @property
+    def is_unobserved(self) -> bool:
+        """Whether it is held outside a block, and its grant object was garbage collected."""
+        is_collected = self.handle is not None and self.handle() is None
+        return is_collected and self.state is State.HELD and self.owner is None
 
     async def leave(self, outcome: Outcome | None = None) -> None:
         """End its block and release it."""

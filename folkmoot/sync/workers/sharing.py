@@ -173,12 +173,16 @@ class Member(Session):
         self._calls.add(call)
         try:
             if not self.is_started:
-                await share.session.start()
+                await self.start()
             return await function()
         finally:
             self._calls.discard(call)
             if share.is_retired:
                 share.tidy()
+
+    async def start(self) -> None:
+        """Start the shared client."""
+        await self._share.session.start()
 
     async def close(self) -> None:
         """End this copy, and the session too if no other copy is open."""
@@ -188,7 +192,7 @@ class Member(Session):
         """End this copy, and keep the session for the next one."""
         if thread.this_process().thread is None:
             self._share.members.discard(self)
-        thread.run_later(lambda: self._end(keeps_session=True))
+        thread.run_later(lambda: self._close_collected(lambda: self._end(keeps_session=True)))
 
     async def _end(self, *, keeps_session: bool) -> None:
         share = self._share
