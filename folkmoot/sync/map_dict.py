@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import ItemsView, Iterator, MutableMapping, ValuesView
+import inspect
+import warnings
+from collections.abc import ItemsView, Iterator, KeysView, Mapping, MutableMapping, ValuesView
+from copy import deepcopy
 from enum import Enum
-from typing import Any, Protocol, TypeGuard, TypeVar, overload
+from typing import Any, Protocol, Self, TypeGuard, TypeVar, overload
 
 from folkmoot.primitives.maps.map_types import MapSnapshot
 
@@ -59,6 +62,9 @@ class MapDict(MutableMapping[str, V]):
     def __iter__(self) -> Iterator[str]:
         return iter(self._map.keys())
 
+    def __reversed__(self) -> Iterator[str]:
+        return reversed(self._map.keys())
+
     def __len__(self) -> int:
         return self._map.size()
 
@@ -80,6 +86,10 @@ class MapDict(MutableMapping[str, V]):
     def copy(self) -> dict[str, V]:
         """Return the contents at a single revision. `dict(d)` would read each key separately."""
         return self._map.snapshot().items
+
+    def keys(self) -> KeysView[str]:
+        """Return a live view of the keys. Each iteration reads a single revision."""
+        return _Keys(self)
 
     def items(self) -> ItemsView[str, V]:
         """Return a live view of the items. Each iteration reads a single revision."""
@@ -144,7 +154,7 @@ class MapDict(MutableMapping[str, V]):
             other: A mapping, or an iterable of `(key, value)` pairs.
             **values: Further values by key.
         """
-        items = dict(other.copy() if isinstance(other, MapDict) else other, **values)
+        items = _contents(other) | values
         if items:
             self._map.set_many(items)
 
@@ -152,8 +162,42 @@ class MapDict(MutableMapping[str, V]):
         """Delete all keys atomically."""
         self._map.clear()
 
+    def __or__(self, other: Mapping[str, D]) -> dict[str, V | D]:
+        if not isinstance(other, Mapping):
+            return NotImplemented
+        return self.copy() | _contents(other)
+
+    def __ror__(self, other: Mapping[str, D]) -> dict[str, V | D]:
+        if not isinstance(other, Mapping):
+            return NotImplemented
+        return _contents(other) | self.copy()
+
+    def __ior__(self, other: Any) -> Self:  # type: ignore[misc]  # `|` returns a dict
+        self.update(other)
+        return self
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Self:
+        copied = memo[id(self)] = object.__new__(type(self))
+        vars(copied).update(deepcopy(vars(self), memo))
+        frame, level = inspect.currentframe(), 1
+        while frame is not None and frame.f_globals.get("__name__") in (__name__, "copy"):
+            frame, level = frame.f_back, level + 1
+        warnings.warn(
+            f"a deep copy of {self!r} still writes to the shared map: call its copy() method for "
+            "a private dict",
+            stacklevel=level,
+        )
+        return copied
+
     def __repr__(self) -> str:
         return f"{self._map!r}.as_dict()"
+
+
+class _Keys(KeysView[str]):
+    _mapping: MapDict[Any]
+
+    def __reversed__(self) -> Iterator[str]:
+        return reversed(self._mapping)
 
 
 class _Items(ItemsView[str, V]):
@@ -162,6 +206,9 @@ class _Items(ItemsView[str, V]):
     def __iter__(self) -> Iterator[tuple[str, V]]:
         return iter(self._mapping.copy().items())
 
+    def __reversed__(self) -> Iterator[tuple[str, V]]:
+        return reversed(self._mapping.copy().items())
+
 
 class _Values(ValuesView[V]):
     _mapping: MapDict[V]
@@ -169,8 +216,16 @@ class _Values(ValuesView[V]):
     def __iter__(self) -> Iterator[V]:
         return iter(self._mapping.copy().values())
 
+    def __reversed__(self) -> Iterator[V]:
+        return reversed(self._mapping.copy().values())
+
     def __contains__(self, value: object) -> bool:
         return value in self._mapping.copy().values()
+
+
+def _contents(source: Any) -> dict[str, Any]:
+    """Return a mapping or pairs as a dict. A `MapDict` is read at a single revision."""
+    return source.copy() if isinstance(source, MapDict) else dict(source)
 
 
 def _is_key(key: object) -> TypeGuard[str]:

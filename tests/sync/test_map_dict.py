@@ -1,6 +1,7 @@
 """`Map.as_dict()` is a `MutableMapping` whose operations are atomic."""
 
 import ast
+import copy
 from collections.abc import MutableMapping
 from types import SimpleNamespace
 from uuid import uuid4
@@ -112,3 +113,31 @@ def test_iteration_reads_one_revision(m):
 def test_blocking_modify_and_wait_for(m):
     assert m.modify("k", lambda _: 1, ttl=60) == m.wait_for("k", equals=1, timeout=0)
     assert m.entry("k").ttl > 50
+
+
+def test_union_and_reversal_behave_as_for_a_dict(m):
+    d = same = m.as_dict()
+    d |= {"a": 1}
+    d |= [("b", 2)]
+    assert d is same
+    assert d | {"b": 3} == {"a": 1, "b": 3}
+    assert {"b": 3, "c": 4} | d == {"a": 1, "b": 2, "c": 4}
+    assert type(d | d) is dict
+    assert list(reversed(d)) == list(reversed(d.keys())) == ["b", "a"]
+    assert list(reversed(d.values())) == [2, 1]
+    assert list(reversed(d.items())) == [("b", 2), ("a", 1)]
+    for left, right in (d, [("c", 3)]), ([("c", 3)], d):
+        with pytest.raises(TypeError, match="unsupported operand"):
+            left | right
+
+
+@pytest.mark.slow
+def test_a_deep_copy_writes_through_and_warns_its_caller(tmp_path):
+    with folkmoot.sync.open(f"shared://{tmp_path}") as cluster:
+        settings = cluster.map("settings").as_dict()
+        with pytest.warns(UserWarning, match=r"'settings'.* copy\(\)") as caught:
+            copied_cluster, draft = copy.deepcopy([cluster, settings])
+        with copied_cluster:
+            draft["mode"] = "draft"
+        assert settings["mode"] == "draft"
+        assert [one.filename for one in caught] == [__file__]
