@@ -13,8 +13,13 @@ class AcyclicModules(Contract):
     """
 
     package = fields.StringField()
+    ignored_imports = fields.SetField(subfield=fields.ImportExpressionField(), required=False)
 
     def check(self, graph, verbose, **_):
+        for ignored in self.ignored_imports or ():
+            edge = {"importer": str(ignored.importer), "imported": str(ignored.imported)}
+            assert graph.direct_import_exists(**edge), f"remove the unused exception {ignored}"
+            graph.remove_import(**edge)
         modules = sorted({self.package, *graph.find_descendants(self.package)})
         imports = {module: graph.find_modules_directly_imported_by(module) for module in modules}
         try:

@@ -1,6 +1,6 @@
 """Every setting and every limit, with unit, default, reason and bound.
 
-Ground layer: imports nothing of the package but the rest of the ground.
+Ground layer: only `ClientConfig.from_environment` imports from a higher one.
 
 All classes are frozen and keyword-only. Values are checked once, when an object is made; a wrong
 one raises `ConfigError` naming the field, the value and the bound. Durations are seconds (float),
@@ -10,7 +10,6 @@ nothing grows without end and nothing is dropped in silence.
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any, get_args
@@ -19,6 +18,7 @@ import attrs
 
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ConfigError
+from folkmoot.core.pickling import portable
 from folkmoot.core.types import NodeId, SessionLifetime
 
 _TRAVELS = 16 << 20
@@ -98,6 +98,7 @@ def _number(default: object, low: float, high: float) -> Any:
     return attrs.field(default=default, converter=converter, validator=_Bounds(low, high))
 
 
+@portable
 @instead({})
 @attrs.frozen(kw_only=True)
 class RaftConfig:
@@ -134,6 +135,7 @@ class RaftConfig:
             )
 
 
+@portable
 @instead({})
 @attrs.frozen(kw_only=True)
 class StorageConfig:
@@ -202,6 +204,7 @@ class StorageConfig:
             )
 
 
+@portable
 @instead({})
 @attrs.frozen(kw_only=True)
 class LimitsConfig:
@@ -302,6 +305,7 @@ class LimitsConfig:
             )
 
 
+@portable
 @instead({})
 @attrs.frozen(kw_only=True)
 class Member:
@@ -314,6 +318,7 @@ class Member:
     """The host:port that clients connect to."""
 
 
+@portable
 @instead({})
 @attrs.frozen(kw_only=True)
 class AdminConfig:
@@ -333,6 +338,7 @@ class AdminConfig:
     addresses, `localhost` and the host in `listen`."""
 
 
+@portable
 @instead({})
 @attrs.frozen(kw_only=True)
 class AuditConfig:
@@ -345,6 +351,7 @@ class AuditConfig:
     """Maximum total size of the audit log. The oldest lines are deleted first."""
 
 
+@portable
 @instead({})
 @attrs.frozen(kw_only=True)
 class JoinConfig:
@@ -359,6 +366,7 @@ class JoinConfig:
     """If false, join as a learner, which replicates the log and serves reads but does not vote."""
 
 
+@portable
 @instead({})
 @attrs.frozen(kw_only=True)
 class TlsConfig:
@@ -386,6 +394,7 @@ class TlsConfig:
             )
 
 
+@portable
 @instead({})
 @attrs.frozen(kw_only=True)
 class NodeConfig:
@@ -485,6 +494,7 @@ class NodeConfig:
         )
 
 
+@portable
 @instead({})
 @attrs.frozen(kw_only=True)
 class ClientConfig:
@@ -557,9 +567,9 @@ class ClientConfig:
             UsageError: There is no setting of that name.
         """
         # The parser is built from this module's classes, so it can be loaded only at run time.
-        parser = importlib.import_module("folkmoot.settings.client_environment")
-        config: ClientConfig = parser.combined(settings)
-        return config
+        from folkmoot.settings.client_environment import combined
+
+        return combined(settings)
 
 
 def limits_for_clients(limits: LimitsConfig) -> dict[str, int]:

@@ -1,0 +1,126 @@
+"""Writes or uses pickles of clusters, proxies and mutexes, with whichever release is imported.
+
+    python tests/upgrade/pickles.py write FILE
+    python tests/upgrade/pickles.py use FILE shared:///PATH
+
+Releases up to 0.4.0 pickle only clusters, and ef5a9e7b nothing at all.
+"""
+
+import asyncio
+import base64
+import json
+import lzma
+import pickle  # noqa: TID251 - the subject of these tests
+import sys
+from pathlib import Path
+
+import folkmoot
+import folkmoot.sync
+
+ADDRESS = "127.0.0.1:1"
+"""A placeholder, which `load` replaces."""
+PROTOCOL = 3
+"""The latest without frames, whose lengths would change with the address."""
+
+PROXIES = {
+    "barrier": {"parties": 2},
+    "counter": {},
+    "counter_map": {},
+    "double_barrier": {"parties": 2},
+    "election": {},
+    "group": {},
+    "id_generator": {},
+    "latch": {"count": 2},
+    "list": {},
+    "lock": {"lock_delay": 1},
+    "map": {"type": int, "codec": "json"},
+    "multi_map": {},
+    "queue": {},
+    "rate_limiter": {"rate": 2, "per": 1},
+    "read_write_lock": {},
+    "registry": {},
+    "schedule": {"every": 60},
+    "semaphore": {"permits": 2},
+    "set": {},
+    "sorted_map": {},
+    "topic": {},
+    "tree": {},
+    "value": {},
+}
+"""The options for each method of `Cluster` that returns a proxy."""
+
+
+def samples():
+    """Return a pickle of everything that this release can pickle, by API and kind."""
+    config = folkmoot.ClientConfig(name="queued job", session_timeout_s=30)
+    objects = {}
+    for api, module in ("async", folkmoot), ("sync", folkmoot.sync):
+        cluster = module.open(f"folkmoot://{ADDRESS}", config=config, tls="certificates")
+        objects[f"{api} cluster"] = cluster
+        if hasattr(folkmoot.sync, "Mutex"):
+            from folkmoot.primitives.data.counter_machine import CounterMachine
+
+            for kind, options in PROXIES.items():
+                objects[f"{api} {kind}"] = getattr(cluster, kind)(kind, **options)
+            objects[f"{api} resource"] = cluster.resource(CounterMachine, "resource")
+    if hasattr(folkmoot.sync, "Mutex"):
+        objects["sync mutex"] = cluster.mutex("mutex", reentrant=True)
+        objects["sync dict"] = cluster.map("dict").as_dict()
+        objects["sync custom"] = folkmoot.Counter(cluster.resource(CounterMachine, "custom"))
+    return {name: pickle.dumps(one, PROTOCOL) for name, one in objects.items()}
+
+
+def write(path):
+    encoded = {name: base64.b16encode(data).decode() for name, data in samples().items()}
+    Path(path).write_bytes(lzma.compress(json.dumps(encoded).encode()))
+
+
+def read(path):
+    encoded = json.loads(lzma.decompress(Path(path).read_bytes()))
+    return {name: base64.b16decode(text) for name, text in encoded.items()}
+
+
+def load(data, address):
+    old, new = (len(one).to_bytes(4, "little") + one for one in map(str.encode, (ADDRESS, address)))
+    assert old in data
+    return pickle.loads(data.replace(old, new))
+
+
+def request(kind, thing):
+    """Send a request whose result is true. In the async API, return its awaitable."""
+    if kind == "cluster":
+        return thing.counter("runs").add(1)
+    if kind == "resource":
+        return thing.query("describe")
+    if kind == "mutex":
+        with thing, thing:
+            return thing.locked()
+    if kind == "dict":
+        return thing.setdefault("key", 1)
+    if kind == "map":
+        return thing.set("key", 1)
+    return thing.describe()
+
+
+async def request_async(kind, thing):
+    async with thing if kind == "cluster" else thing.cluster as cluster:
+        config = cluster.client.config
+        assert (config.name, config.session_timeout_s) == ("queued job", 30)
+        return await request(kind, thing)
+
+
+def use(path, url):
+    with folkmoot.sync.open(url) as keeps_the_server:
+        keeps_the_server.wait_ready()
+        for name, data in read(path).items():
+            api, kind = name.split()
+            thing = load(data, url)
+            if api == "sync":
+                assert request(kind, thing), name
+            else:
+                assert asyncio.run(request_async(kind, thing)), name
+            print(name)
+
+
+if __name__ == "__main__":
+    {"write": write, "use": use}[sys.argv[1]](*sys.argv[2:])
