@@ -6,22 +6,24 @@ import inspect
 import os
 from collections.abc import Callable
 from functools import partial
-from typing import Any, ParamSpec, Protocol, Self, TypeVar
+from typing import Any, ParamSpec, Protocol, Self, TypeVar, overload
 
+from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.driver import SessionDriver
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
+from folkmoot.core.types import Duration
 from folkmoot.primitives.watching.callbacks import (
-    CLOSED,
     Calls,
     check_callback,
-    client_failure,
     next_item,
+    opening_of,
+    subscribe,
+    take_timeout,
 )
 from folkmoot.primitives.watching.watch import Asking
-from folkmoot.sync import thread
-from folkmoot.sync.host_detection import detect_host
+from folkmoot.sync import background, thread
 from folkmoot.sync.lost import Lost
 from folkmoot.sync.proxy import Reader
 from folkmoot.sync.workers import inheritance
@@ -70,9 +72,9 @@ class _Run:
             self.stream.close()
         self._reading.close()
 
-    async def subscribe(self) -> None:
+    async def subscribe(self, client: SessionDriver[Any], timeout: Duration | None) -> None:
         if not self.is_closed:
-            await self.stream.__aenter__()
+            await subscribe(self.stream, client, Deadline(timeout))
 
     async def next(self, client: SessionDriver[Any]) -> object:
         with self._reading.until_closed():
@@ -89,7 +91,12 @@ class Callback:
     run in a forked child without `restart_after_fork()`.
     """
 
-    def __init__(self, reader: Reader[Any, T], function: Callable[[T], object]) -> None:
+    def __init__(
+        self,
+        reader: Reader[Any, T],
+        function: Callable[[T], object],
+        timeout: Duration | None = None,
+    ) -> None:
         check_callback(function)
         if inspect.iscoroutinefunction(function):
             raise _async_error(function)
@@ -99,9 +106,14 @@ class Callback:
         self._cluster = reader._cluster  # noqa: SLF001 - it takes over the reader
         self._function: Callable[[Any], object] = function
         self._restarts: bool | None = None
-        self._run = run = _Run(reader._async)  # noqa: SLF001
+        self._timeout = timeout
+        self._open(reader._async)  # noqa: SLF001
+        background.announce(self)
+
+    def _open(self, stream: object) -> None:
+        self._run = run = _Run(stream)
         try:
-            self._cluster.run(run.subscribe)
+            self._cluster.run(partial(run.subscribe, self._client, self._timeout))
             self._revision: int = getattr(run.stream, "revision", 0)
             """The function has handled everything up to here."""
             inheritance.watch_forks()
@@ -109,7 +121,12 @@ class Callback:
             self._start(run)
         except BaseException:
             self.close()
+            run.finished.set()
             raise
+
+    @property
+    def _client(self) -> SessionDriver[Any]:
+        return self._cluster.session().cluster.client
 
     @property
     def is_closed(self) -> bool:
@@ -164,29 +181,43 @@ class Callback:
         else:
             self._warn(_DEFERRED)
 
+    def _suspend(self) -> tuple[Lost | None, Callable[[], None]]:
+        was_closed = self.is_closed
+        self.close()
+
+        def restore() -> None:
+            if not was_closed:
+                self.error = None
+                self._open(self._cluster.make(self._reader._make))
+
+        return self._run.finished, restore
+
     def _warn(self, text: str) -> None:
         logger.warning(text, self, os.getpid(), extra={"folkmoot_event": "fork"})
 
     def _start(self, run: _Run) -> None:
-        # After a fork, the first call has yet to find out whether this process uses greenlets.
-        host = run.process.host if run.process.thread else detect_host()
-        host.starter(partial(self._deliver, run), "folkmoot.sync callback")()
+        background.start_thread(partial(self._deliver, run), "folkmoot.sync callback")
+
+    def _resubscribe(self, run: _Run) -> None:
+        """Continue in a forked child, where no caller could handle a temporary error."""
+        if background.start_cluster(self._cluster, self, lambda: run.is_closed):
+            run.stream = self._reader._continuation(self._revision)  # noqa: SLF001
+            opening_of(run.stream, self._client).is_established = True
+            self._cluster.run(partial(run.subscribe, self._client, None))
 
     def _deliver(self, run: _Run) -> None:
         run.calls.begin()
         try:
-            client = self._cluster.session().cluster.client
-            try:
-                if run.stream is None:
-                    run.stream = self._reader._continuation(self._revision)  # noqa: SLF001
-                    self._cluster.run(run.subscribe)
-                while run.is_here and not run.is_closed:
-                    self._call(run, self._cluster.run(partial(run.next, client)))
-            except CLOSED:
-                self.error = client_failure(client)
-        except Exception as error:  # noqa: BLE001 - there is no caller to raise it to
-            self.error = error
-            self._log(error)
+            if run.stream is None:
+                self._resubscribe(run)
+            client = self._client
+            while run.is_here and not run.is_closed:
+                self._call(run, self._cluster.run(partial(run.next, client)))
+        except BaseException as error:
+            if run.is_here:
+                self.error = background.report_thread_end(self._cluster, self, error)
+            if not isinstance(error, Exception):
+                raise
         finally:
             if run.is_here:  # or the function has forked, and this is the child
                 self.close()
@@ -215,17 +246,31 @@ class _HasWatch(Protocol[P, T]):
 class Watchable:
     """Adds `on_change()` to a proxy that has a `watch()` method."""
 
+    @overload
     def on_change(
         self: _HasWatch[P, T], function: Callable[[T], object], *args: P.args, **options: P.kwargs
+    ) -> Callback: ...
+    @overload
+    def on_change(
+        self: _HasWatch[..., T],
+        function: Callable[[T], object],
+        *args: Any,
+        timeout: Duration | None,
+        **options: Any,
+    ) -> Callback: ...
+    def on_change(
+        self: _HasWatch[..., T], function: Callable[[T], object], *args: Any, **options: Any
     ) -> Callback:
         """Call a function with each event of `watch()`, including `Resync`, one at a time.
 
         Args:
             function: A regular function. If it raises, the error is logged and it stays subscribed.
             *args: The arguments of `watch()`.
-            **options: The options of `watch()`, such as `initial` and `follow`.
+            **options: The options of `watch()`, such as `initial` and `follow`, and `timeout`,
+                the seconds allowed for subscribing.
 
         Returns:
             A handle that is already subscribed. Close it, or use it in a `with` block.
         """
-        return Callback(self.watch(*args, **options), function)
+        timeout = take_timeout(self.watch, options)
+        return Callback(self.watch(*args, **options), function, timeout)

@@ -14,15 +14,16 @@ import anyio
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ClosedError, UsageError
+from folkmoot.core.runtime.reloader import is_reloader_parent
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.coordination import election
-from folkmoot.primitives.coordination._candidacy import Candidacy
+from folkmoot.primitives.coordination._candidacy import Candidacy, Nomination, warn_unstarted
 from folkmoot.primitives.watching.callbacks import check_callback
-from folkmoot.sync import thread
+from folkmoot.sync import background, thread
 from folkmoot.sync.grant import Term, finished_answer
-from folkmoot.sync.host_detection import detect_host
 from folkmoot.sync.lease import Lease, async_lease
+from folkmoot.sync.lost import Lost
 from folkmoot.sync.proxy import ClusterBase, Proxy
 from folkmoot.sync.statement import unless_left, watched
 from folkmoot.sync.workers import inheritance
@@ -37,6 +38,10 @@ _DEFERRED = (
 )
 
 
+def _may_campaign() -> bool:
+    return not (is_server_master() or is_reloader_parent())
+
+
 class _Candidate(Generic[V]):
     """A campaign in one process. The application's functions run in its thread."""
 
@@ -46,28 +51,32 @@ class _Candidate(Generic[V]):
         candidacy: Candidacy[election.Term[V]],
         functions: tuple[Function | None, Function | None],
     ) -> None:
-        self.process = thread.this_process()
+        self.finished = Lost()
         self.candidacy = candidacy
         self.term: Term[V] | None = None
         self._cluster = cluster
         self._on_elected, self._on_lost = functions
 
-    def start(self) -> None:
-        # After a fork, the first call has yet to find out whether this process uses greenlets.
-        host = self.process.host if self.process.thread else detect_host()
-        host.starter(self._run, "folkmoot.sync campaign")()
-
-    def _run(self) -> None:
-        candidacy = self.candidacy
+    def run(self, nominate: Callable[[], Nomination[election.Term[V]]]) -> None:
+        candidacy, cluster, process = self.candidacy, self._cluster, thread.this_process()
         candidacy.calls.begin()
         try:
-            with suppress(ClosedError):
-                self._cluster.run(lambda: candidacy.run(self._lead, self._lost))
-        except Exception as error:  # noqa: BLE001 - the cluster did not start
-            candidacy.error = error
-            loggers.client.error("%s has ended: %s", candidacy.title, error)
+            if background.start_cluster(cluster, candidacy.title, lambda: candidacy.is_closed):
+                cluster.run(partial(candidacy.run, nominate(), self._lead, self._lost))
+        except Exception as error:  # noqa: BLE001 - there is no caller to raise it to
+            candidacy.error = background.report_thread_end(cluster, candidacy.title, error)
         finally:
-            candidacy.is_closed = True
+            if process is thread.this_process():  # or a function has forked, and this is the child
+                self.stop()
+                self.finished.set()
+
+    def stop(self) -> None:
+        self.candidacy.is_closed = True  # the event loop may not have started yet
+
+        async def stop() -> None:
+            self.candidacy.stop()
+
+        thread.run_later(stop)
 
     async def _lead(self, counterpart: election.Term[V]) -> None:
         term = self.term = Term(self._cluster, counterpart)
@@ -103,7 +112,8 @@ class Campaign(Generic[V]):
     """A candidate that runs in the background, returned by `Election.campaign()`.
 
     It is safe to create at import time. Each process becomes a separate candidate when it first
-    uses the campaign, or calls `start()`. The master of gunicorn or uWSGI is never a candidate.
+    uses the campaign, or calls `start()`. The master of gunicorn or uWSGI is never a candidate,
+    nor is the parent process of Flask's or Django's reloader.
     """
 
     def __init__(
@@ -125,7 +135,11 @@ class Campaign(Generic[V]):
         self._candidates: dict[object, _Candidate[V]] = {}
         """By process. A child keeps those of its parent, and never touches them."""
         self._is_closed = False
-        self._unstarted = self._new_candidacy()  # checks the arguments
+        self._unstarted = Candidacy[election.Term[V]](proxy)
+        self._nominate()  # checks the arguments
+        self._needs_start = functions != (None, None) and _may_campaign()
+        """Whether to warn if it is dropped now."""
+        background.announce(self)
 
     @property
     def is_leader(self) -> bool:
@@ -151,15 +165,19 @@ class Campaign(Generic[V]):
         candidate = self._candidates.get(thread.this_process())
         return None if candidate is None else candidate.candidacy.error
 
-    def start(self) -> None:
+    def start(self) -> Self:
         """Make this process a candidate, without waiting. Idempotent.
 
         In the master of gunicorn or uWSGI, it makes each worker a candidate instead.
+
+        Returns:
+            This campaign.
         """
         if self._here() is None and not self._is_closed and self not in inheritance.RUNNING:
             inheritance.watch_forks(run_last=True)
             after_uwsgi_fork(partial(self._after_fork, can_start=True))
             inheritance.RUNNING[self] = None
+        return self
 
     def wait_elected(self, *, timeout: Duration | None = None) -> Term[V]:
         """Wait until this process leads.
@@ -173,12 +191,12 @@ class Campaign(Generic[V]):
         Raises:
             ElectionTimeout: The timeout expired. The campaign continues.
             ClosedError: The campaign is closed. If an error ended it, that is raised instead.
-            UsageError: This is the master of a web server.
+            UsageError: This is the master of a web server, or a reloader's parent.
         """
         candidate = self._here()
         if candidate is None:
-            if self._is_closed:
-                raise ClosedError(f"{self._unstarted.title} is closed: start a new one")
+            if self._is_closed or is_reloader_parent():
+                raise self._unstarted.closed_error(timeout)
             raise UsageError(f"{self!r} never elects a web server's master: wait in a worker")
 
         async def wait() -> Term[V]:
@@ -199,63 +217,69 @@ class Campaign(Generic[V]):
 
     def resign(self) -> None:
         """End the current term, if any, and rejoin the queue. Waits for the functions to return."""
-        if (candidate := self._candidates.get(thread.this_process())) is not None:
+        candidate = self._candidates.get(thread.this_process())
+        if candidate is not None and candidate.term is not None:
             self._cluster.clean_up(candidate.candidacy.resign)
 
     def close(self) -> None:
         """Resign and leave the election. Waits for the functions to return. Idempotent."""
-        if (candidate := self._stop()) is not None and not self._has_ended(candidate):
+        if (candidate := self._stop()) is not None and self._is_active(candidate):
             with suppress(ClosedError):
                 self._cluster.clean_up(candidate.candidacy.close)
 
     def __enter__(self) -> Self:
         unless_left(self).append(self._stop)
-        self.start()
-        return self
+        return self.start()
 
     @watched
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self.close()
 
-    def _has_ended(self, candidate: _Candidate[V]) -> bool:
-        return candidate.candidacy.error is not None or self._cluster.session().is_closed
+    def _is_active(self, candidate: _Candidate[V]) -> bool:
+        session = self._cluster.session()
+        return candidate.candidacy.error is None and session.is_started and not session.is_closed
 
     def _stop(self) -> _Candidate[V] | None:
-        self._is_closed = True
+        self._is_closed, self._needs_start = True, False
         inheritance.RUNNING.pop(self, None)
-        candidate = self._candidates.get(thread.this_process())
-        if candidate is not None:
-            candidate.candidacy.is_closed = True  # its thread may not have started the loop yet
-
-            async def stop() -> None:
-                candidate.candidacy.stop()
-
-            thread.run_later(stop)
+        if (candidate := self._candidates.get(thread.this_process())) is not None:
+            candidate.stop()
         return candidate
+
+    def _suspend(self) -> tuple[Lost | None, Callable[[], None]]:
+        was_closed, candidate = self._is_closed, self._stop()
+
+        def restore() -> None:
+            if not was_closed:
+                self._candidates.pop(thread.this_process(), None)
+                self._is_closed = False
+                if candidate is not None:
+                    self.start()
+
+        return None if candidate is None else candidate.finished, restore
 
     def _here(self) -> _Candidate[V] | None:
         """Return this process's candidate, and start it if this is the first use."""
-        process = thread.this_process()
+        process, self._needs_start = thread.this_process(), False
         candidate = self._candidates.get(process)
-        if candidate is not None or self._is_closed or is_server_master():
+        if candidate is not None or self._is_closed or not _may_campaign():
             return candidate
         if self._lease is not None and process is not self._creator:
             raise UsageError(
                 f"{self!r} has a lease, which is one holder, so process {os.getpid()} would lead "
                 "together with its parent and siblings: create a lease and a campaign in each"
             )
-        new = _Candidate(self._cluster, self._new_candidacy(), self._functions)
+        self._nominate()  # raises to the caller, as in a fork of an embedded cluster
+        new = _Candidate[V](self._cluster, Candidacy(self._proxy), self._functions)
         candidate = self._candidates.setdefault(process, new)  # another thread may be first
         if candidate is new:
-            inheritance.RUNNING.pop(
-                self, None
-            )  # a worker's own children do not start by themselves
-            new.start()
+            inheritance.RUNNING.pop(self, None)  # a worker's children do not start by themselves
+            background.start_thread(partial(new.run, self._nominate), "folkmoot.sync campaign")
         return candidate
 
-    def _new_candidacy(self) -> Candidacy[election.Term[V]]:
+    def _nominate(self) -> Nomination[election.Term[V]]:
         counterpart, lease = self._proxy._async, async_lease(self._lease)  # noqa: SLF001
-        return self._cluster.make(lambda: counterpart._candidacy(*self._options, lease))  # noqa: SLF001
+        return self._cluster.make(lambda: counterpart._nominate(*self._options, lease))  # noqa: SLF001
 
     def _after_fork(self, *, can_start: bool) -> None:
         if not can_start:
@@ -270,5 +294,11 @@ class Campaign(Generic[V]):
     def __reduce__(self) -> NoReturn:
         raise UsageError(f"{self!r} cannot be pickled: call campaign() in each process")
 
+    def __del__(self) -> None:
+        if getattr(self, "_needs_start", False):
+            warn_unstarted(self._unstarted.title)
+
     def __repr__(self) -> str:
-        return f"<Campaign in {self._proxy!r}>"
+        candidate = self._candidates.get(thread.this_process())
+        idle = "closed" if self._is_closed else "not started"
+        return f"<Campaign in {self._proxy!r}, {candidate.candidacy.state if candidate else idle}>"

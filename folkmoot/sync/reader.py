@@ -9,6 +9,7 @@ import attrs
 
 from folkmoot.core.client import observers
 from folkmoot.core.session.effects import StateChange
+from folkmoot.core.types import Duration
 from folkmoot.primitives.messaging import topic
 from folkmoot.primitives.messaging.topic import Message, TopicItem
 from folkmoot.primitives.watching import watch as _watch
@@ -54,16 +55,19 @@ class Watch(Reader[_watch.Watch[C], C], Generic[C]):
         self._make = lambda: make().batches()
         return cast("Watch[list[C]]", self)
 
-    def on_change(self, function: Callable[[C], object]) -> Callback:
+    def on_change(
+        self, function: Callable[[C], object], *, timeout: Duration | None = None
+    ) -> Callback:
         """Pass each event to a function, instead of entering and reading this watch.
 
         Args:
             function: Called with one event at a time. If it raises, the error is logged.
+            timeout: Seconds allowed for subscribing. `None` means no limit.
 
         Returns:
             The callback's handle.
         """
-        return Callback(self, function)
+        return Callback(self, function, timeout)
 
     def _continuation(self, revision: int) -> _watch.Watch[C]:
         watch = super()._continuation(revision)

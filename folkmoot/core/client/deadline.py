@@ -10,7 +10,7 @@ from anyio.lowlevel import checkpoint
 
 from folkmoot.core.errors import FolkmootError, OperationTimeout
 from folkmoot.core.runtime import real_time
-from folkmoot.core.session.retry import is_retried, retry_delay
+from folkmoot.core.session.retry import SESSION_ERRORS, is_retried, retry_delay
 from folkmoot.core.types import Duration, seconds
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ class Retry:
     `is_established` is false for a first registration. `also` adds errors of the primitive itself.
     """
 
-    __slots__ = ("_also", "_attempt", "_client", "_deadline", "_is_established")
+    __slots__ = ("_also", "_attempt", "_client", "_deadline", "is_established", "refusal")
 
     def __init__(
         self,
@@ -72,17 +72,19 @@ class Retry:
     ) -> None:
         self._client = client
         self._deadline = deadline
-        self._is_established = is_established
+        self.is_established = is_established
+        self.refusal = ""
+        """The text of the error that is being retried, unless that is a lost session."""
         self._also = also
         self._attempt = 0
 
     def covers(self, error: BaseException) -> bool:
         """Whether this kind of error is retried."""
-        is_established = self._is_established or self._attempt > 0
+        is_established = self.is_established or self._attempt > 0
         return isinstance(error, self._also) or is_retried(error, is_established=is_established)
 
-    async def after(self, error: BaseException) -> None:
-        """Wait until the next attempt is due. Raises `error` if there is none."""
+    def delay_after(self, error: BaseException) -> float:
+        """Return the seconds until the next attempt. Raises `error` if there is none."""
         if not self.covers(error):
             raise error
         jitter = self._client.random.random()
@@ -90,7 +92,17 @@ class Retry:
         if delay_s is None:
             raise error
         self._attempt += 1
+        self.refusal = "" if isinstance(error, SESSION_ERRORS) else str(error)
+        return delay_s
+
+    async def after(self, error: BaseException) -> None:
+        """Wait until the next attempt is due, and always yield to the event loop.
+
+        Raises `error` if there is no next attempt, and the client's error if it has ended.
+        """
+        delay_s = self.delay_after(error)
         await (self._client.sleep(delay_s) if delay_s else checkpoint())
+        self._client.check_running()
 
     async def run(self, attempt: Callable[[], Awaitable[R]]) -> R:
         """Await `attempt()` until it succeeds or the policy gives up."""
@@ -102,4 +114,4 @@ class Retry:
 
     def succeeded(self) -> None:
         """Reset the backoff."""
-        self._attempt, self._is_established = 0, True
+        self._attempt, self.is_established, self.refusal = 0, True, ""

@@ -35,6 +35,8 @@ from folkmoot.core.client.unreported import UnreportedLosses
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import (
+    ClosedError,
+    FolkmootError,
     Overloaded,
     UsageError,
 )
@@ -146,6 +148,8 @@ class SessionDriver(ABC, Generic[Handle]):
         self._overdue: ClientSession | None = None
         self._look_s = max(self.config.session_timeout_s / _LOOKS, _LOOK_MIN_S)
         self._failure: Exception | None = None
+        self.server_failure: Callable[[], object] = lambda: None
+        """Returns what has stopped the embedded server, if anything."""
         self._running = False
         self._was_entered = False
         self._why_closed = "it was left"
@@ -465,6 +469,20 @@ class SessionDriver(ABC, Generic[Handle]):
         """Whether it accepts operations."""
         return self._running
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether it was started, and will never accept an operation again."""
+        return self._was_entered and (not self._running or self.core.state is _CLOSED)
+
+    @property
+    def failure(self) -> FolkmootError | None:
+        """Why it has ended without being closed, such as a replaced cluster. Otherwise None."""
+        if (error := self.server_failure()) is not None:
+            return ClosedError(f"the embedded server has stopped: {error}")
+        if self._failure is not None:
+            return ClosedError(f"the client has stopped after an error: {self._failure!r}")
+        return self.core.connector.addresses.why_to_end()
+
     def check_running(self) -> None:
         """Raise unless the caller may issue operations."""
         self._check()
@@ -516,6 +534,9 @@ class SessionDriver(ABC, Generic[Handle]):
                     await self._wakeup.wait(None if due == NEVER else max(due - now, 0.0))
                     if self._failure is not None:
                         raise self._failure
+        except Exception as error:
+            self._failure = error
+            raise
         finally:
             self._running = False
             if self._home.is_fork:

@@ -14,6 +14,7 @@ import math
 from collections.abc import Callable
 from typing import Any, Protocol
 
+from folkmoot.core.client.background import BackgroundRetry
 from folkmoot.core.client.deadline import Deadline, Retry
 from folkmoot.core.client.driver import SessionDriver
 from folkmoot.core.client.resource import Call, Fence, ResourceHandle, fence_pair
@@ -73,6 +74,7 @@ class LeaseState(Request):
         self._claims: dict[Dependent, None] = {}
         self._timer: _Timer | None = None
         self._is_asking = False
+        self._retry = BackgroundRetry(client, f"lease {number} cannot be confirmed")
 
     @classmethod
     def of(cls, client: Client, number: int, secret: bytes) -> LeaseState:
@@ -190,7 +192,12 @@ class LeaseState(Request):
     def answered(self, error: FolkmootError | None) -> None:
         """Plan the next background request, after the answer to the last."""
         self._is_asking = False
-        self._plan(self.ttl_s / 10 if error is None else min(self.ttl_s / 10, RETRY_MAX_S))
+        pause_s = self.ttl_s / 10  # also limits the backoff, which must not outlast the lease
+        if error is None:
+            self._retry.succeeded()
+        elif self._retry.covers(error):
+            pause_s = min(pause_s, self._retry.delay_after(error) or RETRY_MAX_S, RETRY_MAX_S)
+        self._plan(pause_s)
 
     def wake(self) -> None:
         """Renew or inspect the lease if that is due, and lapse at the deadline."""

@@ -8,27 +8,34 @@ an orderly end elects a successor only after both functions have returned.
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Generic, TypeVar
 
 import anyio
+import attrs
+from anyio.lowlevel import checkpoint
 
-from folkmoot.core.client.deadline import LEAVE_S, NO_DEADLINE, Retry
+from folkmoot.core.client.background import (
+    SLOW_DELAY_MAX_S,
+    BackgroundRetry,
+    Periodic,
+    report_end,
+    slower,
+)
+from folkmoot.core.client.deadline import LEAVE_S
 from folkmoot.core.client.resource import ResourceHandle
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import (
     ClosedError,
     ElectionTimeout,
     FolkmootError,
     LeadershipLost,
-    LeaseLost,
     NotHeld,
-    ResourceBroken,
-    ResourceDeleted,
-    SessionClosed,
     UsageError,
 )
-from folkmoot.core.runtime import real_time
+from folkmoot.core.runtime import real_time, reloader
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.claim_states import Input
 from folkmoot.core.session.requests import CLOSED, EXPIRED, Ending
@@ -36,56 +43,72 @@ from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.base.grant_machine import HeldMachine
 from folkmoot.primitives.base.guarded_grant import Grant, claim_of
 from folkmoot.primitives.base.lease import Lease, wait_until_renewed
-from folkmoot.primitives.watching.callbacks import Calls, client_failure
+from folkmoot.primitives.watching.callbacks import Calls
 from folkmoot.transport.backend import caller, is_stray_cancellation, running_task
 
 T = TypeVar("T", bound=Grant)
 Function = Callable[[T], Awaitable[object]]
 
-_CLOSED = ClosedError, SessionClosed
-_PERMANENT = *_CLOSED, LeaseLost, ResourceDeleted, ResourceBroken, UsageError
-_FIRST_DELAY_S = 1.0
-_DELAY_MAX_S = 30.0
+
+@attrs.frozen
+class Nomination(Generic[T]):
+    """How a candidate enters an election through one client."""
+
+    resource: ResourceHandle
+    acquire: Callable[[], Awaitable[T]]
+    lease: Lease | None
+
+
+def warn_unstarted(title: str) -> None:
+    """Warn of a campaign that has functions, and was dropped without ever being used."""
+    text = f"{title} was never started, so its functions did not run: call start() on it"
+    warnings.warn(text, RuntimeWarning, stacklevel=3)
 
 
 class Candidacy(Generic[T]):
     """One candidate that rejoins the election until it is closed. Only the event loop changes it.
 
     - `term` is replaced only after the previous term has ended, and never becomes None again.
+    - It has no client until `run`, because a blocking cluster may need several attempts to start.
     """
 
-    def __init__(
-        self,
-        resource: ResourceHandle,
-        title: str,
-        acquire: Callable[[], Awaitable[T]],
-        lease: Lease | None,
-    ) -> None:
-        self.client, self.title, self._resource = resource.client, title, resource
+    def __init__(self, election: object) -> None:
+        self.title = f"the campaign in {election!r}"
         self.term: T | None = None
         self.error: Exception | None = None
         self.is_closed = False
         self.calls = Calls()
         """Tells when code that `run` waits for would wait for `run`."""
-        self._acquire, self._lease = acquire, lease
         self._is_running = False
         self._leading: T | None = None
         """The term whose sequence has not finished."""
         self._between_terms: anyio.CancelScope | None = None
         self._waiters: set[Waiter[None]] = set()
         self._delay_s = 0.0
+        """The pause before the next term, after `lead` has failed."""
 
-    async def run(self, lead: Function[T], lost: Function[T]) -> None:
+    @property
+    def state(self) -> str:
+        """Its state in words, once it has been started or closed."""
+        if self.error is not None:
+            return f"ended by {type(self.error).__name__}"
+        return "closed" if self.is_closed else "leader" if self._is_leader else "candidate"
+
+    async def run(self, nomination: Nomination[T], lead: Function[T], lost: Function[T]) -> None:
         """Campaign until closed, or until an error that no retry can resolve."""
+        self._resource, self.client = nomination.resource, nomination.resource.client
+        self._acquire, self._lease = nomination.acquire, nomination.lease
         self._is_running = True
         try:
-            while (term := await self._next_term()) is not None:
-                await self._hold(term, lead, lost)
-        except _CLOSED:
-            self.error = client_failure(self.client)
-        except Exception as error:  # noqa: BLE001 - there is no caller to raise it to
-            self.error = error
-            self.client.warn(f"{self.title} has ended: {error}")
+            with Periodic(self.client, reloader.POLL_S, self._stop_in_reloader):
+                self._stop_in_reloader()
+                while (term := await self._next_term()) is not None:
+                    self._stop_in_reloader()
+                    await self._hold(term, lead, lost)
+        except BaseException as error:
+            self.error = report_end(self.client, self.title, error)
+            if not isinstance(error, Exception):
+                raise
         finally:
             self.is_closed, self._is_running = True, False
             self._notify()
@@ -97,7 +120,7 @@ class Candidacy(Generic[T]):
         if self.term is not None and self.term.held and not self.is_closed:
             return self.term
         if self.is_closed:
-            raise self.error or ClosedError(f"{self.title} is closed: start a new one")
+            raise self.closed_error(timeout)
         raise ElectionTimeout(
             f"{self.title} was not elected within timeout={timeout!r}, and remains a candidate"
         )
@@ -122,6 +145,13 @@ class Candidacy(Generic[T]):
         self.stop()
         await self._wait_for_functions(lambda: not self._is_running)
 
+    def closed_error(self, timeout: Duration | None) -> Exception:
+        """Return the error for `wait_elected()` when no term can follow."""
+        if self.error is None and reloader.is_reloader_parent():
+            kind = UsageError if timeout is None else ElectionTimeout
+            return kind(f"{self.title} never elects a reloader's parent: use on_elected= instead")
+        return self.error or ClosedError(f"{self.title} is closed: start a new one")
+
     def never_elected(self) -> NotHeld:
         """Return the error for `term` before the first one. None would disable `fence=`."""
         return NotHeld(
@@ -129,26 +159,30 @@ class Candidacy(Generic[T]):
         )
 
     @property
+    def _may_continue(self) -> bool:
+        return not (self.is_closed or self.client.is_ending)
+
+    @property
     def _is_leader(self) -> bool:
         return self.term is not None and self.term.held
 
+    def _stop_in_reloader(self) -> None:
+        if not self.is_closed and reloader.is_reloader_parent():
+            loggers.client.info("%s stops: this process is a reloader's parent", self.title)
+            self.stop()
+
     async def _next_term(self) -> T | None:
-        retry = Retry(self.client, NO_DEADLINE)
+        retry = BackgroundRetry(self.client, f"{self.title} cannot join")
         with anyio.CancelScope() as self._between_terms:
-            while not (self.is_closed or self.client.is_ending):
+            if self._delay_s and self._may_continue:
+                await self.client.sleep(self._delay_s)
+            while self._may_continue:
                 try:
                     return await self._rejoin()
-                except _PERMANENT:
-                    raise
-                except LeadershipLost:
-                    pass  # it was evicted while waiting
+                except LeadershipLost:  # it was evicted while waiting
+                    await checkpoint()
                 except FolkmootError as error:
-                    self.client.check_running()  # no retry can succeed once the client has ended
-                    if retry.covers(error):
-                        await retry.after(error)
-                    else:
-                        self._back_off()
-                        self.client.warn(f"{self.title} retries in {self._delay_s:g} s: {error}")
+                    await retry.after(error)
         if self._between_terms.cancelled_caught:
             # This withdraws nothing. Its answer follows that of the candidate's own withdrawal.
             barrier = self._resource.undo(HeldMachine.withdraw, next(self.client.numbers))
@@ -157,8 +191,6 @@ class Candidacy(Generic[T]):
         return None
 
     async def _rejoin(self) -> T:
-        if self._delay_s:
-            await self.client.sleep(self._delay_s)
         ending = None if self.term is None else claim_of(self.term).ending
         if self._lease is not None and ending is not None and ending.cause == EXPIRED:
             await wait_until_renewed(self.client, self._lease)
@@ -174,21 +206,28 @@ class Candidacy(Generic[T]):
         self._leading = term
         try:
             if term.held and not self.is_closed:
-                self.term, began = term, self.client.now()
+                self.term = term
                 self._notify()
-                has_failed = False
-                with block:
-                    if has_failed := not await self._call(lead, term):
+                try:
+                    await self._lead(term, lead, block)
+                finally:
+                    if term.held:  # `lead` has failed or exited
                         claim.revoke(Ending("resigned"))
-                    else:
-                        await anyio.sleep_forever()
-                if not has_failed or self.client.now() - began > _DELAY_MAX_S:
-                    self._delay_s = 0.0
-                if has_failed:
-                    self._back_off()
-                await self._call(lost, term)
+                    await self._call(lost, term)
         finally:
             await self._release(term)
+
+    async def _lead(self, term: T, lead: Function[T], block: anyio.CancelScope) -> None:
+        """Call `lead`, and wait for the end of the term unless it fails."""
+        began, has_failed = self.client.now(), False
+        with block:
+            if await self._call(lead, term):
+                await anyio.sleep_forever()
+            has_failed = True
+        if not has_failed or self.client.now() - began > SLOW_DELAY_MAX_S:
+            self._delay_s = 0.0
+        if has_failed:
+            self._delay_s = slower(self._delay_s)
 
     async def _release(self, term: T) -> None:
         claim = claim_of(term)
@@ -214,9 +253,6 @@ class Candidacy(Generic[T]):
                 self.client.log_error(f"a function of {self.title}", error)
                 return False
         return True
-
-    def _back_off(self) -> None:
-        self._delay_s = min(max(2 * self._delay_s, _FIRST_DELAY_S), _DELAY_MAX_S)
 
     async def _wait_for_functions(self, condition: Callable[[], bool]) -> None:
         with self.calls.waiting() as can_wait:

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 import anyio
 
-from folkmoot.core.client.deadline import LAST_ANSWER_S, LEAVE_S, NO_DEADLINE, Deadline
+from folkmoot.core.client.background import BackgroundRetry, report_end
+from folkmoot.core.client.deadline import LAST_ANSWER_S, LEAVE_S, NO_DEADLINE, Deadline, Retry
 from folkmoot.core.client.resource import Call
 from folkmoot.core.errors import (
-    ClosedError,
     ConditionFailed,
     FolkmootError,
     LeaseLost,
@@ -27,7 +27,6 @@ from folkmoot.core.errors import (
 from folkmoot.core.protocol.codec_record import CodecMismatch
 from folkmoot.core.runtime import real_time
 from folkmoot.core.session.requests import Ending, Request
-from folkmoot.core.session.retry import retry_delay
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.base.lease import Lease, state_of
 from folkmoot.primitives.coordination._leased_entry import LeasedEntry, generated_name
@@ -275,21 +274,29 @@ class _Member(Request):
     def on_end(self, ending: Ending) -> None:
         """Record why it can no longer be updated."""
         self.ending = ending
+        if self.listed_in:
+            report_end(self.resource.client, f"{self.key!r} in {self._place}", None)
 
     def on_new_session(self) -> None:
         """Join again."""
         if self.listed_in:
-            _Rejoin(self, 0).send()
+            title = f"{self.key!r} has lost its session and cannot join {self._place} again"
+            retry = BackgroundRetry(self.resource.client, title, also=(FolkmootError,))
+            _Rejoin(self, retry).send()
+
+    @property
+    def _place(self) -> str:
+        return f"{self.resource.type_name} {self.resource.name!r}"
 
 
 class _Rejoin(Call[Any]):
     """One attempt to join again. No caller could handle an error, so all errors are retried."""
 
-    __slots__ = ("_attempt", "_member")
+    __slots__ = ("_member", "_retry")
 
-    def __init__(self, member: _Member, attempt: int) -> None:
+    def __init__(self, member: _Member, retry: BackgroundRetry) -> None:
         super().__init__(member.resource, GroupMachine.join.__name__, member.args(), None)
-        self._member, self._attempt = member, attempt
+        self._member, self._retry = member, retry
 
     def send(self) -> None:
         """Queue it as the member's opening command."""
@@ -306,17 +313,14 @@ class _Rejoin(Call[Any]):
         if self.error is None:
             self._member.listed_in = self.session_id
             self._member.on_rejoin(self.value[0])
-        elif not isinstance(self.error, SessionEnded | ClosedError):
-            delay_s = retry_delay(self.error, self._attempt, None, client.random.random())
-            client.expire_after(self, delay_s or 0.0)
-            if not self._attempt and self.error.code != CodecMismatch.code:
-                client.warn(
-                    f"{self._member.key!r} has lost its session and cannot join "
-                    f"{self.resource.type_name} {self.resource.name!r} again: {self.error}; "
-                    "retrying"
-                )
+        elif isinstance(self.error, SessionEnded) or client.has_ended:
+            pass  # the next session, if there is one, joins again
+        elif self.error.code == CodecMismatch.code:  # not logged: the retry uses the new codec
+            client.expire_after(self, Retry.delay_after(self._retry, self.error))
+        else:
+            client.expire_after(self, self._retry.delay_after(self.error))
 
     def run_out(self) -> None:
         """Make the next attempt, unless the member has left or lost another session."""
         if self._member.is_open and self._member.call is self:
-            _Rejoin(self._member, self._attempt + 1).send()
+            _Rejoin(self._member, self._retry).send()

@@ -53,7 +53,7 @@ from folkmoot.primitives.base.lease import Lease, lease_request, wait_until_rene
 from folkmoot.primitives.base.lease_claim import obtain_claim
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.proxy import Proxy
-from folkmoot.primitives.coordination._candidacy import Candidacy
+from folkmoot.primitives.coordination._candidacy import Candidacy, Nomination, warn_unstarted
 from folkmoot.primitives.coordination.election_machine import (
     CANDIDATES,
     ElectionMachine,
@@ -222,18 +222,20 @@ class Campaign(Generic[V]):
     def __init__(
         self,
         election: Election[V],
-        candidacy: Candidacy[Term[V]],
+        nomination: Nomination[Term[V]],
         on_elected: Callable[[Term[V]], object] | None,
         on_lost: Callable[[Term[V]], object] | None,
     ) -> None:
-        self._election, self._candidacy = election, candidacy
+        self._election, self._nomination = election, nomination
+        self._candidacy = Candidacy[Term[V]](election)
         self._functions = _awaiting(on_elected), _awaiting(on_lost)
         self._is_started = False
+        self._has_functions = on_elected is not None or on_lost is not None
 
     @property
     def is_leader(self) -> bool:
         """Whether it leads. Does no I/O, and is as reliable as `term.check()`, in any thread."""
-        if not self._is_started and not self._candidacy.is_closed:
+        if self._is_unused:
             raise UsageError(f"{self!r} is not started: use `async with`, or await start()")
         term = self._candidacy.term
         return term is not None and term.held
@@ -254,11 +256,16 @@ class Campaign(Generic[V]):
         """The error that ended the campaign, such as `LeaseLost` or `ResourceDeleted`."""
         return self._candidacy.error
 
-    async def start(self) -> None:
-        """Become a candidate, without waiting for the cluster. Idempotent."""
+    async def start(self) -> Self:
+        """Become a candidate, without waiting for the cluster. Idempotent.
+
+        Returns:
+            This campaign.
+        """
         if not self._is_started:
-            self._candidacy.client.start_task(self._run)
+            self._nomination.resource.client.start_task(self._run)
             self._is_started = True
+        return self
 
     async def wait_elected(self, *, timeout: Duration | None = None) -> Term[V]:
         """Start the campaign if necessary, and wait until it leads.
@@ -296,8 +303,7 @@ class Campaign(Generic[V]):
         await self._candidacy.close()
 
     async def __aenter__(self) -> Self:
-        await self.start()
-        return self
+        return await self.start()
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         await self.close()
@@ -305,10 +311,19 @@ class Campaign(Generic[V]):
     async def _run(self) -> None:
         IN_CALLBACK.set(True)
         self._candidacy.calls.begin()
-        await self._candidacy.run(*self._functions)
+        await self._candidacy.run(self._nomination, *self._functions)
+
+    @property
+    def _is_unused(self) -> bool:
+        return not (self._is_started or self._candidacy.is_closed)
+
+    def __del__(self) -> None:
+        if getattr(self, "_has_functions", False) and self._is_unused:
+            warn_unstarted(self._candidacy.title)
 
     def __repr__(self) -> str:
-        return f"<Campaign in {self._election!r}>"
+        state = "not started" if self._is_unused else self._candidacy.state
+        return f"<Campaign in {self._election!r}, {state}>"
 
 
 def _awaiting(function: Callable[[Any], object] | None) -> Callable[[Any], Awaitable[None]]:
@@ -496,16 +511,16 @@ class Election(Proxy, Watchable, Generic[V]):
         Returns:
             The campaign, not yet started. Use it in an `async with` block, or call `start()`.
         """
-        return Campaign(self, self._candidacy(value, priority, lease), on_elected, on_lost)
+        return Campaign(self, self._nominate(value, priority, lease), on_elected, on_lost)
 
-    def _candidacy(self, value: V | None, priority: int, lease: Lease | None) -> Candidacy[Term[V]]:
-        """Check the arguments of a campaign, and return its loop."""
+    def _nominate(self, value: V | None, priority: int, lease: Lease | None) -> Nomination[Term[V]]:
+        """Check the arguments of a campaign, and bind them to this client."""
         integer(priority, "priority")
         lease_request(self._client, lease, is_exclusive=True)
         _encode(self._values, value)
         self._resource.target.codec.pending = None  # it is not sent yet
         acquire = partial(self.acquire, value=value, priority=priority, lease=lease)
-        return Candidacy(self._resource, f"the campaign in {self!r}", acquire, lease)
+        return Nomination(self._resource, acquire, lease)
 
     async def leader(self, **options: Unpack[ReadOptions]) -> Leader[V] | None:
         """Return the current leader, or `None` if there is none.

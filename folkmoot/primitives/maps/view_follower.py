@@ -6,11 +6,11 @@ The copy advances by batches of events, which never end inside a transaction.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import anyio
 
+from folkmoot.core.client.background import report_end, starting
 from folkmoot.core.client.deadline import Deadline, Retry
 from folkmoot.core.errors import ClosedError, LimitExceeded, UsageError
 from folkmoot.core.runtime import real_time
@@ -19,7 +19,7 @@ from folkmoot.core.types import ConnectionState, Duration, integer, seconds
 from folkmoot.primitives.maps.map_listing import read_range
 from folkmoot.primitives.maps.map_watch import MapSource
 from folkmoot.primitives.maps.view_contents import Deferred, Encoded, State
-from folkmoot.primitives.watching.callbacks import CLOSED, client_failure, next_item
+from folkmoot.primitives.watching.callbacks import next_item, opening_of
 from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.pacing import each, slices
 from folkmoot.primitives.watching.watch import StateWatch, Watch, WatchBacklog
@@ -193,9 +193,10 @@ class Follower:
             return
         if self._is_closed:
             self._raise_unavailable()
-        message = f"{self!r} was not loaded within the timeout"
+        client, what = self._client, f"{self!r} was not loaded"
         try:
-            with self._deadline(self._timeout).limit(message, self._client):
+            deadline = self._deadline(self._timeout)
+            with starting(client, what, deadline, opening_of(self._watch, client)):
                 await self._watch.__aenter__()
                 state = await anext(self._watch)
             self._client.start_task(self._run)
@@ -252,15 +253,15 @@ class Follower:
     async def _run(self) -> None:
         shelter_task()
         try:
-            with suppress(*CLOSED):
-                while True:
-                    self._update(await next_item(self._watch, self._client, self._fail), None)
-        except Exception as error:  # noqa: BLE001 - raised by reads
-            self._client.log_error(repr(self), error)
-            self.close(error)
-        finally:
-            why = client_failure(self._client)
-            self.close(why and ClosedError(f"{self!r} is closed: {why}"))
+            while True:
+                self._update(await next_item(self._watch, self._client, self._fail), None)
+        except BaseException as error:
+            reason = report_end(self._client, self, error)
+            if self._client.failure is not None:
+                reason = ClosedError(f"{self!r} is closed: {reason}")
+            self.close(reason)
+            if not isinstance(error, Exception):
+                raise
 
     async def _follow_codec(self) -> None:
         """Decode again if the resource's codec record changes, which is no event of a watch."""

@@ -391,6 +391,7 @@ class Messages(Generic[V]):
         follow: bool = False,
     ) -> None:
         self._reader = Subscription(resource, make, since, buffer, follow=follow)
+        self._opening = self._reader.opening
 
     @property
     def revision(self) -> int:

@@ -6,20 +6,19 @@ import inspect
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar, overload
 
 import anyio
 from anyio.lowlevel import checkpoint
 
+from folkmoot.core.client.background import BackgroundRetry, report_end, starting
+from folkmoot.core.client.deadline import NO_DEADLINE, Deadline, Retry
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
-    ClosedError,
     FolkmootError,
-    ResourceBroken,
-    ResourceDeleted,
-    SessionClosed,
     UsageError,
 )
+from folkmoot.core.types import Duration
 from folkmoot.transport.backend import IN_CALLBACK, is_stray_cancellation
 
 if TYPE_CHECKING:
@@ -29,11 +28,6 @@ P = ParamSpec("P")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-CLOSED = (ClosedError, SessionClosed, StopAsyncIteration)
-"""The errors by which a reader reports that it or its client was closed."""
-_PERMANENT = (*CLOSED, ResourceDeleted, ResourceBroken, UsageError)
-_FIRST_DELAY_S = 1.0
-_DELAY_MAX_S = 30.0
 _STEP_S = 0.002
 
 
@@ -52,22 +46,34 @@ async def next_item(
     stream: Stream[T], client: SessionDriver[Any], failed: Callable[[FolkmootError], object] = bool
 ) -> T:
     """Read in the background: log and retry the errors that an operator can resolve."""
-    delay_s = _FIRST_DELAY_S
+    retry = None  # most reads need none
     while True:
         try:
             return await stream.__anext__()
-        except _PERMANENT:
-            raise
         except FolkmootError as error:
-            client.warn(f"{stream!r} is not updating; retrying in {delay_s:g} s: {error}")
-            failed(error)
-        await client.sleep(delay_s)
-        delay_s = min(2 * delay_s, _DELAY_MAX_S)
+            retry = retry or BackgroundRetry(client, f"{stream!r} is not updating")
+            if retry.covers(error):
+                failed(error)
+            await retry.after(error)
 
 
-def client_failure(client: SessionDriver[Any]) -> FolkmootError | None:
-    """Return why the client has ended by itself, such as a restored cluster, if it has."""
-    return client.core.connector.addresses.why_to_end()
+def opening_of(stream: Stream[Any], client: SessionDriver[Any]) -> Retry:
+    """Return the retries with which a stream is entered. Those of a custom stream are unknown."""
+    found = getattr(stream, "_opening", None)
+    return found if isinstance(found, Retry) else Retry(client, NO_DEADLINE)
+
+
+async def subscribe(stream: Stream[Any], client: SessionDriver[Any], deadline: Deadline) -> None:
+    """Enter a callback's stream, and log a long wait."""
+    what = f"the callback on {stream!r} was not subscribed"
+    with starting(client, what, deadline, opening_of(stream, client)):
+        await stream.__aenter__()
+
+
+def take_timeout(watch: Callable[..., object], options: dict[str, Any]) -> Duration | None:
+    """Remove `timeout` from the options of `on_change()`, unless a custom `watch()` declares it."""
+    is_ours = "timeout" in options and "timeout" not in inspect.signature(watch).parameters
+    return options.pop("timeout") if is_ours else None
 
 
 class Calls:
@@ -122,7 +128,11 @@ class Callback:
     """
 
     def __init__(
-        self, client: SessionDriver[Any], stream: Stream[T], function: Callable[[T], object]
+        self,
+        client: SessionDriver[Any],
+        stream: Stream[T],
+        function: Callable[[T], object],
+        timeout: Duration | None = None,
     ) -> None:
         check_callback(function)
         self.error: Exception | None = None
@@ -132,6 +142,9 @@ class Callback:
         self._function: Callable[[Any], object] = function
         self._is_closed = self._is_calling = False
         self._calls = Calls()
+        self._deadline = Deadline(timeout)
+        self._opening = opening_of(stream, client)
+        self._opening.is_established = True  # retry a refusal until a caller can receive it
         client.start_task(self._run)
         self._scope = anyio.CancelScope()
         self._started, self._finished = anyio.Event(), anyio.Event()
@@ -152,6 +165,7 @@ class Callback:
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Self:
+        self._opening.is_established = False
         try:
             await self._started.wait()
         except BaseException:
@@ -177,7 +191,7 @@ class Callback:
         self._calls.begin()
         try:
             with self._scope:
-                await self._stream.__aenter__()
+                await subscribe(self._stream, self._client, self._deadline)
                 self._started.set()
                 now, yield_at = self._client.now, 0.0
                 while not self._is_closed:
@@ -187,11 +201,10 @@ class Callback:
                         await checkpoint()
                         yield_at = now() + _STEP_S
                     await self._call(await next_item(self._stream, self._client))
-        except CLOSED:
-            self.error = client_failure(self._client)
-        except Exception as error:  # noqa: BLE001 - it would end the client
-            self.error = error
-            self._client.log_error(repr(self), error)
+        except BaseException as error:
+            self.error = report_end(self._client, self, error)
+            if not isinstance(error, Exception):
+                raise
         finally:
             self.close()
             self._started.set()
@@ -223,8 +236,20 @@ class _HasWatch(Protocol[P, T_co]):
 class Watchable:
     """Adds `on_change()` to a proxy that has a `watch()` method."""
 
+    @overload
     def on_change(
         self: _HasWatch[P, T], function: Callable[[T], object], *args: P.args, **options: P.kwargs
+    ) -> Callback: ...
+    @overload
+    def on_change(
+        self: _HasWatch[..., T],
+        function: Callable[[T], object],
+        *args: Any,
+        timeout: Duration | None,
+        **options: Any,
+    ) -> Callback: ...
+    def on_change(
+        self: _HasWatch[..., T], function: Callable[[T], object], *args: Any, **options: Any
     ) -> Callback:
         """Call a function with each event of `watch()`, including `Resync`, one at a time.
 
@@ -232,9 +257,11 @@ class Watchable:
             function: A regular or async function. If it raises, the error is logged and it stays
                 subscribed.
             *args: The arguments of `watch()`.
-            **options: The options of `watch()`, such as `initial` and `follow`.
+            **options: The options of `watch()`, such as `initial` and `follow`, and `timeout`,
+                the seconds allowed for subscribing.
 
         Returns:
             A handle to await or to enter with `async with`.
         """
-        return Callback(self._client, self.watch(*args, **options), function)
+        timeout = take_timeout(self.watch, options)
+        return Callback(self._client, self.watch(*args, **options), function, timeout)

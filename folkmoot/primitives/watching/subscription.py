@@ -121,6 +121,7 @@ class Subscription(Generic[M]):
         self._waiter: Waiter[None] | None = None
         self._fetch: Fetch[None] | None = None
         self._asking = Asking()
+        self.opening = Retry(self._resource.client, NO_DEADLINE, is_established=False)
         self._request: _MessagesRequest | None = None
 
     @property
@@ -147,7 +148,7 @@ class Subscription(Generic[M]):
             raise UsageError(f"{self!r} was entered before: create a new one for each block")
         self._was_entered = self._is_open = True
         self._attach()
-        retry = Retry(self._resource.client, NO_DEADLINE, is_established=False)
+        retry = self.opening
         try:
             with self._asking.until_closed():
                 await retry.run(self._begin)

@@ -40,7 +40,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.state.resource_directory import Directory
-from folkmoot.core.types import Consistency
+from folkmoot.core.types import Consistency, Duration
 from folkmoot.primitives.watching.buffer_limits import buffer_limits
 from folkmoot.primitives.watching.callbacks import Callback
 from folkmoot.primitives.watching.feed import Feed, WatchEvent, feed_of
@@ -225,6 +225,7 @@ class Watch(Generic[C]):
         self._is_subscribed = False
         self._fetch: Fetch[C | None] | None = None
         self._asking = Asking()
+        self._opening = Retry(self._resource.client, NO_DEADLINE, is_established=False)
         self._make_batch: Callable[[list[WatchEvent], int], Awaitable[Any]] | None = None
         """If set, an item is made of all events up to a revision, and not of one event."""
         self._make_resync: Callable[[Any], Any] = lambda state: state
@@ -236,7 +237,7 @@ class Watch(Generic[C]):
             raise UsageError(f"{self!r} was entered before: create a new one for each block")
         self._attach()
         self._is_open = True
-        retry = Retry(self._resource.client, NO_DEADLINE, is_established=False)
+        retry = self._opening
         try:
             with self._asking.until_closed(), suppress(_Cut):
                 if self._initial:
@@ -300,16 +301,19 @@ class Watch(Generic[C]):
         self._make_resync = lambda state: [state]
         return cast("Watch[list[C]]", self)
 
-    def on_change(self, function: Callable[[C], object]) -> Callback:
+    def on_change(
+        self, function: Callable[[C], object], *, timeout: Duration | None = None
+    ) -> Callback:
         """Pass each event to a function, instead of entering and reading this watch.
 
         Args:
             function: Called with one event at a time. If it raises, the error is logged.
+            timeout: Seconds allowed for subscribing. `None` means no limit.
 
         Returns:
             The callback's handle.
         """
-        return Callback(self._resource.client, self, function)
+        return Callback(self._resource.client, self, function, timeout)
 
     @property
     def _is_asking(self) -> bool:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import os
 import sys
-import threading
-import traceback
 from collections.abc import Callable
 from typing import Any
+
+from folkmoot.core.runtime.reloader import main_stack
 
 
 def is_server_master() -> bool:
@@ -17,9 +17,7 @@ def is_server_master() -> bool:
         return True
     if "gunicorn.arbiter" not in sys.modules:
         return False
-    stacks = sys._current_frames()  # noqa: SLF001 - documented, despite its name
-    main = stacks.get(threading.main_thread().ident or 0) or sys._getframe()  # noqa: SLF001
-    for frame, _ in traceback.walk_stack(main):
+    for frame in main_stack():
         if frame.f_globals.get("__name__") == "gunicorn.arbiter":
             # A worker inherits this stack. The arbiter records its process after preloading.
             master = getattr(frame.f_locals.get("self"), "pid", None)
