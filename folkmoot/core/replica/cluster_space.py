@@ -7,6 +7,9 @@ announces the cluster's shortage, and every server then rejects commands that ad
 announcements expire: a lost frame can let commands through for a moment, but cannot keep them out.
 A full member spends its last space only during a shortage, so the leader answers each of its
 reports with the current announcement. A lost one is then corrected within a round trip.
+
+A leader whose own disk is low hands over to a majority with space. Until then it delays commands
+instead of rejecting them, because its successor will accept them.
 """
 
 from __future__ import annotations
@@ -26,6 +29,8 @@ from folkmoot.core.types import NodeId
 MEASURE_S = 1.0
 """The interval between measurements while little is written."""
 REPORT_TTL_S = 5 * MEASURE_S
+SUCCESSOR_WAIT_S = 3 * MEASURE_S
+"""How long a low leader delays commands: enough for new reports and a transfer of leadership."""
 REPORTS_LEVEL = 4
 """The feature level from which a member understands reports."""
 _UNLIMITED_BYTES = 1 << 62
@@ -46,7 +51,10 @@ class ClusterSpace:
         self._memory = memory
         self._post = post
         self.own_shortage: Shortage | None = None
-        """The shortage that this server enforces while it leads."""
+        """The shortage that limits this server while it leads."""
+        self.awaits_successor = False
+        """Whether this leader delays commands, because it expects to hand over."""
+        self._successor_deadline = math.inf
         self.allowance_bytes = 0
         """How much more log this server may accept, or propose if it leads."""
         self._limit = self._own_report
@@ -123,6 +131,7 @@ class ClusterSpace:
         self.allowance_bytes = min(
             self._disk.allowance_bytes, limit.allowance_bytes - in_flight_bytes
         )
+        self._update_successor(now)
         if raft.role is Role.LEADER:
             # A full member that the majority needs stores what it is sent. An old backlog of
             # writes would take the space that it needs to recover.
@@ -130,8 +139,21 @@ class ClusterSpace:
             raft.set_full_followers(full, local.config.storage.segment_bytes // 2)
             self._announce(raft.term)
 
+    def _update_successor(self, now: float) -> None:
+        if self._local.raft.role is not Role.LEADER or self._disk.shortage is None:
+            self.awaits_successor, self._successor_deadline = False, math.inf
+            return
+        self._successor_deadline = min(self._successor_deadline, now + SUCCESSOR_WAIT_S)
+        with_space = [one for one in self._reachable_reports(now) if one.shortage is None]
+        successors = self._roomier(self._own_report, with_space)
+        self.awaits_successor = bool(successors) and now < self._successor_deadline
+
+    @property
+    def _enforced_shortage(self) -> Shortage | None:
+        return None if self.awaits_successor else self.own_shortage
+
     def _announce(self, term: int) -> None:
-        shortage, before = self.own_shortage, self._announced
+        shortage, before = self._enforced_shortage, self._announced
         self._announced = term, shortage
         if before == self._announced or (shortage is None and before[1] is None):
             return
@@ -141,7 +163,8 @@ class ClusterSpace:
 
     def _tell(self, node_id: NodeId) -> None:
         term, is_listener = self._local.raft.term, node_id in self._listeners
-        self._post(node_id, encode_shortage(term, self.own_shortage, names_member=is_listener))
+        frame = encode_shortage(term, self._enforced_shortage, names_member=is_listener)
+        self._post(node_id, frame)
 
     def shortage_for(self, size_bytes: int) -> Shortage | None:
         """Return why the leader may not add this much data, if it may not."""
@@ -156,7 +179,7 @@ class ClusterSpace:
         """Return the cluster's shortage. During one, only commands that free space are accepted."""
         state = self._local.raft.state
         if state.role is Role.LEADER:
-            return self.own_shortage
+            return self._enforced_shortage
         sender, term, shortage = self._heard
         is_current = now < self._heard_until and sender == state.leader and term == state.term
         return shortage if is_current else None
@@ -173,10 +196,18 @@ class ClusterSpace:
             return set()
         # Members may share a disk, so a report from before the shortage says nothing.
         since = self._low_since if node_id == local.node_id else -math.inf
-        others = {local.node_id: self._own_report}
-        for one in local.raft.reachable_matches(now):
-            if (theirs := self._report(one, now)) is not None and self._reports[one][1] > since:
-                others[one] = theirs
+        return self._roomier(report, [self._own_report, *self._reachable_reports(now, since)])
+
+    def _reachable_reports(self, now: float, since: float = -math.inf) -> list[SpaceReport]:
+        """Return the reports of reachable followers that arrived after `since`."""
+        return [
+            report
+            for one in self._local.raft.reachable_matches(now)
+            if (report := self._report(one, now)) is not None and self._reports[one][1] > since
+        ]
+
+    def _roomier(self, report: SpaceReport, candidates: list[SpaceReport]) -> set[NodeId]:
+        local, others = self._local, {one.node_id: one for one in candidates}
         margin_bytes = 2 * local.config.storage.segment_bytes
         return better_leaders(report, others, local.raft.configuration.quorums, margin_bytes)
 

@@ -198,7 +198,7 @@ class Router:
             if raft.is_leader_ready:
                 self._lead(now, is_look=is_look)
             else:
-                self._wait_to_lead(now)
+                self._hold_commands(now)
             return None
         leader, self._throttle.waiting = raft.leader, {}
         self._take_all_forwarded()
@@ -213,8 +213,8 @@ class Router:
             groups.insert(0, encode_keep_alive(keep_alives))
         return (leader, groups) if leader is not None and groups else None
 
-    def _wait_to_lead(self, now: float) -> None:
-        """Keep what was forwarded until `Initialize` is applied, up to a limit."""
+    def _hold_commands(self, now: float) -> None:
+        """Keep commands that this leader cannot propose yet; forwarded ones only up to a limit."""
         self.outstanding.take(None, now)  # no way yet, so nothing to be reminded of
         if self.forwarded_bytes > self.config.limits.pending_bytes_max:
             self.counts.groups_dropped += len(self._take_all_forwarded())  # it comes again
@@ -236,9 +236,13 @@ class Router:
                 and not one.client_name.startswith(GATEWAY_NAME_PREFIX)
             ]
             self.dead_origins = set()
-        fresh = self.outstanding.take((self.raft.state.term, self.config.node_id), now)
-        if self._forwarded:
-            fresh = self._take_all_forwarded() + fresh
+        if self._space.cluster.awaits_successor:
+            self._hold_commands(now)
+            fresh = []
+        else:
+            fresh = self.outstanding.take((self.raft.state.term, self.config.node_id), now)
+            if self._forwarded:
+                fresh = self._take_all_forwarded() + fresh
         are_there = self._keep_alives or self.outstanding.keep_alives
         if are_there and (fresh or is_look or self._is_hurried):
             # They stand first: one that is here keeps its session, whatever is due by now.
@@ -327,7 +331,10 @@ class Router:
             at = end
 
     def _without_new_data(self, groups: list[Group], shortage: Shortage) -> list[Group]:
-        """Replace the commands that add data. Raises StorageFull if not even the rest fits."""
+        """Replace the commands that add data. Raises if the whole batch must be routed again."""
+        has_commands = any(group.kind == Kind.COMMANDS for group in groups)
+        if has_commands and self._space.cluster.awaits_successor:
+            raise Unavailable("the leader's disk is low, and another member is about to lead")
         groups = [self._sifted(group, shortage) for group in groups]
         if not self._space.can_store(sum(len(group.payload) for group in groups), len(groups)):
             raise StorageFull(shortage.message())

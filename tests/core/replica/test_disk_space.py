@@ -277,6 +277,35 @@ def test_a_low_leader_gives_way_to_a_majority_with_space():
     world.until(lambda: world.leader_id == 1)
 
 
+@pytest.mark.parametrize(("server", "free_bytes"), [(1, 12 * SEGMENT), (2, 0)])
+@pytest.mark.parametrize("noticed_by", ["timer", "write"])
+def test_no_write_is_rejected_while_a_low_leader_gives_way(noticed_by, server, free_bytes):
+    world = cluster(LARGE, LARGE, LARGE)
+    world.run(10)
+    writer = Writer(world, server)
+    leave_free(world[1], free_bytes)
+    if noticed_by == "timer":
+        world[1].replica.space.measure(world.now)
+    else:
+        world[1].replica.space._unmeasured_bytes = 0
+    assert writer.set("accepted", b"") is None
+    assert world.leader_id != 1
+
+
+@pytest.mark.parametrize("obstacle", ["shared disk", "lost reports"])
+def test_a_low_leader_that_cannot_give_way_rejects_writes_soon(obstacle, monkeypatch):
+    world = cluster(LARGE, LARGE, LARGE)
+    world.run(10)
+    writer, space = Writer(world), world[1].replica.space
+    for member in world.up if obstacle == "shared disk" else [world[1]]:
+        leave_free(member, 12 * SEGMENT)
+    if obstacle == "lost reports":
+        monkeypatch.setattr(space.cluster, "heard_report", lambda *_: None)
+    space.measure(began := world.now)
+    assert writer.set("rejected", b"") is not None
+    assert world.now - began < (1.5 if obstacle == "shared disk" else 3.5)
+
+
 def test_members_that_share_a_disk_keep_their_leader():
     world = cluster(LARGE, LARGE, LARGE)
     world.run(10)

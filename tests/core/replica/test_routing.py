@@ -47,7 +47,8 @@ def new_router(raft: Any = None, state: Any = None) -> Router:
     raft = raft or NewLeader()
     local = LocalMember(CONFIG, CONFIG.node_id, raft, state, lambda: 0.0, 0.0)
     space = SimpleNamespace(
-        cluster=SimpleNamespace(own_shortage=None), admit_proposal=lambda *sizes: None
+        cluster=SimpleNamespace(own_shortage=None, awaits_successor=False),
+        admit_proposal=lambda *sizes: None,
     )
     outstanding = OutstandingCommands(1 << 20, 1 << 20, 1.0)
     return Router(local, outstanding, Counts(), space, lambda _: False, lambda _: False)

@@ -285,7 +285,8 @@ def test_what_was_taken_before_the_leader_ran_short_is_judged_again_when_it_is_p
     client.send(client.commands([["m", "map", 1, {}], "set", ["a", b"1"]]))
     world.until(lambda: client.answered == 1)
     world.pass_on = lambda one: [] if one.frame_type == SHORTAGE else [one]
-    measure(leader, 50_000)
+    for member in world.up:
+        measure(member, 50_000)
     resource = client.answers[1][0]
     client.send(client.commands([resource, "set", ["b", b"2"]], [resource, "delete", ["a"]]))
     world.until(lambda: client.answered == 3)
