@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import functools
+import itertools
 import math
 import os
 import random
@@ -14,15 +15,18 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Iterable
 from pathlib import Path
 
-from tests.faults.cells.faults import FAULTS, MIXED, QUICK, sequence_of
+from tests.faults.cells.faults import FAULTS, MIXED, QUICK, SECOND_FAULTS, sequence_of
 from tests.faults.cells.plan import Plan, Result
 from tests.faults.cells.system import ISOLATED, CellFailed, run
 from tests.faults.cells.workloads import PRIMITIVES
 
 CELL_LIMIT_S, ROUND_LIMIT_S = 120, 40
 """A cell is killed after the first, plus the second for each of its rounds."""
+LONG_RUN = 10
+"""From this many cells on, the check of sessions must have applied in half of them."""
 NEEDS = {
     "hosts": ("Linux namespaces and iproute2", "ip link add one type veth peer name two"),
     "firewall": ("nftables", "nft add table ip trial"),
@@ -42,9 +46,10 @@ def is_available(need: str) -> bool:
     return True
 
 
-def run_cell(fault: str, primitive: str, options: argparse.Namespace) -> Result:
-    sequence = sequence_of(fault, options.rounds, options.seed)
-    needs = ["hosts", *(need for name in sequence for need in FAULTS[name].needs)]
+def run_cell(fault: str, primitive: str, seed: int, options: argparse.Namespace) -> Result:
+    sequence = sequence_of(fault, options.rounds, seed)
+    second_faults = options.second or (list(SECOND_FAULTS) if fault == MIXED else [])
+    needs = ["hosts", *(need for name in sequence + second_faults for need in FAULTS[name].needs)]
     for need in needs:
         if not is_available(need):
             return Result(skipped=f"needs {NEEDS[need][0]}")
@@ -55,7 +60,9 @@ def run_cell(fault: str, primitive: str, options: argparse.Namespace) -> Result:
             fault=fault,
             primitive=primitive,
             rounds=options.rounds,
-            seed=options.seed,
+            seed=seed,
+            second_faults=second_faults,
+            client_bug=options.client_bug,
             settings=options.set,
             has_disks="disks" in needs,
             has_clocks="clocks" in needs,
@@ -95,20 +102,31 @@ def verdict(result: Result) -> str:
 def print_table(results: dict[str, Result]) -> None:
     counts = "faults", "successes", "errors", "calls_checked", "events", "terms", "sessions_lost"
     titles = [count.replace("_", " ") for count in counts]
-    rows = [["cell", "result", *titles, "leader loss to next write (median, worst)"]]
+    titles += ["sessions that had to survive", "leader loss to next write (median, worst)"]
+    rows = [["cell", "result", *titles]]
     rows.append(["---"] * len(rows[0]))
     for name, result in results.items():
         times = result.recoveries_s
         recovery = f"{statistics.median(times):.2f} s, {max(times):.2f} s" if times else ""
         numbers = [f"{getattr(result, count):,}" for count in counts]
-        rows.append([name, verdict(result), *numbers, recovery])
+        demanded = f"{sum(result.demands)} of {len(result.demands)}"
+        rows.append([name, verdict(result), *numbers, demanded, recovery])
     print("".join(f"| {' | '.join(row)} |\n" for row in rows))
     if times := sorted(one for result in results.values() for one in result.recoveries_s):
         median, p99 = statistics.median(times), times[math.ceil(len(times) * 0.99) - 1]
         print(f"Leader loss to next write: median {median:.2f} s, p99 {p99:.2f} s of {len(times)}.")
 
 
-def parse_options() -> argparse.Namespace:
+def report_coverage(results: Iterable[Result]) -> bool:
+    """Print how often the check of sessions applied, and return whether that is often enough."""
+    applied = [any(result.demands) for result in results if not result.skipped]
+    is_enough = len(applied) < LONG_RUN or 2 * sum(applied) >= len(applied)
+    remark = "" if is_enough else " FAILED: that is under half."
+    print(f"The check of sessions applied in {sum(applied)} of {len(applied)} cells.{remark}")
+    return is_enough
+
+
+def parse_options(argv: list[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.faults.cells", description=__doc__)
     faults, primitives = ["each", *FAULTS, MIXED], ["all", "each", *PRIMITIVES]
     add = parser.add_argument
@@ -116,27 +134,33 @@ def parse_options() -> argparse.Namespace:
     add("--primitive", choices=primitives, default="all", help="all in one cell, or a cell each")
     add("--rounds", type=int, default=2, help="how often a cell's fault strikes")
     add("--seed", type=int, default=random.randrange(1_000_000), help="of choices, not of timing")
+    add("--seeds", type=int, default=1, help="run each cell with this many consecutive seeds")
+    add("--second", nargs="+", choices=SECOND_FAULTS, help="overlap each fault with one of these")
+    add("--client-bug", default="", metavar="NAME", help="a bug of tests/planted for the clients")
     add("--set", action="append", default=[], metavar="NAME=VALUE", help="a setting for servers")
     add("--keep", action="store_true", help="keep the files of cells that pass, too")
-    options = parser.parse_args()
+    options = parser.parse_args(argv)
     if options.rounds < 1:
         parser.error(f"--rounds is {options.rounds}: it must be at least 1")
     return options
 
 
-def main() -> int:
-    options, began = parse_options(), time.monotonic()
+def main(argv: list[str] | None = None) -> int:
+    options, began = parse_options(argv), time.monotonic()
     os.environ["PATH"] += ":/usr/sbin:/sbin"  # often missing from an ordinary user's
     results = {}
+    faults = [*FAULTS, MIXED] if "each" in options.fault else options.fault
+    primitives = PRIMITIVES if options.primitive == "each" else [options.primitive]
+    seeds = range(options.seed, options.seed + options.seeds)
     try:
-        for fault in [*FAULTS, MIXED] if "each" in options.fault else options.fault:
-            for primitive in PRIMITIVES if options.primitive == "each" else [options.primitive]:
-                name = f"{primitive} × {fault}"
-                print(f"[{time.monotonic() - began:4.0f} s] {name}", file=sys.stderr)
-                result = results[name] = run_cell(fault, primitive, options)
-                print(f"  {verdict(result)}", *result.problems, sep="\n  ", file=sys.stderr)
+        for fault, primitive, seed in itertools.product(faults, primitives, seeds):
+            name = f"{primitive} × {fault}" + (f", seed {seed}" if len(seeds) > 1 else "")
+            print(f"[{time.monotonic() - began:4.0f} s] {name}", file=sys.stderr)
+            result = results[name] = run_cell(fault, primitive, seed, options)
+            print(f"  {verdict(result)}", *result.problems, sep="\n  ", file=sys.stderr)
     finally:
         print_table(results)
+    is_covered = report_coverage(results.values())
     failed = sum(bool(result.problems) for result in results.values())
     skipped = sum(bool(result.skipped) for result in results.values())
     passed = len(results) - failed - skipped
@@ -144,7 +168,7 @@ def main() -> int:
         f"{passed} passed, {failed} failed, {skipped} skipped in {time.monotonic() - began:.0f} s; "
         f"ROUNDS={options.rounds} SEED={options.seed}."
     )
-    return 0 if passed and not failed else 1
+    return 0 if passed and is_covered and not failed else 1
 
 
 if __name__ == "__main__":

@@ -13,9 +13,10 @@ from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 
+from tests.faults.cells.availability import demands, sessions_survive
 from tests.faults.cells.checks import CHECKS, EVENT_CHECKS
 from tests.faults.cells.client import FINAL_READER
-from tests.faults.cells.faults import FAULTS, MIXED, SECOND_FAULTS, sequence_of
+from tests.faults.cells.faults import FAULTS, sequence_of
 from tests.faults.cells.plan import Plan, Result
 from tests.faults.cells.system import CellFailed, wait_until
 from tests.faults.cells.testbed import FOLKMOOT, HISTORY, Server, Testbed
@@ -45,6 +46,7 @@ class Cell:
                 servers = self.bed.random.sample(self.bed.servers, len(self.bed.servers))
                 hits_leader = number % 3 != 1
                 servers.sort(key=lambda server: (server is leader) != hits_leader)
+                self.bed.leader_name = leader.name
                 self.round(name, servers, hits_leader=hits_leader)
                 leader = self.settle()
             self.result.terms = leader.status()["term"] - first_term
@@ -59,6 +61,7 @@ class Cell:
                     self.result.problems.append(program.last_words())
                 program.process.kill()
         self.count()
+        self.result.problems += sessions_survive(self.bed.notes.read())
         self.result.problems += [*self.check_logs(), *self.check_history()]
         return self.result
 
@@ -95,7 +98,7 @@ class Cell:
                 writes_at = bed.wait_served(served, time.monotonic(), SERVED_WITHIN_S)
                 if hits_leader and fault.is_timed:
                     self.result.recoveries_s += [at - began for at in writes_at]
-            if self.plan.fault == MIXED:
+            if self.plan.second_faults:
                 self.strike_again()
 
     def strike_again(self) -> None:
@@ -103,12 +106,14 @@ class Cell:
         roles = {one: status["role"] for one in self.bed.servers if (status := one.try_status())}
         if roles:
             servers = sorted(roles, key=lambda server: roles[server] != "leader")
-            with self.struck(self.bed.random.choice(SECOND_FAULTS), servers):
+            self.bed.leader_name = servers[0].name
+            with self.struck(self.bed.random.choice(self.plan.second_faults), servers):
                 pass
 
     @contextmanager
     def struck(self, name: str, servers: list[Server]) -> Iterator[None]:
         self.enter_stage(f"during {name} of {servers[0].name}")
+        self.bed.notes.add("strike", clients=[client.name for client in self.bed.clients])
         ends_at = time.monotonic() + self.bed.random.uniform(*FAULT_S)
         with contextmanager(FAULTS[name].strike)(self.bed, servers):
             yield
@@ -139,10 +144,7 @@ class Cell:
         notes, result = self.bed.notes.read(), self.result
         result.successes, result.errors = len(notes["success"]), len(notes["error"])
         result.events = len(notes["event"]) + len(notes["message"])
-        sessions = {(note["by"], note["session"]) for note in notes["probe"]}
-        result.sessions_lost = len(sessions) - len({client for client, _ in sessions})
-        if result.sessions_lost and all(FAULTS[name].serves == "all" for name in self.sequence):
-            result.problems.append("a client that could reach a majority lost its session")
+        result.sessions_lost, result.demands = len(notes["session lost"]), demands(notes)
 
     def check_logs(self) -> Iterator[str]:
         for log in sorted(self.bed.directory.glob("*.log")):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import sys
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from random import Random
 
@@ -70,12 +71,20 @@ async def subscribe(user: User, last_revision: int | None = None) -> None:
                 return
 
 
+async def note_lost_sessions(user: User) -> None:
+    async with user.cluster.states() as changes:
+        async for change in changes:
+            if change.state is folkmoot.ConnectionState.EXPIRED:
+                user.notes.add("session lost", session=change.session_id, cause=change.cause)
+
+
 async def work(user: User, primitive: str) -> None:
     for name in workloads_of(primitive):
         proxy_of(user.cluster, name)  # imports its module, which is part of starting
     user.notes.add("started")
     stop = anyio.Event()
     async with anyio.create_task_group() as watchers:
+        watchers.start_soon(note_lost_sessions, user)
         async with anyio.create_task_group() as workers:
             for name in workloads_of(primitive):
                 pace_s = FAST_PACE_S if name in (primitive, "probe") else SHARED_PACE_S
@@ -117,6 +126,15 @@ async def main(directory: Path, name: str, addresses: list[str]) -> None:
             await work(user, plan.primitive)
 
 
+def with_bug(name: str) -> AbstractContextManager[None]:
+    if not name:
+        return nullcontext()
+    from tests.planted import planted  # noqa: PLC0415 - it imports the whole server
+
+    return planted(name)
+
+
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    anyio.run(main, Path(sys.argv[1]), sys.argv[2], sys.argv[4:], backend=sys.argv[3])
+    with with_bug(Plan.load(Path(sys.argv[1])).client_bug):
+        anyio.run(main, Path(sys.argv[1]), sys.argv[2], sys.argv[4:], backend=sys.argv[3])

@@ -9,14 +9,15 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Sequence
-from itertools import cycle, islice
+from contextlib import contextmanager
+from itertools import cycle, islice, permutations, product
 from random import Random
 from typing import Literal
 
 import attrs
 
 from folkmoot.cli.common.exits import ExitCode
-from tests.faults.cells.network import between, dropping, of_connections, one_way
+from tests.faults.cells.network import dropping, of_connections, of_hosts
 from tests.faults.cells.system import CellFailed, run, wait_until
 from tests.faults.cells.testbed import FOLKMOOT, RESERVE_BYTES, Program, Server, Testbed
 
@@ -33,10 +34,11 @@ def _kill(programs: Sequence[Program]) -> None:
 
 
 def kill_all(bed: Testbed, servers: list[Server]) -> Iterator[None]:
-    _kill(servers)
-    yield
-    for server in servers:
-        server.start()
+    with bed.impaired(down=servers):
+        _kill(servers)
+        yield
+        for server in servers:
+            server.start()
 
 
 def kill(bed: Testbed, servers: list[Server]) -> Iterator[None]:
@@ -44,57 +46,73 @@ def kill(bed: Testbed, servers: list[Server]) -> Iterator[None]:
 
 
 def pause(bed: Testbed, servers: list[Server]) -> Iterator[None]:
-    servers[0].process.send_signal(signal.SIGSTOP)
-    yield
-    if servers[0].try_status():
-        raise CellFailed(f"{servers[0].name} answers although it was paused")
-    servers[0].process.send_signal(signal.SIGCONT)
+    with bed.impaired(down=servers[:1]):
+        servers[0].process.send_signal(signal.SIGSTOP)
+        yield
+        if servers[0].try_status():
+            raise CellFailed(f"{servers[0].name} answers although it was paused")
+        servers[0].process.send_signal(signal.SIGCONT)
+
+
+def _between(some: Sequence[Program], others: Sequence[Program]) -> list[tuple[Program, Program]]:
+    return [*product(some, others), *product(others, some)]
+
+
+@contextmanager
+def _cut(bed: Testbed, pairs: Sequence[tuple[Program, Program]]) -> Iterator[None]:
+    """Drop what the first of each pair sends to the second."""
+    with bed.impaired(cut=pairs), dropping(of_hosts(pairs)):
+        yield
 
 
 def isolate(bed: Testbed, servers: list[Server]) -> Iterator[None]:
-    with dropping(between(servers[:1], servers[1:])):
+    with _cut(bed, _between(servers[:1], servers[1:])):
         yield
 
 
 def halves(bed: Testbed, servers: list[Server]) -> Iterator[None]:
     """The first client stays with the minority, where a stale read would come from."""
-    with dropping(between([*servers[:2], bed.clients[0]], servers[2:])):
+    with _cut(bed, _between([*servers[:2], bed.clients[0]], servers[2:])):
         yield
 
 
 def bridge(bed: Testbed, servers: list[Server]) -> Iterator[None]:
     """Only the last server reaches the others, so no other can have a majority."""
-    ends = servers[:-1]
-    with dropping(one_way(ends, ends)):
+    with _cut(bed, list(permutations(servers[:-1], 2))):
         yield
 
 
 def ring(bed: Testbed, servers: list[Server]) -> Iterator[None]:
     """Each server reaches its two neighbours: all see a majority, and no two the same."""
     apart = zip(servers, servers[2:] + servers[:2], strict=True)
-    with dropping(match for one, other in apart for match in between([one], [other])):
+    with _cut(bed, [pair for one, other in apart for pair in _between([one], [other])]):
         yield
 
 
 def deafen(bed: Testbed, servers: list[Server]) -> Iterator[None]:
-    with dropping(one_way(servers[1:], servers[:1])):
+    with _cut(bed, list(product(servers[1:], servers[:1]))):
         yield
 
 
 def half_open(bed: Testbed, servers: list[Server]) -> Iterator[None]:
     """The victim forgets its connections, and the other ends are not told. New ones work."""
     connections = servers[0].connections()
-    with dropping(of_connections(connections)):
+    with bed.impaired(), dropping(of_connections(connections)):
         servers[0].forget(connections)
         if left := set(connections) & set(servers[0].connections()):
             raise CellFailed(f"`ss --kill` left {left}: the kernel needs CONFIG_INET_DIAG_DESTROY")
         yield
 
 
-def silence_connections(bed: Testbed, servers: list[Server]) -> Iterator[None]:
-    """A firewall forgets the victim's connections, and neither end is told. New ones work."""
-    with dropping(of_connections(servers[0].connections())):
+def silence_all(bed: Testbed, servers: list[Server]) -> Iterator[None]:
+    """A firewall forgets these servers' connections, and neither end is told. New ones work."""
+    connections = [one for server in servers for one in server.connections()]
+    with bed.impaired(), dropping(of_connections(connections)):
         yield
+
+
+def silence_connections(bed: Testbed, servers: list[Server]) -> Iterator[None]:
+    yield from silence_all(bed, servers[:1])
 
 
 def clock_rate(bed: Testbed, servers: list[Server]) -> Iterator[None]:
@@ -124,7 +142,8 @@ def clock_jump(bed: Testbed, servers: list[Server]) -> Iterator[None]:
     for server in servers:
         server.clock.setting.wall_jump_s = bed.random.choice([-86_400, -3600, 3600, 86_400])
     jump_s = bed.random.choice([10, 100, 1000])
-    servers[0].clock.setting.monotonic_jump_s += jump_s
+    with bed.impaired():
+        servers[0].clock.setting.monotonic_jump_s += jump_s
     if servers[0].status()["uptime_s"] - before["uptime_s"] < jump_s:
         raise CellFailed(f"the monotonic clock of {servers[0].name} did not jump by {jump_s} s")
     wait_until(
@@ -157,11 +176,12 @@ def disk_full(bed: Testbed, servers: list[Server]) -> Iterator[None]:
         victim.disk.fill(leave_bytes=32 << 10)  # again, because compaction frees space
         return victim.status()["storage"]["full"]
 
-    wait_until(f"{victim.name} reports its full disk", is_full, limit_s=60)
-    yield
-    if victim.has_ended():
-        raise CellFailed(f"{victim.name} stopped on its full disk")
-    victim.disk.make_room()
+    with bed.impaired(down=[victim]):
+        wait_until(f"{victim.name} reports its full disk", is_full, limit_s=60)
+        yield
+        if victim.has_ended():
+            raise CellFailed(f"{victim.name} stopped on its full disk")
+        victim.disk.make_room()
 
 
 def slow_disk(bed: Testbed, servers: list[Server]) -> Iterator[None]:
@@ -173,38 +193,43 @@ def slow_disk(bed: Testbed, servers: list[Server]) -> Iterator[None]:
         delay = "--trace=fsync,fdatasync", f"--inject=fsync,fdatasync:delay_enter={delay_ms}ms"
         command = ["strace", "-fqq", f"-o{trace}", f"-p{server.process.pid}", *delay]
         tracers[trace] = subprocess.Popen(command)
-    wait_until("syncs are delayed", lambda: all("DELAYED" in one.read_text() for one in tracers))
-    yield
-    for tracer in tracers.values():
-        tracer.terminate()
-        tracer.wait()
+    with bed.impaired(down=servers[:1]):
+        wait_until(
+            "syncs are delayed", lambda: all("DELAYED" in one.read_text() for one in tracers)
+        )
+        yield
+        for tracer in tracers.values():
+            tracer.terminate()
+            tracer.wait()
 
 
 def failed_fsync(bed: Testbed, servers: list[Server]) -> Iterator[None]:
     victim = servers[0]
-    victim.disk.disconnect()
-    victim.expect_end(ExitCode.STORAGE)
-    yield
-    victim.disk.reconnect()
-    victim.start()
+    with bed.impaired(down=[victim]):
+        victim.disk.disconnect()
+        victim.expect_end(ExitCode.STORAGE)
+        yield
+        victim.disk.reconnect()
+        victim.start()
 
 
 def power_cut(bed: Testbed, servers: list[Server]) -> Iterator[None]:
     for server in servers:
         server.disk.write_witness()
-    for server in servers:
-        server.process.kill()
-    for server in servers:
-        server.disk.disconnect()
-    for server in servers:
-        server.expect_end(-signal.SIGKILL)
-        server.disk.reconnect()
-    # The kernel may happen to write one cache back just before the cut.
-    if sum(server.disk.has_lost_witness() for server in servers) <= len(servers) // 2:
-        raise CellFailed("writes that were never synced survived the power cut on most disks")
-    yield
-    for server in servers:
-        server.start()
+    with bed.impaired(down=servers):
+        for server in servers:
+            server.process.kill()
+        for server in servers:
+            server.disk.disconnect()
+        for server in servers:
+            server.expect_end(-signal.SIGKILL)
+            server.disk.reconnect()
+        # The kernel may happen to write one cache back just before the cut.
+        if sum(server.disk.has_lost_witness() for server in servers) <= len(servers) // 2:
+            raise CellFailed("writes that were never synced survived the power cut on most disks")
+        yield
+        for server in servers:
+            server.start()
 
 
 def rolling_restart(bed: Testbed, servers: list[Server]) -> Iterator[None]:
@@ -248,15 +273,16 @@ def membership_and_kill(bed: Testbed, servers: list[Server]) -> Iterator[None]:
     before = victim.status()["configuration"]["index"]
     _join(bed, f"--replaces={replaced.status()['node_id']}")
     wait_until("the change begins", lambda: victim.status()["configuration"]["index"] > before)
-    _kill([victim])
-    _expect_removal(bed, replaced)
-    yield
-    victim.start()
+    with bed.impaired(down=[victim]):
+        _kill([victim])
+        _expect_removal(bed, replaced)
+        yield
+        victim.start()
 
 
 def isolate_client(bed: Testbed, servers: list[Server]) -> Iterator[None]:
     sessions = servers[0].status()["sessions"]
-    with dropping(between(bed.clients[:1], servers)):
+    with _cut(bed, _between(bed.clients[:1], servers)):
         wait_until("a session expires", lambda: servers[0].status()["sessions"] < sessions)
         yield
 
@@ -272,7 +298,7 @@ class Fault:
     strike: Callable[[Testbed, list[Server]], Iterator[None]]
     needs: tuple[str, ...] = ()
     serves: Literal["all", "all but the first", "none"] = "all"
-    """The clients that must be served while it lasts. If all, none may lose its session."""
+    """The clients that must be served while it is the only fault."""
     is_timed: bool = False
     """Whether it takes its victim away at once, so that the time to recover can be measured."""
 
@@ -289,6 +315,7 @@ FAULTS = {
     "partition-one-way": Fault(deafen, ("firewall",), is_timed=True),
     "half-open": Fault(half_open, ("firewall",), is_timed=True),
     "silent-connections": Fault(silence_connections, ("firewall",), is_timed=True),
+    "silent-all": Fault(silence_all, ("firewall",), is_timed=True),
     "clock-rate": Fault(clock_rate, ("clocks",)),
     "clock-jump": Fault(clock_jump, ("clocks",)),
     "disk-low": Fault(disk_low, ("disks",), "none"),
@@ -303,14 +330,17 @@ FAULTS = {
     "kill-client": Fault(kill_client, serves="all but the first"),
 }
 MIXED = "mixed"
-SECOND_FAULTS = "kill", "pause", "partition-one", "partition-halves", "partition-one-way"
+SECOND_FAULTS = (
+    *("kill", "pause", "partition-one", "partition-halves", "partition-one-way"),
+    "silent-all",
+)
 """In a mixed cell, one of these strikes while each fault lasts."""
 
 
 QUICK = (
     *("kill", "kill-all", "pause", "partition-halves", "partition-bridge", "partition-one-way"),
     *("half-open", "clock-rate", "disk-full", "slow-disk", "failed-fsync", "power-cut"),
-    *("membership", "isolate-client", MIXED),
+    *("silent-all", "membership", "isolate-client", MIXED),
 )
 """The cells of `make faults`."""
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -49,13 +49,8 @@ class Host:
         run(*self.enter, "ss", "--kill", "-tn4", chosen)
 
 
-def one_way(senders: Iterable[Host], receivers: Iterable[Host]) -> list[str]:
-    pairs = itertools.product(senders, receivers)
+def of_hosts(pairs: Iterable[tuple[Host, Host]]) -> list[str]:
     return [f"ip saddr {sender.ip} ip daddr {receiver.ip}" for sender, receiver in pairs]
-
-
-def between(some: Sequence[Host], others: Sequence[Host]) -> list[str]:
-    return one_way(some, others) + one_way(others, some)
 
 
 def of_connections(connections: Iterable[tuple[str, str]]) -> list[str]:

@@ -31,6 +31,10 @@ class Plan(_Stored):
     seed: int
     settings: list[str]
     """NAME=VALUE for every server."""
+    second_faults: list[str]
+    """One of these, if there are any, strikes while each fault lasts."""
+    client_bug: str
+    """The name of a bug in tests/planted that the clients run with, if any."""
     has_disks: bool
     has_clocks: bool
 
@@ -48,5 +52,7 @@ class Result(_Stored):
     events: int = 0
     terms: int = 0
     sessions_lost: int = 0
+    demands: list[bool] = attrs.Factory(list)
+    """For each fault and client, whether the session had to survive."""
     recoveries_s: list[float] = attrs.Factory(list)
     """From each fault that struck the leader to each client's next write."""

@@ -6,7 +6,9 @@ import itertools
 import os
 import subprocess
 import sys
-from collections.abc import Sequence
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -109,6 +111,8 @@ class Testbed:
         self.notes = Notes(directory, "cell")
         self.servers: list[Server] = []
         self.clients: list[Program] = []
+        self.leader_name = ""
+        """The leader before the latest fault."""
         self._server_numbers, self._client_numbers = itertools.count(1), itertools.count(1)
         self._backends = itertools.cycle(["asyncio", "trio"])
 
@@ -136,6 +140,25 @@ class Testbed:
 
     def addresses(self) -> list[str]:
         return [server.client_address for server in self.servers]
+
+    @contextmanager
+    def impaired(
+        self, down: Sequence[Server] = (), cut: Sequence[tuple[Program, Program]] = ()
+    ) -> Iterator[None]:
+        """Record the `Impairment` that lasts for this block, and until `down` answer again."""
+        fields = {
+            "began": time.monotonic(),
+            "servers": [server.name for server in self.servers],
+            "leader": self.leader_name,
+            "down": [server.name for server in down],
+            "cut": [(one.name, other.name) for one, other in cut],
+        }
+        try:
+            yield
+            for server in down:
+                server.status()
+        finally:
+            self.notes.add("impairment", impairment=fields | {"ended": time.monotonic()})
 
     def check_alive(self) -> None:
         for program in (*self.servers, *self.clients):
