@@ -292,6 +292,17 @@ def test_no_write_is_rejected_while_a_low_leader_gives_way(noticed_by, server, f
     assert world.leader_id != 1
 
 
+def test_a_leader_that_becomes_low_right_after_a_transfer_rejects_no_write():
+    world = cluster(LARGE, LARGE, LARGE)
+    world.run(2)
+    writer = Writer(world, 3)
+    world[1].replica.raft.transfer_leadership(2, world.now)
+    world.until(lambda: world.leader_id == 2)
+    leave_free(world[2], 12 * SEGMENT)
+    world[2].replica.space.measure(world.now)
+    assert writer.set("accepted", b"") is None
+
+
 @pytest.mark.parametrize("obstacle", ["shared disk", "lost reports"])
 def test_a_low_leader_that_cannot_give_way_rejects_writes_soon(obstacle, monkeypatch):
     world = cluster(LARGE, LARGE, LARGE)

@@ -50,6 +50,8 @@ GIVE_UP_S = 60.0
 """A newcomer that does not come closer within so long is given up."""
 TRANSFER_REST = 10
 """Election timeouts from one transfer of leadership to the next: writes wait whenever it moves."""
+LOW_DISK_REST = 2
+"""The same while writes already wait for a leader with more disk space."""
 NEWCOMERS_MAX = 16
 """So many may be catching up at a time: each is sent everything."""
 NEWS_MAX = 16
@@ -139,7 +141,8 @@ class MemberChanges:
 
     def _hand_over(self, now: float) -> bool:
         """Let another member lead, if that is preferred and it is close; say whether one will."""
-        raft, rest_s = self._local.raft, TRANSFER_REST * self._local.config.raft.election_timeout_s
+        rest = LOW_DISK_REST if self._space.awaits_successor else TRANSFER_REST
+        raft, rest_s = self._local.raft, rest * self._local.config.raft.election_timeout_s
         members = raft.configuration.members
         if self._local.node_id not in members:
             return False  # it has left, and hands over anyway
