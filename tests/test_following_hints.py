@@ -243,3 +243,17 @@ async def test_the_example_in_the_package_help_runs(tmp_path, monkeypatch, capsy
     monkeypatch.chdir(tmp_path)
     exec(textwrap.dedent("\n".join(folkmoot.__doc__.split("\n\n")[1:3])), {})
     assert capsys.readouterr().out == "1\n"
+
+
+async def test_dir_of_a_cluster_omits_internal_methods(program):
+    names = set(dir(program.names["cluster"]))
+    assert {"lock", "close"} <= names
+    assert not names & {"again", "run", "make", "clean_up", "session"}
+
+
+async def test_a_wrong_argument_of_mutex_names_the_public_class():
+    with folkmoot.sync.open("memory://") as cluster:
+        with pytest.raises(TypeError, match=r"^Cluster\.mutex\(\) got an unexpected") as caught:
+            cluster.mutex("x", timeout=5)
+        assert await Program(cluster).follow(str(caught.value).split("`")[1]) is True
+        cluster.mutex("resource").release()

@@ -12,11 +12,11 @@ from _thread import RLock
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from folkmoot.api.cluster import Cluster as AsyncCluster
-from folkmoot.core.diagnostics.usage_hints import instead, warn
+from folkmoot.core.diagnostics.usage_hints import explained, instead, warn
 from folkmoot.core.errors import GrantLost, LockTimeout, NotHeld, SessionExpired
 from folkmoot.core.runtime import real_time
 from folkmoot.core.types import DURATION_MAX_S, Duration
@@ -330,6 +330,15 @@ class ClusterWithMutexes(ClusterBase):
             mutex = self._mutexes.setdefault((lock.name, bool(reentrant)), mutex)
             _representative(mutex)
             return mutex
+
+    if not TYPE_CHECKING:
+        mutex = explained(
+            mutex, {"mutex(timeout=)": "cluster.mutex(name).acquire(timeout=5)"}, raises=TypeError
+        )
+
+    def __dir__(self) -> list[str]:
+        """Omit the methods that only the package itself calls."""
+        return sorted({*super().__dir__()} - {"clean_up", "make", "run", "session"})
 
     def close(self) -> None:
         """Close the session, release its grants and stop any embedded server. Idempotent.

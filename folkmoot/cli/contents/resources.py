@@ -94,7 +94,10 @@ def unlock(options: Options, lease_id: str | None, name: str) -> int:
             tokens = await _release(cluster, options, lease_id, name)
         options.applied = "yes"
         for one in tokens:
-            options.out.show({"name": name, "token": one}, str(one))
+            text = (
+                f"released {name!r} (fencing token {one})" if options.out.is_terminal else str(one)
+            )
+            options.out.show({"name": name, "token": one}, text)
         return ExitCode.OK
 
     return with_cluster(options, use)

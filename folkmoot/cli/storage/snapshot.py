@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -255,11 +256,21 @@ def restore(
     --bump entries after the backup. If a cluster restored from this backup has already served
     clients, double --bump when you restore it again.
     """
+    from folkmoot.api.url import shared_path
     from folkmoot.cli.storage.snapshot_restore import restore as restore_member
     from folkmoot.core.errors import ConfigError
     from folkmoot.core.snapshot.new_cluster import BUMP
 
-    config = server_config(options, embedded=embedded, standalone=True, **given)
+    try:
+        config = server_config(options, embedded=embedded, standalone=True, **given)
+    except ConfigError:
+        names_server = options.config or any(given.values())
+        if names_server or not options.has_url or not (root := shared_path(options.url)):
+            raise
+        raise ConfigError(
+            f"a restore creates a directory, and does not use the URL {options.url}: pass "
+            f"--embedded --data-dir {shlex.quote(root)}"
+        ) from None
     if config.is_embedded and config.data_dir:  # not assumed: --config may have been forgotten
         raise ConfigError(
             "no members are configured: pass the server's --config, --member or --address. For "
