@@ -6,6 +6,7 @@
     metrics.py    converts the answers to the Prometheus format
     page.html     the console; `page_data.py` has its data and `actions.py` its actions
     data.html     the data browser, with `data_*.py`; loaded only if `admin.browse_data` is set
+    owner.py      the console on a shared directory's socket; `relay.py` connects a browser to it
 
 May import `api`, `views`, `primitives`, `core` and `transport`.
 """

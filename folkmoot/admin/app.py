@@ -41,7 +41,7 @@ from folkmoot.core.types import STALL_S
 from folkmoot.transport.address import format_address, origin_of
 
 if TYPE_CHECKING:
-    from folkmoot.core.config import NodeConfig
+    from folkmoot.core.config import AdminConfig, NodeConfig
     from folkmoot.core.server.server import Server
     from folkmoot.transport.link import Transport
 
@@ -138,7 +138,7 @@ class AdminApp:
             self._requests -= 1
 
     async def _index(self, scope: Message) -> Response:
-        return _page(self._node.config.admin.browse_data)
+        return _page(self._settings.browse_data)
 
     async def _live(self, scope: Message) -> Response:
         if self._node.failed is not None:
@@ -182,7 +182,7 @@ class AdminApp:
 
     async def _data(self, path: str, scope: Message) -> Response:
         """Serve a request that reads or edits stored data."""
-        admin = self._node.config.admin
+        admin = self._settings
         if not admin.browse_data:
             raise PermissionDenied("data browsing is off on this server: set admin.browse_data")
         _check_same_origin(scope)
@@ -194,9 +194,7 @@ class AdminApp:
             return Response(FOREIGN_HOST, HTTPStatus.MISDIRECTED_REQUEST)
         if path.startswith("/do/"):
             self._check_actions_allowed()
-        caller = self._caller(scope)
-        if caller.identity == LOCAL:  # a visitor does not get the embedding process's rights
-            caller = Caller("", caller.origin)
+        caller = self._data_caller(scope)
 
         from folkmoot.admin.data_edits import EDITS
         from folkmoot.admin.data_views import READS
@@ -213,9 +211,13 @@ class AdminApp:
             raise PermissionDenied(self._why_no_actions)
 
     @property
+    def _settings(self) -> AdminConfig:
+        return self._node.config.admin
+
+    @property
     def _why_no_actions(self) -> str:
-        node = self._node
-        return "" if node.transport.identity or node.config.admin.anonymous_actions else _NO_ACTIONS
+        is_allowed = self._node.transport.identity or self._settings.anonymous_actions
+        return "" if is_allowed else _NO_ACTIONS
 
     def _server(self) -> Server:
         if not self._node.is_serving:
@@ -235,6 +237,11 @@ class AdminApp:
         if scheme.lower() != "bearer" or not token.strip():  # that takes no leader to know
             raise PermissionDenied("show a certificate, or a token of `folkmoot token issue NAME`")
         return Caller("", origin, token.strip())
+
+    def _data_caller(self, scope: Message) -> Caller:
+        """Return who reads or edits data. A visitor does not get the embedding process's rights."""
+        caller = self._caller(scope)
+        return Caller("", caller.origin) if caller.identity == LOCAL else caller
 
 
 def _check_same_origin(scope: Message) -> None:

@@ -32,6 +32,10 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
             "folkmoot.cli.operate.check:check",
             "Check cluster health or a recorded history.",
         ),
+        "console": (
+            "folkmoot.cli.operate.console:console",
+            "Serve the web console for a shared directory.",
+        ),
         "doctor": ("folkmoot.cli.operate.doctor:doctor", "Diagnose a host or cluster."),
         "debug": ("folkmoot.cli.operate.doctor:debug", "Collect diagnostics for a bug report."),
         "ls": ("folkmoot.cli.contents.resources:ls", "List resources."),

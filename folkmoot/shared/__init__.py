@@ -4,5 +4,5 @@ A client's `Attachment` keeps a server running, and starts one through `Launcher
 `Host` serves the directory's Unix sockets. File locks (`Layout`) allow one server per directory.
 docs/internals/shared.md describes the protocol and its races.
 
-May import `node`, `api.url`, `core` and `transport`.
+May import `node`, `admin`, `api.url`, `core` and `transport`.
 """

@@ -7,10 +7,12 @@ import os
 import socket
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import cached_property, partial
+from typing import TYPE_CHECKING
 
 import anyio
 import attrs
-from anyio.abc import TaskStatus
+from anyio.abc import TaskGroup, TaskStatus
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import DirectoryLocked
@@ -23,6 +25,9 @@ from folkmoot.shared.layout import POLL_S, Layout
 from folkmoot.transport.base import BaseTransport
 from folkmoot.transport.descriptors import room_for_links
 from folkmoot.transport.protocol_link import ProtocolLink
+
+if TYPE_CHECKING:
+    from folkmoot.admin.owner import OwnerConsole
 
 log = loggers.server
 
@@ -71,10 +76,15 @@ class Host:
         layout, replica = self._layout, self._node.server.replica
         replica.table.limit = min(replica.table.limit, room_for_links())
         close_dead_sessions(replica, layout)
-        with sockets.listening(layout.socket) as data, sockets.listening(layout.control) as control:
+        with (
+            sockets.listening(layout.socket) as data,
+            sockets.listening(layout.control) as control,
+            sockets.listening(layout.console) as console,
+        ):
             async with self._links, anyio.create_task_group() as tasks:
                 tasks.start_soon(_accept, data, self._serve_client)
                 tasks.start_soon(_accept, control, self._describe)
+                tasks.start_soon(_accept, console, partial(self._serve_console, tasks))
                 layout.starting.release()
                 log.info("serving shared://%s", layout.root)
                 task_status.started()
@@ -107,6 +117,22 @@ class Host:
         info = attrs.evolve(self._info, stopping=self._stopping.is_set())
         with sock, suppress(ConnectionError):
             sock.sendall(info.encode())
+
+    async def _serve_console(self, tasks: TaskGroup, sock: socket.socket, pid: int) -> None:
+        async def answer() -> None:
+            with sock:
+                try:
+                    await self._console.answer(sock)
+                except Exception:  # the import can fail if the package was upgraded on disk
+                    log.exception("the console failed")
+
+        tasks.start_soon(answer)
+
+    @cached_property
+    def _console(self) -> OwnerConsole:
+        from folkmoot.admin.owner import OwnerConsole  # would slow down every start
+
+        return OwnerConsole(self._node)
 
     async def _serve_client(self, sock: socket.socket, pid: int) -> None:
         def connected(link: ProtocolLink) -> None:

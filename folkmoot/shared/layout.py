@@ -93,6 +93,7 @@ class Layout:
         self.path = path = os.path.join(root, SUBDIRECTORY)
         self.socket = f"{path}/socket"
         self.control = f"{path}/control"
+        self.console = f"{path}/console"
         self.log = f"{path}/server.log"
         self.users = FileLock(f"{path}/USERS")
         """Shared by every open client. An idle server holds it exclusively while it exits."""

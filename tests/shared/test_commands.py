@@ -4,6 +4,7 @@ import json
 import os
 import re
 import shlex
+import sys
 
 import anyio
 import pytest
@@ -17,7 +18,8 @@ from tests.shared.conftest import ROOT, wait_until
 
 
 @pytest.mark.parametrize(
-    "command", ["status", "ls", "get m k", "counter n", "latch l", "member ls", "queue next q"]
+    "command",
+    ["status", "ls", "get m k", "counter n", "latch l", "member ls", "queue next q", "console"],
 )
 def test_reading_creates_no_directory(shared, capfd, command):
     assert run(["--url", shared.url, *command.split()]) != 0
@@ -37,6 +39,31 @@ def test_commands_start_a_server_and_status_lists_processes(shared):
         status = json.loads(shared.cli("--json", "status")[1])["shared"]
         assert status["pid"] == shared.server_pid
         assert [client["name"] for client in status["clients"]] == ["web"]
+
+
+@pytest.mark.slow
+def test_a_restore_by_url_names_the_options_that_work(shared, tmp_path, capfd):
+    backup = str(tmp_path / "backup")
+    with shared.open() as cluster:
+        cluster.counter("n").add(7)
+        assert run(["--url", shared.url, "snapshot", "save", backup]) == 0
+    shared.path.rename(tmp_path / "old")
+    restore = ["--url", shared.url, "snapshot", "restore", backup]
+    assert run(restore) != 0
+    advice = re.search(r"pass (--embedded .*')", capfd.readouterr().err)[1]
+    assert run([*restore, *shlex.split(advice)]) == 0
+    with folkmoot.sync.open(shared.path) as cluster:
+        assert cluster.counter("n").get() == 7
+
+
+@pytest.mark.slow
+def test_unlock_prints_a_sentence_only_on_a_terminal(shared, capsys, monkeypatch):
+    with shared.open() as cluster:
+        for name, expected in ("a", "{}\n"), ("b", "released 'b' (fencing token {})\n"):
+            held = cluster.lock(name).acquire()
+            assert run(["--url", shared.url, "unlock", name]) == 0
+            assert capsys.readouterr().out == expected.format(held.token)
+            monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
 
 
 def standalone(shared):

@@ -53,6 +53,17 @@ async def connect(root: str) -> UNIXSocketStream:
     return await UNIXSocketStream.from_socket(sockets.connect(Layout(root).socket))
 
 
+async def connect_to_console(root: str) -> UNIXSocketStream:
+    """Connect to the running server's web console. Raises ConnectionLost."""
+    try:
+        return await UNIXSocketStream.from_socket(sockets.connect(Layout(root).console))
+    except OSError as error:
+        raise ConnectionLost(
+            f"the server for shared://{root} offers no console ({error.strerror}): restart the "
+            f"process named in {root}/LOCK with this release of Folkmoot"
+        ) from error
+
+
 def with_address(status: Mapping[str, Any], url: str) -> Mapping[str, Any]:
     """List the server under the URL that reached it. A background server has no other address."""
     members = [

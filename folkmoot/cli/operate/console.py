@@ -1,0 +1,81 @@
+"""`folkmoot console`: serve the web console of a shared directory."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+import click
+
+from folkmoot.cli.common.argument_types import Whole
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.common.options import CliCommand, Options
+
+if TYPE_CHECKING:
+    from anyio.abc import ByteStream
+
+    from folkmoot.cli.common.running import Signals
+
+
+@click.command(cls=CliCommand)
+@click.option(
+    "--port",
+    type=Whole(min=0, max=65535),
+    default=0,
+    metavar="PORT",
+    help="Loopback port to serve on.  [default any free port]",
+)
+@click.pass_obj
+def console(options: Options, port: int) -> int:
+    """Serve the web console for a shared:// directory, until Ctrl-C.
+
+    \b
+    folkmoot console --url shared://./data
+
+    Prints an address to open in a browser. It contains a secret, which is new on each run. Any
+    local user who learns it can read and change all data.
+    """
+    from folkmoot.api.url import shared_path
+    from folkmoot.cli.common import running
+
+    root = shared_path(options.url)
+    if root is None:
+        raise click.UsageError(
+            f"{options.url} is not a shared directory: pass --url shared://DIR. The servers of a "
+            "cluster serve the console themselves, with --set admin.listen=127.0.0.1:7420"
+        )
+    return running.run(lambda signals: _serve(options, root, port, signals))
+
+
+async def _serve(options: Options, root: str, port: int, signals: Signals) -> int:
+    import anyio
+
+    from folkmoot.admin.http import HttpServer
+    from folkmoot.admin.relay import Relay
+    from folkmoot.cli.common.shared_directory import connect_to_console, keep_serving
+    from folkmoot.core.errors import ConfigError, ConnectionLost
+
+    starting = anyio.Lock()
+
+    async def connect() -> ByteStream:
+        with suppress(ConnectionLost):
+            return await connect_to_console(root)
+        async with starting:
+            await keep_serving(root)
+        return await connect_to_console(root)
+
+    await keep_serving(root)
+    await (await connect()).aclose()  # fail now if the server has no console
+    relay = Relay(connect)
+    async with anyio.create_task_group() as tasks:
+        try:
+            url = await tasks.start(HttpServer(relay, f"127.0.0.1:{port}", None).run) + relay.path
+        except ConfigError as error:
+            raise ConfigError(str(error).replace("admin.listen", "--port")) from None
+        signals.deliver = lambda number: tasks.cancel_scope.cancel()
+        if options.out.is_terminal:
+            options.out.line(f"Console for {root}:\n\n    {url}\n")
+            options.out.line("Keep the address private. Press Ctrl-C to stop.")
+        else:
+            options.out.event({"event": "ready", "console": url}, [url])
+    return ExitCode.OK
