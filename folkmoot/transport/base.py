@@ -213,6 +213,7 @@ class BaseLink(abc.ABC):
     farewell: Callable[[RemoteProtocolError], bytes] | None = None
     is_full = False
     on_room: Callable[[], None] | None = None
+    on_partial: Callable[[], None] | None = None
 
     def __init__(self, owner: BaseTransport, remote: str, frame_bytes_max: int) -> None:
         self.remote = remote
@@ -339,6 +340,8 @@ class BaseLink(abc.ABC):
         try:
             reader = self._reader
             frames = reader.feed(data)
+            if not frames and self.on_partial is not None:
+                self.on_partial()
             while frames:
                 self._receiver.on_frames(self, frames)
                 # Of the same receive may be what was too large before the receiver saw the others.
@@ -360,7 +363,7 @@ class BaseLink(abc.ABC):
     def _ended(self, reason: str) -> None:
         """Report the end, once: an earlier reason stands. Does not raise."""
         self.closed = True
-        self.on_room = None  # a cycle with its receiver, and a server hardly ever collects those
+        self.on_room = self.on_partial = None  # reference cycles, which a server rarely collects
         receiver, self._receiver = self._receiver, None
         if receiver is None:
             return

@@ -63,6 +63,8 @@ class Link(Protocol):
     """So much is unsent that what can wait should not be sent now."""
     on_room: Callable[[], None] | None
     """Set by the owner: called when the link was full and has room again."""
+    on_partial: Callable[[], None] | None
+    """Set by the owner: called when bytes arrive that complete no frame."""
 
     @property
     def unsent_bytes(self) -> int:

@@ -65,15 +65,15 @@ _refusal = Elections.refusal
 
 
 @plants(Elections, "refusal", test="test_bug_a8_a_partial_partition_gets_one_stable_leader")
-def no_stickiness(self: Elections, request: VoteRequest) -> str:
-    reason = _refusal(self, request)
+def no_stickiness(self: Elections, sender: NodeId, request: VoteRequest) -> str:
+    reason = _refusal(self, sender, request)
     return "" if reason == "leader is alive" else reason
 
 
 @plants(Elections, "refusal", test="test_bug_c7_a_restarted_follower_keeps_the_promise_it_forgot")
-def no_restart_silence(self: Elections, request: VoteRequest) -> str:
+def no_restart_silence(self: Elections, sender: NodeId, request: VoteRequest) -> str:
     self._silent_until = -math.inf
-    return _refusal(self, request)
+    return _refusal(self, sender, request)
 
 
 @plants(

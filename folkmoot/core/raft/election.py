@@ -146,6 +146,14 @@ class Elections:
                 state.effects.send(voter, request)
         return self.result()
 
+    def repeat_pre_vote(self, voter: NodeId) -> None:
+        """Ask a voter again, so that an election after an outage does not wait for the timer."""
+        state, log = self._state, self._state.log
+        is_voter = voter in state.configuration.voters | state.configuration.outgoing
+        if state.role is Role.PRE_CANDIDATE and is_voter and not self._votes.get(voter):
+            request = VoteRequest(state.term + 1, log.last_index, log.last_term, True, False)
+            state.effects.send(voter, request)
+
     def has_asked(self, reply: VoteReply) -> bool:
         """Whether `reply` is about the last election here, be it over or not."""
         return self._asked == (reply.election_term, reply.pre)
@@ -176,7 +184,7 @@ class Elections:
 
     # -- answering -----------------------------------------------------------------------------
 
-    def refusal(self, request: VoteRequest) -> str:
+    def refusal(self, sender: NodeId, request: VoteRequest) -> str:
         """Return why `request` is refused whatever its term, or "" when it must be considered."""
         state = self._state
         if request.term < state.term:
@@ -184,7 +192,10 @@ class Elections:
         if state.now < self._silent_until:
             return "restarted"  # bug C7
         # §4.2.3, except for §3.10. A leader is its own sign of life; check-quorum ends that.
-        if self.is_led(state.now) and not request.transfer:
+        # A leader that campaigns for a later term has stepped down, and holds no lease. After an
+        # outage, its request arrives right behind its last, delayed heartbeats.
+        has_resigned = sender == state.leader and request.term > state.term
+        if self.is_led(state.now) and not (request.transfer or has_resigned):
             return "leader is alive"
         return ""
 

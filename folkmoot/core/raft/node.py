@@ -290,6 +290,10 @@ class Raft(RaftQueries):
         self._advance(now)
         self._office().transfer(target)
 
+    def peer_connected(self, peer: NodeId) -> None:
+        """Learn of a new link to or from a member. Earlier messages may have been lost."""
+        self._election.repeat_pre_vote(peer)
+
     def set_commit_interest(self, interested: bool) -> None:
         """Say whether clients wait on this server; its leader learns it by the next reply."""
         self._follower.wants_commit = interested
@@ -342,7 +346,7 @@ class Raft(RaftQueries):
             self._leader.handle_reply(sender, reply)
 
     def _on_vote_request(self, sender: NodeId, request: VoteRequest) -> None:
-        refusal = self._election.refusal(request)
+        refusal = self._election.refusal(sender, request)
         if refusal:
             self._election.answer(sender, request, refusal)
             return

@@ -13,6 +13,7 @@ session lives on, and may be resumed on another server. Else the newcomer is ref
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict, deque
 from collections.abc import Callable
 from itertools import islice
@@ -34,6 +35,7 @@ from folkmoot.core.protocol.client_frames import FrameType, encode
 from folkmoot.core.replica.membership.handshake import Met
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.serving.connection import ClientConnection
+from folkmoot.core.server.link_monitor import PING, RECEIPT_FRAME, RECEIPT_S
 from folkmoot.core.server.peer import LEAVE_TIMEOUTS, PEER_FRAME_BYTES_MAX
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.types import NodeId
@@ -109,6 +111,8 @@ class _MemberLink:
     since: float
     node_id: NodeId = NodeId(0)
     met: Met | None = None
+    receipt_at: float = math.inf
+    """From when arriving bytes are confirmed again. Never, unless its HELLO asked for that."""
 
     @property
     def is_greeted(self) -> bool:
@@ -124,8 +128,23 @@ class _MemberLink:
         return not older.node_id and self.met.info.directory_id == older.met.info.directory_id
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
+        if frames[0][0] == PING and len(frames) == 1:  # needs no turn, and may precede HELLO
+            self._send_receipt()
+            return
+        self.on_bytes()
         self.owner.inbox.append((self, frames))
         self.owner.wake()
+
+    def on_bytes(self) -> None:
+        """Confirm that the link works, unless that was done recently."""
+        now = self.owner.clock()
+        if now >= self.receipt_at:
+            self.receipt_at = now + RECEIPT_S
+            self._send_receipt()
+
+    def _send_receipt(self) -> None:
+        if not self.link.unsent_bytes:  # a sender that never reads must not fill the buffer
+            self.link.send(RECEIPT_FRAME)
 
     def on_closed(self, link: Link, reason: str) -> None:
         self.owner.strangers.pop(self, None)
@@ -166,7 +185,7 @@ class IncomingLinks:
         self._newcomers: deque[_ClientLink | _MemberLink] = deque()
         """Who has not said hello, and some who have, in the order in which they came."""
         self._limits = limits
-        self._clock = clock
+        self.clock = clock
         self.look_at = 0.0
         """When to call `look` next."""
         self._weigh_at = 0.0
@@ -184,7 +203,7 @@ class IncomingLinks:
         is_local = link.identity is None and self.replica.config.is_embedded
         connection.identity = LOCAL if is_local else link.identity or ""
         connection.needs_token = link.identity == ""
-        client = _ClientLink(self, link, connection, self._clock())
+        client = _ClientLink(self, link, connection, self.clock())
         link.on_room = client.on_room
         if self.is_closing:
             clients.table.refuse(connection, Overloaded("this server is stopping"))
@@ -218,7 +237,8 @@ class IncomingLinks:
     def accept_member(self, link: Link) -> Receiver:
         """Listen to who may be a member."""
         link.immediate, link.farewell = True, refusal
-        member = _MemberLink(self, link, self._clock())
+        member = _MemberLink(self, link, self.clock())
+        link.on_partial = member.on_bytes
         self.members.add(member)
         self.strangers[member] = None
         self._newcomers.append(member)
@@ -293,6 +313,8 @@ class IncomingLinks:
         for member, frames in inbox:
             try:
                 for frame_type, _, body in frames:
+                    if frame_type == PING:
+                        continue
                     if member.node_id and frame_type != FrameType.HELLO:
                         self.replica.peer_frame(member.node_id, frame_type, body, now)
                     else:
@@ -339,6 +361,8 @@ class IncomingLinks:
         self.on_member(met)
         if met.refusal is None:
             member.link.send(replica.peer_handshake.welcome())
+            if "receipts" in met.told:
+                member.receipt_at = now + RECEIPT_S
         else:
             self._refuse_member(member, met.refusal, now)
 

@@ -1,21 +1,20 @@
-"""The links on which this server speaks to the other members.
+"""The links on which this server sends to the other members.
 
-Every member keeps one link to every other, on which it only speaks; what it hears comes in on the
-links that the others made to it. A link begins with HELLO and WELCOME
-(core/replica/membership/handshake.py), and carries nothing else before both sides have agreed to
-speak. Frames for a member whose link is down are dropped: consensus repeats what matters, and what
-was forwarded is routed again.
+Each member keeps one outgoing link to every other, and receives on the links that the others open.
+A link begins with HELLO and WELCOME (core/replica/membership/handshake.py). Frames for a member
+whose link is down are dropped: consensus repeats what matters, and commands are routed again.
 
-The links follow the members of the configuration in force. Besides, there is one to each member
-that has made itself known and that this server has not heard of yet: it lags, and the other may be
-its leader.
+`link_monitor.py` decides when a link is dead. A HELLO makes the receiver close the sender's
+previous link, so a replacement must first answer a PING, and only one connection greets at a time.
+
+There is a link to each member of the current configuration, and to each newer member that has
+introduced itself: this server may lag, and that member may be its leader.
 """
 
 from __future__ import annotations
 
 import math
 import random
-import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -26,6 +25,9 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.reminder import Reminder
 from folkmoot.core.errors import ConfigError, ConnectionLost, NotAMember, RemoteProtocolError
 from folkmoot.core.protocol.client_frames import FrameType, decode
+from folkmoot.core.runtime.loop_clock import loop_clock
+from folkmoot.core.runtime.wakeup import Wakeup
+from folkmoot.core.server.link_monitor import PING_FRAME, RECEIPT, Action, LinkMonitor, LinkState
 from folkmoot.core.types import NodeId
 from folkmoot.transport.shelter import shelter_task
 from folkmoot.transport.tls_hint import with_tls_hint
@@ -34,6 +36,7 @@ if TYPE_CHECKING:
     from folkmoot.core.raft import Configuration
     from folkmoot.core.replica.membership.handshake import Met, PeerHandshake
     from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
+    from folkmoot.transport.frame import Frame
     from folkmoot.transport.link import Link, Transport
 
 log = loggers.server
@@ -42,11 +45,6 @@ PEER_FRAME_BYTES_MAX = 64 << 20
 """A member's frame: an append may carry one batch as large as a turn makes it."""
 WELCOME_BYTES_MAX = 1 << 20
 """A member's greeting, which names its resource types and their commands: some thousands."""
-CONNECT_TIMEOUT_S = 2.0
-"""One attempt to reach a member; a black hole would hold it for minutes."""
-RECONNECT_S = (0.02, 1.0)
-"""Delay between two attempts to reach a member: doubled from the first to the second, jittered."""
-
 PLACES_MAX = 4
 LEAVE_TIMEOUTS = 4
 """For so many election timeouts members that have left are spoken to: they are to hear of it."""
@@ -86,58 +84,88 @@ class Absence:
 
 
 @attrs.define(eq=False)
-class PeerLink:
-    """The link on which this server speaks to one other member.
+class _Dial:
+    """One attempt to connect. If its connection becomes the link, it forwards what arrives."""
 
-    Receives nothing but answers to its HELLO.
-    """
-
-    owner: Peers
-    node_id: NodeId
+    peer: PeerLink
     address: str
-    """Where it is reached, or is tried next."""
-    places: tuple[str, ...] = ()
-    """Where it may be, the newest first: a server that has moved says so to those that it reaches,
-    and nobody can agree on that before enough of them have met.
-    """
-    link: Link | None = None
-    up: bool = False
-    refused: str = ""
-    """Why one of the two refuses the other, while that is so."""
     scope: anyio.CancelScope = attrs.field(factory=anyio.CancelScope)
-    """Ends it: at its deadline, where the member has left."""
-    _has_reply: bool = False
-    _is_misled: bool = False
-    """Somebody else is where that member was."""
-    _down: anyio.Event = attrs.field(factory=anyio.Event)
-    _absence: Absence = attrs.field(
-        default=attrs.Factory(lambda self: Absence(f"member {self.node_id}"), takes_self=True)
-    )
+    answered: anyio.Event = attrs.field(factory=anyio.Event)
+    has_reply: bool = False
 
-    def on_frames(self, link: Link, frames: list[tuple[int, int, bytes]]) -> None:
-        """Take answers to HELLO; there are no others."""
-        self._has_reply = True
-        try:  # first of all: a refusal, too, is believed only of that member
+    def on_frames(self, link: Link, frames: list[Frame]) -> None:
+        self.has_reply = True
+        self.peer.check_certificate(link, self.address)
+        if link is self.peer.link:
+            self.peer.on_frames(link, frames)
+        elif frames[0][0] == RECEIPT:
+            self.answered.set()
+        else:
+            self.peer.sends_receipts = False
+            link.abort("it runs an earlier release")
+
+    def on_closed(self, link: Link, reason: str) -> None:
+        self.answered.set()
+        if link is self.peer.link:
+            self.peer.drop(self.why_closed())
+
+    def why_closed(self) -> str:
+        """Explain the end of the connection to an operator."""
+        return self.peer.refused or with_tls_hint(
+            f"{self.address} closed the connection",
+            is_plaintext=self.peer.owner.transport.identity is None,
+            has_reply=self.has_reply,
+        )
+
+
+class PeerLink:
+    """The outgoing link to one member, and the dials that may replace it."""
+
+    def __init__(self, owner: Peers, node_id: NodeId, *places: str) -> None:
+        self.owner = owner
+        self.node_id = node_id
+        self.places = places
+        """Its possible addresses, newest first. A member announces a move before it is logged."""
+        self.address = places[0]
+        """The address of the current or latest link."""
+        self.link: Link | None = None
+        self.up = False
+        """Whether both sides have accepted the handshake on `link`."""
+        self.sends_receipts = False
+        """Whether its latest WELCOME promised receipts. Releases up to 0.5.0 send none."""
+        self.refused = ""
+        """Why one side refuses the other, if it does."""
+        self.cause = ""
+        """Why the link does not work, once a connection has failed."""
+        self.monitor = LinkMonitor(owner.election_timeout_s, owner.rng, owner.now())
+        self.scope = anyio.CancelScope()
+        """Ends `keep`. It gets a deadline when the member leaves the cluster."""
+        self._dials: list[_Dial] = []
+        self._preferred = self.address
+        """The address for the next dial. If empty, the one after `_dialed`."""
+        self._dialed = ""
+        self._is_misled = False
+        """Whether another server has answered in this member's place."""
+        self._wakeup = Wakeup()
+        self._absence = Absence(f"member {node_id}")
+
+    # the link
+
+    def check_certificate(self, link: Link, address: str) -> None:
+        """Raise RemoteProtocolError unless the member itself answers. Even a refusal needs that."""
+        try:
             self.owner.peer_handshake.check_certificate(self.node_id, link.identity)
         except RemoteProtocolError as error:
-            self.refused, self._is_misled = f"{self.address}: {error}", True
+            self.refused, self._is_misled = f"{address}: {error}", True
             raise
+
+    def on_frames(self, link: Link, frames: list[Frame]) -> None:
+        """Handle receipts and the answers to HELLO."""
         for frame_type, _, body in frames:
-            if frame_type == FrameType.WELCOME:
-                try:
-                    met = self.owner.peer_handshake.heard_welcome(
-                        self.node_id, self.address, body, link.identity
-                    )
-                except (RemoteProtocolError, NotAMember) as error:
-                    self.refused = str(error)
-                    raise RemoteProtocolError(self.refused) from error
-                self.refused, self._is_misled = "", False
-                self._absence.ends(time.monotonic())
-                if met.is_up and not self.up:
-                    self.up = True
-                    self.owner.on_change(self.node_id, met.told)
-                else:
-                    self.owner.wake()
+            if frame_type == RECEIPT and self.monitor.state is not LinkState.GREETING:
+                self._heard()
+            elif frame_type == FrameType.WELCOME:
+                self._welcomed(link, body)
             elif frame_type == FrameType.REFUSED:
                 code, message = decode(frame_type, body)
                 self.refused = f"{self.address} refuses this server: {message} [{code}]"
@@ -145,82 +173,143 @@ class PeerLink:
                 self.owner.lifecycle.refused(self.node_id, code, message)
                 self.owner.wake()
             else:
-                raise RemoteProtocolError(
-                    f"frame type {frame_type} on a link that this server speaks on"
-                )
+                raise RemoteProtocolError(f"unexpected frame type {frame_type} on an outgoing link")
 
-    def on_closed(self, link: Link, reason: str) -> None:
-        """Connect again (see `keep`)."""
-        if self.up and self.owner.links.get(self.node_id) is self:  # else a newer one is there
-            self.owner.on_change(self.node_id, None)
-        self.up, self.link = False, None
-        self._down.set()
+    def _welcomed(self, link: Link, body: bytes) -> None:
+        handshake = self.owner.peer_handshake
+        try:
+            met = handshake.heard_welcome(self.node_id, self.address, body, link.identity)
+        except (RemoteProtocolError, NotAMember) as error:
+            self.refused = str(error)
+            raise RemoteProtocolError(self.refused) from error
+        self.refused, self._is_misled, self._preferred = "", False, self.address
+        self.sends_receipts = "receipts" in met.told
+        if met.is_up and not self.up:
+            self.up = True
+            self.owner.on_change(self.node_id, met.told)
+        else:
+            self.owner.wake()
+        self._heard()
 
-    def may_be_at(self, address: str) -> None:
-        """Try this address first from now on."""
-        self.places = tuple(dict.fromkeys([address, *self.places]))[:PLACES_MAX]
-        if self.link is None:
-            self.address = address
-
-    def _try_another(self) -> None:
-        """Go on to the next place. Two members may have changed places: then it is any other's."""
-        places = self.places or (self.address,)
-        if self._is_misled:
-            places = tuple(dict.fromkeys([*places, *self.owner.everywhere]))
-        at = places.index(self.address) if self.address in places else -1
-        self.address = places[(at + 1) % len(places)]
+    def _heard(self) -> None:
+        now = self.owner.now()
+        if self.monitor.state is not LinkState.WORKING:
+            self.cause = ""
+            self._absence.ends(now)
+            self._wakeup.set()
+        self.monitor.heard(now, can_probe=self.sends_receipts)
 
     def greet(self) -> None:
-        """Say hello again, if the two have met and could not come to speak yet."""
+        """Send HELLO, unless the handshake is complete. During founding, it takes several."""
         if self.link is not None and not self.up:
             self.link.send(self.owner.peer_handshake.hello(self.node_id))
 
-    async def keep(self, transport: Transport, rng: random.Random) -> None:
-        """Connect, say hello, and connect again whenever the link is lost.
+    def drop(self, why: str) -> None:
+        """Close the link, if there is one, and schedule a dial."""
+        link, self.link = self.link, None
+        if link is None:
+            return
+        if not link.closed:
+            link.abort(why)
+        if self.up and self.owner.links.get(self.node_id) is self:  # else it was superseded
+            self.owner.on_change(self.node_id, None)
+        self.up = False
+        self.monitor.closed(self.owner.now(), is_refused=bool(self.refused))
+        self._failed(self.address, why)
 
-        Runs until its scope ends.
-        """
+    def _failed(self, address: str, why: str) -> None:
+        if address in self.places or not self.cause:  # another member's address explains nothing
+            self.cause = why
+        if self.owner.lifecycle.founding is None:  # founding reports missing members itself
+            self._absence.goes_on(self.cause, self.owner.now())
+        self._wakeup.set()
+
+    # dialing
+
+    def may_be_at(self, address: str) -> None:
+        """Record an address. If it is new, try it at once unless the link works."""
+        if address not in self.places:
+            self.places = (address, *self.places)[:PLACES_MAX]
+            if self.monitor.state is LinkState.GREETING and address != self.address:
+                self.drop(f"it has moved to {address}")
+            self.dial_now(address)
+
+    def dial_now(self, address: str) -> None:
+        """Skip the backoff, and use this address for the next dial."""
+        self._preferred = address
+        self.monitor.dial_by(self.owner.now())
+        self._wakeup.set()
+
+    def _next_address(self) -> str:
+        """Rotate through its addresses, and those of all members if two may have swapped."""
+        places = self.places
+        if self._is_misled:
+            places = tuple(dict.fromkeys([*places, *self.owner.everywhere]))
+        at = places.index(self._dialed) if self._dialed in places else -1
+        self._dialed, self._preferred = self._preferred or places[(at + 1) % len(places)], ""
+        return self._dialed
+
+    async def keep(self) -> None:
+        """Maintain a working link until `scope` is cancelled."""
         shelter_task()
+        monitor = self.monitor
         with self.scope:
-            await self._keep(transport, rng)
+            async with anyio.create_task_group() as tasks:
+                while True:
+                    self._perform(monitor.poll(self.owner.now()), tasks)
+                    wait_s = max(monitor.due_at - self.owner.now(), 0.0)
+                    await self._wakeup.wait(None if wait_s == math.inf else wait_s)
         if self.link is not None:
             self.link.close("it has left the cluster")
         self.owner.ended(self)
 
-    async def _keep(self, transport: Transport, rng: random.Random) -> None:
-        delay, delay_max = RECONNECT_S
-        cause = ""
-        while True:
-            self._down, self._has_reply, is_there = anyio.Event(), False, False
-            is_guess = bool(cause) and self.address not in self.places
-            try:
-                with anyio.fail_after(CONNECT_TIMEOUT_S):
-                    self.link = await transport.connect(
-                        self.address, self, frame_bytes_max=WELCOME_BYTES_MAX
-                    )
-            except (ConnectionLost, ConfigError) as error:  # members say where they are
-                why = str(error)
-            except TimeoutError:
-                why = f"{self.address} does not answer"
-            else:
-                self.link.immediate, self.link.on_room = True, self.owner.wake
+    def _perform(self, action: Action | None, tasks: anyio.abc.TaskGroup) -> None:
+        if action is Action.DIAL:
+            self._dials.append(_Dial(self, self._next_address()))
+            tasks.start_soon(self._dial, self._dials[-1])
+        elif action is Action.ABORT:
+            self.drop(f"{self.address} accepts connections, but does not answer")
+        elif action is Action.PROBE and self.link is not None:
+            self.link.send(PING_FRAME)
+        if self.monitor.state is LinkState.WORKING:
+            for dial in self._dials:
+                dial.scope.cancel()
+
+    async def _dial(self, dial: _Dial) -> None:
+        shelter_task()
+        why = f"{dial.address} does not answer"
+        dial.scope.deadline = anyio.current_time() + self.monitor.step_timeout_s
+        try:
+            with dial.scope:
+                await self._connect(dial)
+                return
+        except (ConnectionLost, ConfigError) as error:  # a member may announce an invalid address
+            why = str(error)
+        finally:
+            self._dials.remove(dial)
+        if self.monitor.needs_connection:
+            self.monitor.dial_failed(self.owner.now())
+            self._failed(dial.address, why)
+
+    async def _connect(self, dial: _Dial) -> None:
+        """Open a connection, and make it the link if one is still needed when it answers."""
+        transport = self.owner.transport
+        link = await transport.connect(dial.address, dial, frame_bytes_max=WELCOME_BYTES_MAX)
+        try:
+            link.immediate, link.on_room = True, self.owner.wake
+            if self.sends_receipts:
+                link.send(PING_FRAME)
+                await dial.answered.wait()
+            if link.closed:
+                raise ConnectionLost(dial.why_closed())
+            if self.monitor.needs_connection:
+                self.drop(f"the connection to {self.address} went silent")
+                self.link, self.address = link, dial.address
+                self.monitor.connected(self.owner.now())
                 self.greet()
-                await self._down.wait()
-                why = self.refused or with_tls_hint(
-                    f"{self.address} closed the connection",
-                    is_plaintext=transport.identity is None,
-                    has_reply=self._has_reply,
-                )
-                if not self.refused:
-                    delay, is_there = RECONNECT_S[0], True
-            if is_there or not is_guess:  # the answer at another member's address explains nothing
-                cause = why
-            if self.owner.lifecycle.founding is None:  # else that says whom it waits for
-                self._absence.goes_on(cause, time.monotonic())
-            if not is_there:
-                self._try_another()
-            await anyio.sleep(delay * (0.5 + rng.random() / 2))
-            delay = min(delay * 2, delay_max)
+        finally:
+            if link is not self.link:
+                link.abort("the connection is not needed")
 
 
 class Peers:
@@ -233,13 +322,12 @@ class Peers:
         self,
         transport: Transport,
         rng: random.Random,
-        leave_s: float,
+        election_timeout_s: float,
         on_change: OnChange,
         wake: Callable[[], None],
         listed: Mapping[NodeId, str],
     ) -> None:
         """`listed` are the members that this server is configured with: they may be there, too.
-        `leave_s` is how long those are spoken to that have left, so that they hear of it.
 
         `wake` is called when a turn is due: a full link has room again, or a member has news.
         """
@@ -248,9 +336,10 @@ class Peers:
         self.wake = wake
         self.peer_handshake: PeerHandshake
         self.lifecycle: MemberLifecycle
-        self._transport = transport
-        self._rng = rng
-        self._leave_s = leave_s
+        self.transport = transport
+        self.rng = rng
+        self.election_timeout_s = election_timeout_s
+        self.now = loop_clock()
         self._listed = listed
         self.everywhere: Sequence[str] = ()
         """Where members are, by the configuration in force."""
@@ -273,13 +362,26 @@ class Peers:
         peer = self.links.get(node_id)
         return peer is not None and peer.link is not None and peer.link.is_full
 
+    def dead_links(self) -> list[dict[str, object]]:
+        """Describe the links to current members that do not work, for the status."""
+        return [
+            {
+                "node_id": node_id,
+                "dead_s": round(dead_s, 3),
+                "cause": peer.cause or f"{peer.address} does not answer",
+            }
+            for node_id, peer in sorted(self.links.items())
+            if peer.scope.deadline == math.inf
+            if (dead_s := peer.monitor.dead_s(self.now())) is not None
+        ]
+
     def follow(self, configuration: Configuration) -> None:
         """Keep a link to each member of it from now on; those that have left are left soon."""
         self.everywhere = [info.peer_address for info in configuration.members.values()]
         for node_id, info in configuration.members.items():
             if node_id != self.lifecycle.identity.node_id:
                 self._reach(node_id, info.peer_address)
-        leave_at = anyio.current_time() + self._leave_s
+        leave_at = anyio.current_time() + LEAVE_TIMEOUTS * self.election_timeout_s
         for node_id, peer in self.links.items():
             link, known = peer.link, configuration.certificate_of(node_id)
             if link is not None and link.identity and known not in ("", link.identity):
@@ -292,9 +394,10 @@ class Peers:
         peer = self.links.get(other.node_id)
         if peer is not None:
             if other.is_up or other.refusal:
-                if other.info.peer_address not in peer.places:
-                    peer.may_be_at(other.info.peer_address)
+                peer.may_be_at(other.info.peer_address)
                 peer.greet()
+            if other.is_up and not peer.refused:  # or two that refuse each other would never pause
+                peer.dial_now(other.info.peer_address)
         elif other.is_up:
             self._reach(other.node_id, other.info.peer_address)
 
@@ -302,13 +405,12 @@ class Peers:
         peer = self.links.get(node_id)
         if peer is not None and not peer.scope.cancel_called:
             peer.scope.deadline = math.inf
-            if address not in peer.places:
-                peer.may_be_at(address)
+            peer.may_be_at(address)
             return
         assert self._tasks is not None, "no links before it has begun"
         places = dict.fromkeys([address, self._listed.get(node_id, address)])
-        self.links[node_id] = new = PeerLink(self, node_id, address, tuple(places))
-        self._tasks.start_soon(new.keep, self._transport, self._rng)
+        self.links[node_id] = new = PeerLink(self, node_id, *places)
+        self._tasks.start_soon(new.keep)
 
     def greet(self) -> None:
         """Say hello again to those who could not come to speak with this server yet."""

@@ -43,6 +43,7 @@ from folkmoot.core.protocol.levels import calls_of, check_known
 from folkmoot.core.raft import Configuration, Raft, Role
 from folkmoot.core.raft.trace import Committed
 from folkmoot.core.replica.membership.founding import founded_alone, new_identity
+from folkmoot.core.replica.membership.handshake import Met
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay
 from folkmoot.core.runtime.process_proof import ProofReader
@@ -62,7 +63,7 @@ from folkmoot.core.server.joining import (
     removed,
 )
 from folkmoot.core.server.migration import check_log, replace_log
-from folkmoot.core.server.peer import LEAVE_TIMEOUTS, Peers
+from folkmoot.core.server.peer import Peers
 from folkmoot.core.server.progress_report import Progress, Reporter, of_snapshot
 from folkmoot.core.server.self_report import RecentEvents, host_facts, settings_of
 from folkmoot.core.server.startup import recovered_raft, restored
@@ -291,10 +292,10 @@ class Server:
                 f"{config.cluster!r}: use the directory of this member"
             )
         self.config = config = attrs.evolve(config, cluster=name or config.cluster)
-        leave_s = LEAVE_TIMEOUTS * config.raft.election_timeout_s
+        timeout_s = config.raft.election_timeout_s
         listed = {one.node_id: one.peer_address for one in config.members}
         self.peers = Peers(
-            *(self.transport, self.rng, leave_s, self._peer_changed, self.wakeup.set), listed
+            self.transport, self.rng, timeout_s, self._peer_changed, self.wakeup.set, listed
         )
         try:
             await self._prepare_migration(store)
@@ -322,8 +323,9 @@ class Server:
             clock=self.clock,
         )
         self.incoming = IncomingLinks(
-            self.replica, config.limits, self.clock, self.wakeup.set, self.peers.met
+            self.replica, config.limits, self.clock, self.wakeup.set, self._peer_greeted
         )
+        self.replica.report.dead_links = self.peers.dead_links
         if self.transport.identity:
             self.replica.peer_handshake.present(self.transport.identity)
         self.replica.member_types.begins_list = True
@@ -490,6 +492,11 @@ class Server:
         self._peer_changes.append((node_id, told))
         self.wakeup.set()
 
+    def _peer_greeted(self, met: Met) -> None:
+        self.peers.met(met)
+        if met.is_up:
+            self.replica.raft.peer_connected(met.node_id)
+
     def _close_links(self) -> None:
         self.incoming.close("the server stopped")
         for peer in self.peers.links.values():
@@ -566,6 +573,7 @@ class Server:
                 self.replica.peer_down(node_id)
             else:
                 self.replica.peer_up(node_id, told)
+                self.replica.raft.peer_connected(node_id)
 
     def _report_progress(self) -> None:
         """Say how far a snapshot has come that is received."""

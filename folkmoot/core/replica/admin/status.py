@@ -32,6 +32,7 @@ class StatusReport:
     # Set by the driver.
     version = admin_url = ""
     self_report: Callable[[], Mapping[str, object]] = dict
+    dead_links: Callable[[], Sequence[Mapping[str, object]]] = list
 
     def __init__(
         self,
@@ -80,6 +81,7 @@ class StatusReport:
             "resources": len(multiplexer.directory.resources),
             "broken": len(multiplexer.directory.broken),
             "broken_resources": self._broken(),
+            "dead_links": self.dead_links(),
             **{key: value for section in self._sections for key, value in section().items()},
             **self._local.history.status(now),
             "loop": self._loop(),

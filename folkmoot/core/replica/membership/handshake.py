@@ -122,6 +122,7 @@ class PeerHandshake:
             "beginning": said.beginning,
             **({"machines": said.machines} if said.machines else {}),
             **({"claim": claim} if (claim := self._lifecycle.claim) else {}),
+            "receipts": True,  # see core/server/link_monitor.py
             "started_at": self._local.started_at,
             "election_timeout_ms": int(1000 * self._local.config.raft.election_timeout_s),
         }

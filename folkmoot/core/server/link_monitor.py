@@ -1,0 +1,126 @@
+"""Decides when to probe the link to another member, and when to dial a new one.
+
+Pure: no I/O, no clock; randomness is injected. Driven by `core/server/peer.py`.
+
+TCP does not show that a link works: a proxy may acknowledge bytes that it never forwards, and after
+an outage the kernel waits out its retransmission backoff. The receiving member therefore confirms
+arriving bytes with a RECEIPT on the same connection. Part of a frame counts too, so a slow link is
+not mistaken for a dead one. An idle link carries a PING, to give the receiver something to confirm.
+
+    DOWN --connected--> GREETING --WELCOME--> WORKING <--RECEIPT-- SILENT
+                           ^                     '--no RECEIPT-------^ |
+                           '----------a replacement answered-----------'
+
+A closed link is DOWN, whatever its state was. Dials run while it is DOWN or SILENT. They overlap,
+because the kernel repeats a lost SYN only after a second.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from random import Random
+
+from folkmoot.transport.frame import encode_frame
+
+PING, RECEIPT = 96, 97
+"""Frame types without a body. Only for members whose greeting has "receipts"."""
+PING_FRAME, RECEIPT_FRAME = encode_frame(PING, b""), encode_frame(RECEIPT, b"")
+
+PROBE_MIN_S = 0.5
+"""A link is probed after an election timeout without a receipt, but no sooner than this."""
+RECEIPT_S = PROBE_MIN_S / 2
+"""The minimum time between two receipts. It has always passed when a PING arrives."""
+STEP_PROBES = 4
+"""The time limit for a dial, and again for the greeting, in probe intervals."""
+DIAL_MIN_S, DIAL_MAX_S = 0.2, 1.0
+DIAL_SHARE = 0.04
+"""Dials start this share of the outage's duration apart, within the bounds above."""
+RETRY_MIN_S = 0.02
+"""The first delay after a connection fails or closes. It doubles up to DIAL_MAX_S."""
+
+
+class LinkState(enum.Enum):
+    """What is known about the link to a member."""
+
+    DOWN = enum.auto()
+    GREETING = enum.auto()
+    WORKING = enum.auto()
+    SILENT = enum.auto()
+
+
+class Action(enum.Enum):
+    """What the driver of a `LinkMonitor` must do."""
+
+    PROBE = enum.auto()
+    DIAL = enum.auto()
+    ABORT = enum.auto()
+    """The greeting has timed out: close the connection, and call `closed`."""
+
+
+class LinkMonitor:
+    """The state and the timer of the link to one member."""
+
+    def __init__(self, election_timeout_s: float, rng: Random, now: float) -> None:
+        self._probe_s = max(election_timeout_s, PROBE_MIN_S)
+        self.step_timeout_s = STEP_PROBES * self._probe_s
+        self.state = LinkState.DOWN
+        self.due_at = now
+        """When to call `poll`."""
+        self._rng = rng
+        self._worked_at = now
+        self._is_probing = False
+        self._retry_s = RETRY_MIN_S
+
+    @property
+    def needs_connection(self) -> bool:
+        """Whether a successful dial should become the link."""
+        return self.state in (LinkState.DOWN, LinkState.SILENT)
+
+    def dead_s(self, now: float) -> float | None:
+        """Return how long ago the link last worked, or None if it works."""
+        return None if self.state is LinkState.WORKING else now - self._worked_at
+
+    def poll(self, now: float) -> Action | None:
+        """Return the action that is due, if any."""
+        if now < self.due_at:
+            return None
+        if self.state is LinkState.GREETING:
+            return Action.ABORT
+        if self.state is LinkState.WORKING:
+            if not self._is_probing:  # timed from now, so a stall of this process condemns no link
+                self._is_probing, self.due_at = True, now + self._probe_s
+                return Action.PROBE
+            self.state = LinkState.SILENT
+        self.due_at = now + min(max(DIAL_SHARE * (now - self._worked_at), DIAL_MIN_S), DIAL_MAX_S)
+        return Action.DIAL
+
+    def connected(self, now: float) -> None:
+        """Record that a new connection has become the link, and carries a HELLO."""
+        self.state, self.due_at = LinkState.GREETING, now + self.step_timeout_s
+
+    def heard(self, now: float, *, can_probe: bool = True) -> None:
+        """Record a WELCOME or a RECEIPT. A link that cannot be probed works until it closes."""
+        self.state, self._worked_at, self._is_probing = LinkState.WORKING, now, False
+        self.due_at = now + self._probe_s if can_probe else math.inf
+
+    def closed(self, now: float, *, is_refused: bool = False) -> None:
+        """Record the end of the link."""
+        if self.state is LinkState.WORKING:
+            self._worked_at = now
+            if not is_refused:
+                self._retry_s = RETRY_MIN_S
+        if not self.needs_connection:
+            self.due_at = math.inf
+        self.state = LinkState.DOWN
+        self.dial_failed(now)
+
+    def dial_failed(self, now: float) -> None:
+        """Record a failed dial."""
+        self.dial_by(now + self._retry_s * self._rng.uniform(0.5, 1.0))
+        self._retry_s = min(2 * self._retry_s, DIAL_MAX_S)
+
+    def dial_by(self, at: float) -> None:
+        """Start the next dial no later than `at`, if one is needed."""
+        if self.needs_connection:
+            self.due_at = min(self.due_at, at)
