@@ -147,7 +147,12 @@ def _of_members(found: Mapping[str, Any]) -> Iterator[Metric]:
     stall = GaugeMetricFamily("folkmoot_member_stalled_seconds", text, labels=["member"])
     text = "On the leader: the recent round-trip time to each other member."
     trip = GaugeMetricFamily("folkmoot_member_round_trip_seconds", text, labels=["member"])
+    text = "How long this server's link to each other member has not worked, or 0."
+    link = GaugeMetricFamily("folkmoot_member_link_dead_seconds", text, labels=["member"])
+    dead_s = {one["node_id"]: one["dead_s"] for one in found["dead_links"]}
     for member in found["members"]:
+        if member["node_id"] != found["node_id"]:
+            link.add_metric([str(member["node_id"])], dead_s.get(member["node_id"], 0))
         if member.get("stalled_s") is not None:
             stall.add_metric([str(member["node_id"])], member["stalled_s"])
         if member.get("round_trip_ms") is not None:
@@ -155,7 +160,7 @@ def _of_members(found: Mapping[str, Any]) -> Iterator[Metric]:
         if member["last_contact_s"] is not None:
             silence.add_metric([str(member["node_id"])], member["last_contact_s"])
             lag.add_metric([str(member["node_id"])], found["last_index"] - member["match_index"])
-    yield from (silence, lag, stall, trip)
+    yield from (silence, lag, stall, trip, link)
 
 
 def _histogram(

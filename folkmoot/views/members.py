@@ -45,6 +45,10 @@ class MemberView:
     """Where it has answered: through a tunnel, say, that is not its own address."""
     seen_by_leader: Mapping[str, Any] = attrs.field(factory=dict)
     """Its entry in the leader's member list. Empty without a leader."""
+    awaits_leader: bool = False
+    """Whether it runs, but has not shown that it follows the current leader: see `_follows`."""
+    dead_links: Mapping[int, str] = attrs.field(factory=dict)
+    """The running members to which its link does not work, each with the cause."""
 
     @property
     def address_from_here(self) -> str:
@@ -96,7 +100,7 @@ class MemberView:
     def is_storing(self) -> bool:
         """Whether it responds and stores the leader's entries, so that a quorum can rely on it."""
         is_blocked = self.is_stalled or self.is_cut_off or self.storage.get("full")
-        return self.status is not None and not is_blocked
+        return self.status is not None and not is_blocked and not self.awaits_leader
 
     def _since_start(self, field: str) -> float:
         """Return a duration that the leader reports, without the time before a restart."""
@@ -116,10 +120,15 @@ class MemberView:
 
     @property
     def _blockage(self) -> str | None:
-        """Why a running member is not storing entries."""
+        """Why a running member is not storing entries, or cannot reach another."""
         if self.is_cut_off:
             return "cut off from the leader"
-        return f"stalled for {self.stalled_s:.0f} s" if self.is_stalled else None
+        if self.is_stalled:
+            return f"stalled for {self.stalled_s:.0f} s"
+        if self.dead_links:
+            members = "member" if len(self.dead_links) == 1 else "members"
+            return f"no link to {members} {', '.join(map(str, self.dead_links))}"
+        return "waiting for the leader" if self.awaits_leader else None
 
     @property
     def is_drained(self) -> bool:
@@ -187,6 +196,7 @@ class MemberView:
             "stalled_s": self.stalled_s,
             "sync_ms": self.sync_ms,
             "round_trip_ms": self.round_trip_ms,
+            "dead_links": list(self.dead_links),
             "trouble": self.trouble
             or self.shortage
             or self._blockage
@@ -267,8 +277,8 @@ class ClusterView:
         """One word on the whole.
 
         "healthy", "catching up" (a member is far behind), "degraded" (a member is down, cut off or
-        stalled), "stalled" (no quorum stores entries), "no leader", "down", or "disk low" or
-        "memory low" (writes are refused).
+        stalled, or a link between voters is dead), "stalled" (no quorum stores entries), "no
+        leader", "down", or "disk low" or "memory low" (writes are refused).
         """
         if not self.up:
             return "down"
@@ -278,7 +288,9 @@ class ClusterView:
             return self.shortage
         if self.is_stalled:
             return "stalled"
-        if not all(one.is_storing for one in self.members):
+        voters = {one.node_id: one for one in self.members if one.voter}
+        has_dead_link = any(voters.keys() & one.dead_links.keys() for one in voters.values())
+        if has_dead_link or not all(one.is_storing for one in self.members):
             return "degraded"
         is_behind = any((one.lag or 0) > LAG_MAX or one.snapshot for one in self.members)
         return "catching up" if is_behind else "healthy"
@@ -325,6 +337,7 @@ def merge(
     leading = max(leaders, key=newness) if leaders else None
     lags = _lags(leading, statuses) if leading else {}
     seen = {one["node_id"]: one for one in leading["members"]} if leading else {}
+    waiting = {i for i in statuses if leading and not _follows(statuses[i], leading, seen.get(i))}
     # One that has just moved knows that before the others do.
     where = {one["node_id"]: one for one in members}
     where |= {i: one for i in statuses for one in statuses[i]["members"] if one["node_id"] == i}
@@ -344,12 +357,34 @@ def merge(
             lag=lags.get(member["node_id"]),
             sent=seen.get(member["node_id"], {}).get("snapshot"),
             seen_by_leader=seen.get(member["node_id"], {}),
+            awaits_leader=member["node_id"] in waiting,
+            dead_links={
+                link["node_id"]: link["cause"]
+                for link in statuses.get(member["node_id"], {}).get("dead_links", ())
+                if link["node_id"] in statuses
+            },
             reached_at=tuple(at for at in found if found[at]["node_id"] == member["node_id"]),
         )
         for member in members
     )
     leader = next((view for view in views if leading and view.node_id == leading["node_id"]), None)
     return ClusterView(views, leader)
+
+
+def _follows(
+    status: Mapping[str, Any], leading: Mapping[str, Any], seen: Mapping[str, Any] | None
+) -> bool:
+    """Whether a member follows the leader, and has acknowledged an append since it started.
+
+    `seen` is its entry in the leader's member list.
+    """
+    if status is leading:
+        return True
+    if seen is None or (status["leader"], status["term"]) != (leading["node_id"], leading["term"]):
+        return False
+    # Until a follower's first reply, the leader reports its own election as the last contact.
+    has_replied = seen["match_index"] or seen["state"] in ("pipeline", "snapshot")
+    return bool(has_replied and seen["last_contact_s"] <= status["uptime_s"])
 
 
 def _lags(

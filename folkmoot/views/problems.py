@@ -161,9 +161,7 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
         if one.is_drained:
             advice = f"Stop it, or: `folkmoot drain {one.node_id} --undo`."
             yield State.WARNING, f"member {one.node_id} is drained", advice
-        if view.leader is not None and _is_cut_off(one):
-            advice = f"Check its log and the network route to {one.peer_address}."
-            yield State.WARNING, f"member {one.node_id} is cut off from the leader", advice
+        yield from _network_faults(view, one)
         if (one.status or {}).get("certificate_reload_failed"):
             text = f"member {one.node_id} cannot load its new certificate files"
             advice = "Its log has the reason. Copy all three files again before it restarts."
@@ -175,6 +173,18 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
             "`folkmoot ls` shows the broken resources and their errors.",
         )
     yield from _differences(up)
+
+
+def _network_faults(view: ClusterView, member: MemberView) -> Iterator[Problem]:
+    """Yield the problems of a running member's contact with the others."""
+    advice = f"Check its log and the network route to {member.peer_address}."
+    if view.leader is not None and _is_cut_off(member):
+        yield State.WARNING, f"member {member.node_id} is cut off from the leader", advice
+    elif member.awaits_leader:
+        yield State.WARNING, f"member {member.node_id} is waiting for the leader", advice
+    for other, cause in member.dead_links.items():
+        text = f"the link from member {member.node_id} to member {other} is dead: {cause}"
+        yield State.WARNING, text, "Check the firewalls and proxies between their peer addresses."
 
 
 def _differences(up: Sequence[MemberView]) -> Iterator[Problem]:

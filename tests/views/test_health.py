@@ -12,11 +12,12 @@ def view(syncs_ms=(1, 1, 1), round_trip_ms=1, storage=(), **said):
     """Three members, led by the first. `storage` and `said` amend the status of each."""
     members = [
         {"node_id": n, "client_address": f"c:{n}", "peer_address": f"p:{n}", "voter": True}
-        | {"match_index": 1, "round_trip_ms": None if n == 1 else round_trip_ms}
+        | {"match_index": 1, "last_contact_s": 0.1}
+        | {"round_trip_ms": None if n == 1 else round_trip_ms}
         for n in (1, 2, 3)
     ]
     common = {"term": 1, "commit_index": 1, "applied_index": 1, "members": members}
-    common |= {"connections": 1, "connections_max": 100, **said}
+    common |= {"connections": 1, "connections_max": 100, "leader": 1, "uptime_s": 60, **said}
     statuses = [
         {**common, "node_id": n, "role": "leader" if n == 1 else "follower"}
         | {"storage": {"sync_ms": sync_ms, **dict(storage)}}

@@ -15,7 +15,9 @@ MEMBERS = [
         "client_address": f"c:{n}",
         "peer_address": f"p:{n}",
         "voter": True,
+        "last_contact_s": 0.1,
         "match_index": match,
+        "state": "pipeline",
     }
     for n, match in ((1, 10), (2, 7), (3, None))
 ]
@@ -34,6 +36,7 @@ def answer(node_id: int, role: str, term: int, commit: int = 10) -> dict[str, An
         "resources": 1,
         "connections": 1,
         "uptime_s": 1.0,
+        "leader": node_id if role == "leader" else 1,
         "cluster": "c",
         "cluster_id": "00",
     }

@@ -114,7 +114,8 @@ def test_a_member_is_not_blamed_for_the_time_before_its_restart():
     world.run(6)
     assert "does not respond" in str(world.leader.events(MemberStalled)[0])
     member.start()
-    assert view(world).member(member.node_id).is_storing
+    restarted = view(world).member(member.node_id)
+    assert (restarted.state, restarted.is_storing) == ("waiting for the leader", False)
 
 
 @faults
