@@ -28,6 +28,7 @@ def hold_locks(herd: Herd, count: int, first: int = 0) -> None:
 
     def join(number: int) -> None:
         client = herd.add()
+        client.core.set_holding(True)
         lock = client.core.targets.make(f"lock/{number}", "lock", 1, {})
         acquire = Command(lock, "acquire", (1, None))
         client.issue(Call(lock, acquire, lambda outcome: outcomes.update([outcome])))

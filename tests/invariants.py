@@ -726,7 +726,7 @@ def _(it: Targets) -> None:
 @holds(Connector)
 def _(it: Connector) -> None:
     assert it.number == (0 if it.present is None else it.present.number)
-    assert it.trial is None or it.present is not None
+    assert not it.trials or it.present is not None
 
 
 @holds(ClientSession)

@@ -173,20 +173,25 @@ class Driver:
     # the second connection, on which another server is tried
 
     @property
+    def trial_peer(self):
+        """The newest trial, if any."""
+        return next(reversed(self.core.connector.trials.values()), None)
+
+    @property
     def trial(self) -> str:
         """Where it goes; empty: there is none."""
-        trial = self.core.connector.trial
+        trial = self.trial_peer
         return "" if trial is None else trial.address
 
     def trial_receives(self, kind: FrameType, *fields: Any) -> None:
-        assert self.core.connector.trial is not None
-        number = self.core.connector.trial.number
+        assert self.trial_peer is not None
+        number = self.trial_peer.number
         self.core.received(number, [(kind, 0, pack(fields))], self.now)
         self.turn()
 
     def trial_welcomed(self, node: int = 2, leader: int = 2, leader_address: str = "b:1") -> None:
-        assert self.core.connector.trial is not None
-        self.core.connected(self.core.connector.trial.number, self.now)
+        assert self.trial_peer is not None
+        self.core.connected(self.trial_peer.number, self.now)
         self.turn()
         self.trial_receives(
             FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, node, leader, leader_address, self.members
@@ -197,8 +202,8 @@ class Driver:
         self.trial_receives(FrameType.READ_RESULTS, 0, 30, [1], None)
 
     def trial_lost(self, reason: str = "refused") -> None:
-        assert self.core.connector.trial is not None
-        self.core.disconnected(self.core.connector.trial.number, reason, self.now)
+        assert self.trial_peer is not None
+        self.core.disconnected(self.trial_peer.number, reason, self.now)
         self.turn()
 
     def answer_question(self) -> None:

@@ -145,6 +145,7 @@ class SessionDriver(ABC, Generic[Handle]):
         self._tasks: TaskGroup | None = None
         self._due = NEVER
         self._turned_at = NEVER
+        self._holding_check_at = -NEVER
         self._overdue: ClientSession | None = None
         self._look_s = max(self.config.session_timeout_s / _LOOKS, _LOOK_MIN_S)
         self._failure: Exception | None = None
@@ -526,6 +527,7 @@ class SessionDriver(ABC, Generic[Handle]):
         try:
             with self._loop_scope:
                 while not self._home.is_fork:
+                    self._check_holding()
                     now = self._turn()
                     if core.state is ConnectionState.CLOSED:
                         break
@@ -546,6 +548,13 @@ class SessionDriver(ABC, Generic[Handle]):
             if self.proofs is not None:
                 self.proofs.close()
             self._closed.set_result(None)
+
+    def _check_holding(self) -> None:
+        """Tell the session whether it holds anything. Polling keeps this out of each acquire."""
+        now = self._now()
+        if now >= self._holding_check_at and self.core.connector.addresses.keep_alive_s < NEVER:
+            self._holding_check_at = now + self._look_s / 4
+            self.core.set_holding(any(one.is_relied_on for one in self.requests.all()))
 
     def _next_due(self) -> float:
         return min(self.core.due_at, self._timeouts.due, self._turned_at + self._look_s)

@@ -100,6 +100,7 @@ class FrameType(enum.IntEnum):
 # Looking up an enum member is slow in Python 3.11, so the hot path uses these.
 COMMANDS, RESULTS = FrameType.COMMANDS, FrameType.RESULTS
 READ, READ_RESULTS = FrameType.READ, FrameType.READ_RESULTS
+KEPT = FrameType.KEPT
 # 32 and above: between members, see core/server/peer.py and core/raft/messages.py
 
 
@@ -157,7 +158,7 @@ EVENTS          list of [index, previous event index of this session, [event byt
                 something where previous > last (see core/state/events.py)
 KEEP_ALIVE      session id, low water (highest sequence up to which all answers arrived), last event
                 index, number
-KEPT            the number of the keep-alive (0: RESUME_SESSION), index
+KEPT            the number of the keep-alive (0: RESUME_SESSION), index; see also `kept_frame`
 READ            request id, consistency, at least this index, after this sequence of the session,
                 operations
 READ_RESULTS    request id, index, values, errors (as RESULTS)
@@ -197,6 +198,11 @@ def hello_frame(cluster_id: bytes, name: str, token: str) -> bytes:
     """The first frame of a client; `token` is empty where it has none."""
     told = {"name": name, "token": token} if token else name
     return encode(FrameType.HELLO, PROTOCOL_VERSION, "client", cluster_id, 0, told)
+
+
+def kept_frame(number: int, index: int, sessions: int) -> bytes:
+    """Return a KEPT frame. Its flags, which older clients ignore, carry the fleet's size."""
+    return encode_frame(KEPT, pack((number, index)), sessions.bit_length())
 
 
 def decode(frame_type: int, body: bytes, parts_max: int | None = None) -> list[Any]:

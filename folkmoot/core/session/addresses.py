@@ -27,7 +27,7 @@ its clients do not all come at once.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from random import Random
 from typing import Any
 
@@ -89,6 +89,11 @@ _FAILOVER_GROWTH_MAX = 10.0
 """Limits the delay between rounds during failover to this multiple of the minimum."""
 _POSTPONE_S = 1.25
 """How long unproven addresses are skipped during failover after one was silent."""
+_STAGGER_SHARE = 0.05
+"""Parallel attempts start at least this share of the session timeout apart."""
+_STAGGER_MIN_S = 0.1
+_STAGGER_CROWD, _STAGGERED_PER_S = 512, 2048
+"""A larger crowd waits longer: its silence may be a queue, which more attempts would lengthen."""
 
 
 @attrs.define(eq=False)
@@ -117,6 +122,10 @@ class Peer:
     """Since when it carries the session."""
     unfinished_bytes: int = 0
     """What had come of an unfinished frame when it was last looked at."""
+    trial_until: float = NEVER
+    """For a trial: when the time for its current step ends."""
+    trial_rest_s: float = 0.0
+    """How much longer it gets once `trial_until` has been noticed."""
 
 
 class Addresses:
@@ -157,8 +166,9 @@ class Addresses:
         self.doubt_s = min(_DOUBT_S, config.session_timeout_s / 5) * self._jitter
         self._avoided: dict[int, tuple[float, float]] = {}
         """Node id -> until when it is avoided, and how long that is."""
-        self._sessions = 0
+        self.sessions = 0
         """How many the cluster has, about, as a server has said last."""
+        self._keep_alives_per_s = 0
         self._leader = 0
         self._leader_address = ""
         self._leader_at = 0.0
@@ -169,6 +179,27 @@ class Addresses:
         if not self._round:
             self._new_round("", self.next_at)
         return self._begin(self._round.pop())
+
+    def next_beside(self, busy: Container[str]) -> Peer | None:
+        """Begin an attempt at the next address that is not `busy`, if there is one."""
+        if all(address in busy for address in self._round):
+            self._new_round("", self.next_at)
+        while self._round:
+            if (address := self._round.pop()) not in busy:
+                return self._begin(address)
+        return None
+
+    @property
+    def stagger_s(self) -> float:
+        """How long attempts may be silent before another one starts in parallel."""
+        crowd_s = (self._crowd - _STAGGER_CROWD) / _STAGGERED_PER_S
+        share_s = _STAGGER_SHARE * self._config.session_timeout_s
+        return max(_STAGGER_MIN_S, share_s, crowd_s, self._distance_s)
+
+    @property
+    def keep_alive_s(self) -> float:
+        """The interval at which all sessions together would use up the keep-alive budget."""
+        return self.sessions / self._keep_alives_per_s if self._keep_alives_per_s > 0 else NEVER
 
     def told_leader(self, peer: Peer, now: float, leader_id: int, leader_address: str) -> None:
         """A server says who leads (0: it does not know)."""
@@ -252,7 +283,7 @@ class Addresses:
     @property
     def _crowd(self) -> int:
         """The cost of reconnecting all sessions, in plaintext connections."""
-        return self._sessions * (_TLS_COST if self._config.tls.directory else 1)
+        return self.sessions * (_TLS_COST if self._config.tls.directory else 1)
 
     @property
     def _backed_off_s(self) -> float:
@@ -294,8 +325,9 @@ class Addresses:
         self.cluster.check_name(peer.address, limits.get("cluster"), is_check=peer.is_check)
         self.cluster.welcomed(peer.address, cluster_id, succeeds, is_check=peer.is_check)
         peer.node_id, peer.limits = node_id, limits
-        sessions = limits.get("sessions", 0)
-        self._sessions = sessions if type(sessions) is int else 0
+        sessions, budget = limits.get("sessions"), limits.get("keep_alives_per_s")
+        self._keep_alives_per_s = budget if type(budget) is int else 0
+        self.sessions = sessions if type(sessions) is int else 0
         self.told_members(peer, limits.get("members", []))
         self.told_leader(peer, now, leader_id, leader_address)
 

@@ -21,6 +21,9 @@ There are four reasons for a trial:
   serves. Any other will do, or another connection to the same. In an election no server can answer:
   the trial waits, and so does the client, until the first one can.
 
+Trials normally run one at a time. While an unserved session can still be saved, they overlap: each
+time that all have been silent for `Addresses.stagger_s`, another starts. The first to serve wins.
+
 A present connection that has not come to WELCOME is worth nothing: the trial that does takes its
 place at once, and so it does when the present one is lost.
 """
@@ -62,9 +65,13 @@ class Carried(Protocol):
     def doubtful_at(self) -> float:
         """When the session needs the rest of its timeout to find another server."""
 
+    @property
+    def local_deadline(self) -> float:
+        """When the session is lost unless a server serves it. NEVER if nothing is at stake."""
+
 
 class Connector:
-    """The connections of a client: the present one, and sometimes a trial and a standby.
+    """The connections of a client: the present one, and sometimes trials and a standby.
 
     - `number` is that of the present connection (or attempt); 0: there is none.
     - There is a trial only beside a present connection.
@@ -73,7 +80,8 @@ class Connector:
     def __init__(self, addresses: Addresses, session: Carried, name: str, token: str) -> None:
         self.addresses = addresses
         self.present: Peer | None = None
-        self.trial: Peer | None = None
+        self.trials: dict[int, Peer] = {}
+        """By connection number, oldest first."""
         self.standby = Standby(addresses)
         self.number = 0
         self.is_waiting = False
@@ -85,9 +93,8 @@ class Connector:
         self._session = session
         self._name = name
         self._token = token
-        self._trial_until = NEVER
-        self._trial_rest_s = 0.0
-        """How long the trial is waited for once `_trial_until` has been noticed."""
+        self._stagger_at = NEVER
+        """When the latest attempt will have been silent long enough to start another."""
 
     @property
     def is_greeted(self) -> bool:
@@ -146,10 +153,9 @@ class Connector:
         assert self.present is not None, "MEMBERS without a connection"
         self.addresses.told_members(self.present, *fields)
 
-    def heard(self, now: float, frame_type: int, fields: list[Any]) -> None:
-        """Take a frame of the trial. Raises RemoteProtocolError if the server is not ours."""
-        trial = self.trial
-        assert trial is not None, "a frame without a connection"
+    def heard(self, number: int, now: float, frame_type: int, fields: list[Any]) -> None:
+        """Take a frame of a trial. Raises RemoteProtocolError if the server is not ours."""
+        trial = self.trials[number]
         if frame_type == FrameType.REFUSED:
             self.refused(trial, from_wire(*fields), now)
         elif frame_type == FrameType.LEADER:
@@ -157,17 +163,17 @@ class Connector:
             if trial.leader_id and not trial.leads:  # the election is over, so it can answer soon
                 self._step(trial, now)
         elif frame_type == FrameType.READ_RESULTS and fields[0] == QUESTION and not fields[3]:
-            self._move(now)
+            self._move(trial, now)
         elif frame_type == FrameType.WELCOME:
             met = self.addresses.cluster.met
             self.addresses.welcomed(trial, now, *fields)
             if trial.is_check:
-                self._cancel_trial("it belongs to this cluster")
+                self._cancel_trials("it belongs to this cluster")
             elif trial.is_standby:
-                self.standby.peer, self.trial = trial, None
+                self.standby.peer = self.trials.pop(number)
                 self._drop_useless_standby(now)
             elif not self.is_greeted or self._has_left(met):
-                self._move(now)
+                self._move(trial, now)
             elif trial.leads and trial.leader_id != trial.node_id:
                 self.drop(trial.number, "it does not lead", now)
             else:
@@ -189,13 +195,15 @@ class Connector:
         """The present server has shown that it serves; `owes`: it has more to answer."""
         if self.doubt.is_asked:
             if self.doubt.is_certain:
-                self._cancel_trial("not needed any more")
+                self._cancel_trials("not needed any more")
             self.doubt.answered_late(now)
         self.doubt.shown(now, owes=owes)
 
     def ready(self, now: float) -> None:
         """The present connection carries the session."""
         assert self.present is not None, "a session without a connection"
+        if self.present.ready_at is None:
+            self._cancel_trials("not needed any more")
         self.addresses.ready(self.present, now)
         self.doubt.trust(self.addresses.doubt_s)
         self.standby.plan(self.present, now)
@@ -208,12 +216,14 @@ class Connector:
 
         `may_move`: the session can go to the leader now without loss.
         """
-        if self.trial is not None and now >= self._trial_until:
-            self._lose_patience(self.trial, now)
+        for trial in [one for one in self.trials.values() if now >= one.trial_until]:
+            self._lose_patience(trial, now)
         if now >= self.doubt.due_at:
             self._look(now)
         if now >= self._attempt_at(may_move=may_move):
             self._attempt(now, may_move=may_move)
+        if now >= self._parallel_at:
+            self._attempt_in_parallel(now)
         if now >= self._standby_at:
             self._open_standby(now)
         if is_bound and not self.doubt.is_certain:
@@ -226,16 +236,18 @@ class Connector:
 
     def deadline(self, *, may_move: bool) -> float:
         """When `tick` must be called next."""
-        due = self._trial_until if self.trial is not None else self._attempt_at(may_move=may_move)
+        due = min(self._attempt_at(may_move=may_move), self._parallel_at)
+        for trial in self.trials.values():
+            due = min(due, trial.trial_until)
         return min(due, self.doubt.due_at, self.outage.due_at, self._standby_at)
 
     def stop(self, reason: str) -> None:
         """Give everything up."""
-        for peer in (self.standby.take(), self.trial, self.present):
+        self._cancel_trials(reason)
+        for peer in (self.standby.take(), self.present):
             if peer is not None:
                 self._disconnect(peer, reason)
         self._sit(None)
-        self.trial = None
         self.outage.end()
 
     def describe(self) -> str:
@@ -264,10 +276,6 @@ class Connector:
 
     # within
 
-    def is_trial(self, number: int) -> bool:
-        """Whether a connection is the trial."""
-        return self.trial is not None and self.trial.number == number
-
     def is_standby(self, number: int) -> bool:
         """Whether a connection is the standby."""
         return self.standby.peer is not None and self.standby.peer.number == number
@@ -288,12 +296,12 @@ class Connector:
             return self.present
         if self.is_standby(number):
             return self.standby.peer
-        return self.trial if self.is_trial(number) else None
+        return self.trials.get(number)
 
     def _attempt_at(self, *, may_move: bool) -> float:
         """When the next attempt is due."""
         present = self.present
-        if self.trial is not None:
+        if self.trials:
             return NEVER
         if present is None or self.doubt.is_certain:
             return self.addresses.next_at
@@ -304,25 +312,45 @@ class Connector:
         return check_at
 
     @property
+    def _parallel_at(self) -> float:
+        """When to start an attempt beside those in flight."""
+        is_dialing = self.present is not None and not self.present.is_connected
+        is_searching = bool(self.trials) if self.doubt.is_certain else is_dialing
+        if is_searching and self._stagger_at < self._session.local_deadline < NEVER:
+            return self._stagger_at
+        return NEVER
+
+    def _attempt_in_parallel(self, now: float) -> None:
+        self._stagger_at = now + self.addresses.stagger_s
+        busy = {one.address for one in self.trials.values() if one.is_connected}
+        if peer := self.addresses.next_beside(busy):
+            self._add_trial(peer, now)
+            self.effects.connect.append((peer.number, peer.address))
+
+    def _add_trial(self, peer: Peer, now: float) -> None:
+        self.trials[peer.number] = peer
+        self._step(peer, now)
+
+    @property
     def _standby_at(self) -> float:
         """When to open a standby. Every other attempt has priority."""
         is_served = self.present is not None and self.present.ready_at is not None
-        is_free = self.trial is None and not self.doubt.is_certain
+        is_free = not self.trials and not self.doubt.is_certain
         return self.standby.due_at if is_served and is_free else NEVER
 
     def _open_standby(self, now: float) -> None:
         assert self.present is not None, "a standby without a present connection"
-        peer = self.trial = self.addresses.for_standby(self.present)
+        peer = self.addresses.for_standby(self.present)
         self.standby.postpone(now)
-        self._step(peer, now)
+        self._add_trial(peer, now)
         self.effects.connect.append((peer.number, peer.address))
 
     def _attempt(self, now: float, *, may_move: bool) -> None:
         """Start the attempt that is due."""
         if self.doubt.is_certain and (standby := self.standby.take()):
-            self.trial, standby.is_standby = standby, False
+            standby.is_standby = False
             self.standby.postpone(now)
-            self._step(standby, now)
+            self._add_trial(standby, now)
             self.effects.send.append((standby.number, _QUESTION_FRAME))
             return
         present, addresses = self.present, self.addresses
@@ -339,10 +367,9 @@ class Connector:
             peer = addresses.to_leader(present)
         if present is None:
             self._sit(peer)
-            self._settle(now)
-        else:
-            self.trial = peer
             self._step(peer, now)
+        else:
+            self._add_trial(peer, now)
         self.effects.connect.append((peer.number, peer.address))
 
     def _checked(self, now: float) -> None:
@@ -353,19 +380,20 @@ class Connector:
 
     def _step(self, peer: Peer, now: float) -> None:
         """A server has come a step further; for the next it has time again."""
-        if peer is self.trial:
+        self._stagger_at = now + self.addresses.stagger_s
+        if peer.number in self.trials:
             patience_s = self.addresses.patience_with(peer)
             # A check is waited for in two halves. If this process stands still, for a garbage
             # collection say, that uses up only one, and a healthy server is not taken for silent.
-            self._trial_rest_s = patience_s / 2 if peer.is_check else 0.0
-            self._trial_until = now + patience_s - self._trial_rest_s
+            peer.trial_rest_s = patience_s / 2 if peer.is_check else 0.0
+            peer.trial_until = now + patience_s - peer.trial_rest_s
         else:
             self._settle(now)
 
     def _lose_patience(self, trial: Peer, now: float) -> None:
         """The trial has not come a step further: wait for the rest of its time, or give it up."""
-        if self._trial_rest_s:
-            self._trial_until, self._trial_rest_s = now + self._trial_rest_s, 0.0
+        if trial.trial_rest_s:
+            trial.trial_until, trial.trial_rest_s = now + trial.trial_rest_s, 0.0
         else:
             reason = f"no answer within {self.addresses.patience_with(trial):g} s"
             self.drop(trial.number, reason, now)
@@ -392,7 +420,8 @@ class Connector:
         self.addresses.note(present, reason)
         self._session.suspend(f"{present.address}: {reason}")
         self.addresses.unsettled(present, now, self._session.leisure(now))
-        self._cancel_trial("any server will do")
+        if present.is_connected:  # else the trials are parallel attempts, which continue
+            self._cancel_trials("any server will do")
 
     def _over(self, peer: Peer, reason: str, now: float) -> None:
         """A connection, or an attempt, has ended."""
@@ -402,10 +431,9 @@ class Connector:
             return
         if not peer.is_standby:
             self.addresses.failed(peer, reason, now, self._session.leisure(now))
-        if peer is self.trial:
-            self.trial = None
+        if self.trials.pop(peer.number, None):
             return
-        trial, self.trial = self.trial or self.standby.take(), None
+        trial = max(self.trials.values(), key=_progress, default=None) or self.standby.take()
         self._sit(trial)
         self._session.left()
         self._session.suspend(reason)
@@ -416,14 +444,12 @@ class Connector:
             if self.is_greeted:
                 self._begin(now)
 
-    def _move(self, now: float) -> None:
+    def _move(self, trial: Peer, now: float) -> None:
         """The trial has shown enough: the session goes there."""
-        trial, present = self.trial, self.present
-        assert trial is not None, "moving without a trial"
+        present = self.present
         assert present is not None, "a trial without a present connection"
         why = "it leads" if trial.leads else f"{present.address} does not serve"
         self._disconnect(present, f"moving to {trial.address}: {why}")
-        self.trial = None
         self._sit(trial)
         self._session.left()
         self._settle(now)
@@ -445,12 +471,14 @@ class Connector:
         """This is the present connection from now on."""
         self.present, self.is_waiting = peer, False
         self.number = 0 if peer is None else peer.number
+        self.trials.pop(self.number, None)
+        self._cancel_trials("another server was chosen")
         self.doubt.shown(0.0, owes=False)
 
-    def _cancel_trial(self, reason: str) -> None:
-        if self.trial is not None:
-            self._disconnect(self.trial, reason)
-            self.trial = None
+    def _cancel_trials(self, reason: str) -> None:
+        for trial in self.trials.values():
+            self._disconnect(trial, reason)
+        self.trials.clear()
 
     def _disconnect(self, peer: Peer, reason: str) -> None:
         self.effects.disconnect.append((peer.number, reason))
@@ -470,3 +498,8 @@ class Connector:
         if is_said and since is not None:
             text = f"reconnected after {now - since:.1f} s to {self.address}"
             self.effects.warnings.append(text)
+
+
+def _progress(trial: Peer) -> tuple[bool, bool, int]:
+    """Rank a trial by how far it has come, and then by how recent it is."""
+    return trial.node_id != 0, trial.is_connected, trial.number

@@ -11,6 +11,9 @@ the cluster counts the session's silence from when the sign got into the log, wh
 
 lies before the moment at which the cluster may end the session, whatever the network does.
 
+The time since the last acknowledged sign is lost for riding out an outage. A session that holds
+something therefore sends a keep-alive every tenth of its timeout, if the servers' budget allows.
+
 A session with the process lifetime has no local deadline. It still sends keep-alives, which carry
 its acknowledgements and show whether the server responds.
 
@@ -26,6 +29,10 @@ from folkmoot.core.protocol.client_frames import RESUMED
 from folkmoot.core.protocol.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
 from folkmoot.core.session.addresses import NEVER
 
+IDLE_KEEP_ALIVES, HOLDER_KEEP_ALIVES = 3, 10
+"""Keep-alives per session timeout."""
+HOLDER_INTERVAL_MIN_S = 0.2
+"""More frequent keep-alives would gain little, as they wait for the leader's next heartbeat."""
 OUTAGE_SAID_S = 1.75
 """So long after the last server stopped serving the application is told."""
 OUTAGE_AGAIN_S = 10.0
@@ -54,6 +61,9 @@ class SignsOfLife:
         """When the next keep-alive is due; at once where there is much to acknowledge."""
         self._planned_at = NEVER
         """When it is due otherwise."""
+        self._least_interval_s = NEVER
+        """The shortest interval that this session needs and the servers allow."""
+        self._interval_s = 0.0
         self._drift_margin = drift_margin
         self._number = 0
         self._resumed_at = -NEVER
@@ -74,9 +84,24 @@ class SignsOfLife:
 
     def begin(self, timeout_s: float, opened_at: float) -> None:
         """A new session, which was asked for at `opened_at`."""
-        self.timeout_s = timeout_s
+        self.timeout_s, self._interval_s = timeout_s, self._interval_for(timeout_s)
         self.alive_at = opened_at
-        self.due_at = self._planned_at = opened_at + timeout_s / 3
+        self.due_at = self._planned_at = opened_at + self._interval_s
+
+    def pace(self, least_interval_s: float) -> None:
+        """Send keep-alives as a holder, but at least this far apart. NEVER means the idle rate."""
+        self._least_interval_s, before_s = least_interval_s, self._interval_s
+        self._interval_s = self._interval_for(self.timeout_s)
+        if self._interval_s < before_s:
+            self.send_by(self.alive_at + self._interval_s)
+
+    def _interval_for(self, timeout_s: float) -> float:
+        least_s = max(self._least_interval_s, HOLDER_INTERVAL_MIN_S)
+        return min(max(timeout_s / HOLDER_KEEP_ALIVES, least_s), timeout_s / IDLE_KEEP_ALIVES)
+
+    def send_by(self, at: float) -> None:
+        """Make the next keep-alive due no later than `at`."""
+        self._planned_at, self.due_at = min(self._planned_at, at), min(self.due_at, at)
 
     def asks_to_resume(self, now: float) -> None:
         """RESUME_SESSION goes out: a sign as well, where the server says so (see `resume`)."""
@@ -88,7 +113,7 @@ class SignsOfLife:
         `is_sign`: the server has seen to one already. It does not repeat it, so another follows
         where that one is not acknowledged soon.
         """
-        self.timeout_s = timeout_s
+        self.timeout_s, self._interval_s = timeout_s, self._interval_for(timeout_s)
         self.due_at = self._planned_at = now + timeout_s / 10 if is_sign else now
 
     @property
@@ -127,7 +152,7 @@ class SignsOfLife:
         """Number the keep-alive that goes out now."""
         self._number += 1
         self._keep_alives.append((self._number, now))
-        self._planned_at = now + self.timeout_s / 3
+        self._planned_at = now + self._interval_s
         self._result_bytes = 0
         self.sent()
         return self._number
@@ -146,7 +171,7 @@ class SignsOfLife:
         """A sign that was sent then was acknowledged."""
         if sent_at > self.alive_at:
             self.alive_at = sent_at
-        planned_at = sent_at + self.timeout_s / 3
+        planned_at = sent_at + self._interval_s
         if planned_at > self._planned_at:
             if self.due_at == self._planned_at:
                 self.due_at = planned_at

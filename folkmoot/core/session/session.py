@@ -44,6 +44,7 @@ from folkmoot.core.errors import (
     from_wire,
 )
 from folkmoot.core.protocol.client_frames import (
+    KEPT,
     NO_TIMEOUT_MS,
     PROBE,
     QUESTION,
@@ -115,7 +116,7 @@ class SessionClient:
         self._sender = Sender(self.connector, self.traffic, self.signs)
         self._new_secret = new_secret
         self._effects = self.connector.effects
-        self._running = self._closing = self._hurried = False
+        self._running = self._closing = self._hurried = self._is_holding = False
         self._refusals = 0
         self._stood_still = (-NEVER, 0.0)
         """When this process went on that had stood still, and for how long it had."""
@@ -135,7 +136,7 @@ class SessionClient:
             FrameType.WELCOME: self.connector.welcomed,
             FrameType.SESSION: self._on_session,
             FrameType.SESSION_ENDED: self._on_session_ended,
-            FrameType.LEADER: self.connector.told_leader,
+            FrameType.LEADER: self._on_leader,
             FrameType.MEMBERS: self.connector.told_members,
             FrameType.REFUSED: self._on_refused,
             FrameType.REFUSED_COMMANDS: self._on_refused_commands,
@@ -179,6 +180,16 @@ class SessionClient:
     def read(self, query: Query) -> None:
         """Ask a query as soon as there is a session."""
         self.reads.issue(query, self.pipeline.issued)
+
+    def set_holding(self, is_holding: bool) -> None:
+        """Say whether the session holds something. If so, it sends keep-alives more often."""
+        self._is_holding = is_holding
+        self._pace()
+
+    def _pace(self) -> None:
+        self.signs.pace(self.connector.addresses.keep_alive_s if self._is_holding else NEVER)
+        if self.bound and self.signs.due_at < self.due_at:
+            self.look()
 
     def stood_still(self, now: float, stood_s: float) -> None:
         """This process was stopped for so long, or its event loop blocked."""
@@ -241,7 +252,7 @@ class SessionClient:
         """Take the frames of one receive. What does not fit ends that connection only."""
         connector = self.connector
         try:
-            for frame_type, _, body in frames:
+            for frame_type, flags, body in frames:
                 if frame_type not in _ORDINARY:
                     self.look()
                 if number == connector.number:
@@ -252,8 +263,11 @@ class SessionClient:
                     handler(now, fields)
                     if frame_type == RESULTS:
                         self.signs.received_results(len(fields[2]), len(body))
-                elif connector.is_trial(number):
-                    connector.heard(now, frame_type, decode(frame_type, body))
+                    elif frame_type == KEPT and flags:
+                        connector.addresses.sessions = 1 << flags
+                        self._pace()
+                elif number in connector.trials:
+                    connector.heard(number, now, frame_type, decode(frame_type, body))
                     if connector.is_waiting:  # it has moved there, and checks are due
                         self.look()
                 elif connector.is_standby(number):
@@ -362,6 +376,7 @@ class SessionClient:
         self.traffic.pipeline.renew_codec_claims()
         self.traffic.keep_to(limits, self._effects)
         self.signs.keep_to(limits)
+        self._pace()
 
     def begin(self, now: float) -> None:
         """Open the session on the present connection, or resume it. (What `Carried` says.)"""
@@ -389,6 +404,11 @@ class SessionClient:
         self._sender.ask(
             now, FrameType.RESUME_SESSION, session.id, session.secret, event_index, first
         )
+
+    def _on_leader(self, now: float, fields: list[Any]) -> None:
+        self.connector.told_leader(now, fields)
+        if fields[0] and self.signs.is_waiting:  # servers drop keep-alives during an election
+            self.signs.send_by(now)
 
     def _on_refused(self, now: float, fields: list[Any]) -> None:
         error = from_wire(*fields)

@@ -198,7 +198,7 @@ def test_each_step_gives_the_leader_time_anew() -> None:
     client = ready()
     follow(client)
     serve(client, 0.3)
-    trial = client.core.connector.trial
+    trial = client.trial_peer
     assert trial is not None
     client.core.connected(trial.number, client.now)
     serve(client, 0.4)
@@ -448,7 +448,7 @@ def test_without_any_majority_the_client_is_calm() -> None:
     client.receive(FrameType.LEADER, 0, "")
     for _ in range(600):
         client.wait(0.1)
-        if client.trial and not client.core.connector.trial.node_id:  # type: ignore[union-attr]
+        if client.trial and not client.trial_peer.node_id:  # type: ignore[union-attr]
             client.trial_welcomed(leader=0, leader_address="")
     assert len(client.connecting) < 40, "in a minute"
     assert client.core.connector.address == client.connecting[0], "one is as good as another"

@@ -530,7 +530,7 @@ def test_no_bytes_of_a_server_that_is_tried_disturb_the_session(
     frames: list[tuple[int, bytes]], limits: dict[str, int]
 ) -> None:
     client = Driver().ready(leader=2, leader_address="lead:1")
-    trial = client.core.connector.trial
+    trial = client.trial_peer
     assert trial is not None
     client.core.received(trial.number, [(kind, 0, body) for kind, body in frames], client.now)
     client.turn()

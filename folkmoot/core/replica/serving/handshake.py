@@ -23,6 +23,10 @@ from folkmoot.core.replica.serving.backlog import GREETING_WORK, WorkMeter
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
 
+KEEP_ALIVES_PER_S = 2048
+"""Holders send more frequent keep-alives only as far as all sessions together would stay below this
+rate. It takes up to a fifth of the leader's core."""
+
 
 class ClientHandshake:
     """The server's side of the client handshake."""
@@ -93,6 +97,8 @@ class ClientHandshake:
                 "standby": sessions <= self._table.limit,
                 CODEC_KEY: True,
             }
+            if not self._local.config.is_embedded:  # which has no network that could fail
+                limits["keep_alives_per_s"] = KEEP_ALIVES_PER_S
             fields = (PROTOCOL_VERSION, self._lifecycle.cluster_id, self._local.node_id)
             frame = encode(FrameType.WELCOME, *fields, *leader, limits)
             self._welcome = (made_of, frame)

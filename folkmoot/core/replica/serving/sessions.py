@@ -18,6 +18,7 @@ from folkmoot.core.protocol.client_frames import (
     FrameType,
     decode,
     encode,
+    kept_frame,
 )
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
@@ -243,10 +244,12 @@ class ClientSessions:
         connection = self._table.by_session.get(kept.session_id)
         if connection is None:
             return
-        if kept.number < _OWN_SIGNS:
-            connection.send(FrameType.KEPT, kept.number, kept.index)
-        elif kept.number == connection.sign:
-            connection.send(FrameType.KEPT, RESUMED, kept.index)
+        number = kept.number
+        if number >= _OWN_SIGNS:
+            if number != connection.sign:
+                return
+            number = RESUMED
+        connection.put(kept_frame(number, kept.index, len(self._local.multiplexer.sessions)))
 
     def session_ended(self, ended: Ended) -> None:
         """Tell the client, after the last answers; its connection may open another session."""
