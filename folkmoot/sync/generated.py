@@ -1647,7 +1647,8 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
         "with": "with election.lead() as term:",
         "async with": "with election.lead() as term:",
         "await": "with election.lead() as term:",
-        "is_leader": "term.held",
+        "is_leader": "candidate.is_leader` inside `with election.campaign() as "
+        "candidate:`, or with a term `term.held",
         "release": "term.resign()",
     }
 )
@@ -4399,6 +4400,7 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
         since: int | None = None,
         buffer: int | None = None,
         follow: bool = False,
+        timeout: Duration | None = None,
     ) -> Callback:
         """Call a function with each item of `subscribe()`, one at a time.
 
@@ -4409,11 +4411,13 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
                 with the next one published.
             buffer: Maximum number of buffered messages. `None` allows 64 MiB.
             follow: If the topic is deleted, wait for a new one and continue with its messages.
+            timeout: Seconds allowed for subscribing. `None` means no limit.
 
         Returns:
             A handle to close, or to use in a `with` block.
         """
-        return Callback(self.subscribe(since=since, buffer=buffer, follow=follow), function)
+        messages = self.subscribe(since=since, buffer=buffer, follow=follow)
+        return Callback(messages, function, timeout)
 
     def cursor(
         self,

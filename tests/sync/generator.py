@@ -124,7 +124,8 @@ BY_HAND = {
         self._run(lambda: self._async.run(job, ends_on_error=ends_on_error))
     """,
     "Topic.on_message": """
-        return Callback(self.subscribe(since=since, buffer=buffer, follow=follow), function)
+        messages = self.subscribe(since=since, buffer=buffer, follow=follow)
+        return Callback(messages, function, timeout)
     """,
     "Cluster.locks": """
         how: Any = {"timeout": timeout, "ttl": ttl, "label": label}

@@ -343,7 +343,8 @@ def _awaiting(function: Callable[[Any], object] | None) -> Callable[[Any], Await
         "with": "async with election.lead() as term:",
         "async with": "async with election.lead() as term:",
         "await": "async with election.lead() as term:",
-        "is_leader": "term.held",
+        "is_leader": "candidate.is_leader` inside `async with election.campaign() as candidate:`, "
+        "or with a term `term.held",
         "release": "await term.resign()",
     }
 )

@@ -223,6 +223,7 @@ class Topic(Proxy, Generic[V]):
         since: int | None = None,
         buffer: int | None = None,
         follow: bool = False,
+        timeout: Duration | None = None,
     ) -> Callback:
         """Call a function with each item of `subscribe()`, one at a time.
 
@@ -233,12 +234,13 @@ class Topic(Proxy, Generic[V]):
                 with the next one published.
             buffer: Maximum number of buffered messages. `None` allows 64 MiB.
             follow: If the topic is deleted, wait for a new one and continue with its messages.
+            timeout: Seconds allowed for subscribing. `None` means no limit.
 
         Returns:
             A handle to close, or to use in an `async with` block.
         """
         messages = self.subscribe(since=since, buffer=buffer, follow=follow)
-        return Callback(self._client, messages, function)
+        return Callback(self._client, messages, function, timeout)
 
     def cursor(
         self,
