@@ -247,7 +247,7 @@ class Cluster:
 
                 self._client.use([address], await stack.enter_async_context(TcpTransport()))
             elif self._addresses is not None:
-                transport = await stack.enter_async_context(self._transport())
+                transport = await self._reach_server(stack, self._transport())
                 self._client.use(self._addresses, transport)
                 if self._shared_dir and self._client.config.session_lifetime == "process":
                     self._client.proofs = SessionProofs(self._shared_dir)
@@ -262,7 +262,7 @@ class Cluster:
                 storage = StorageConfig(keyring=os.environ.get("FOLKMOOT_STORAGE_KEYRING", ""))
                 config = NodeConfig(data_dir=self._data_dir, storage=storage)
                 node = Node(config, machines=self._machines)
-                await stack.enter_async_context(node)
+                await self._reach_server(stack, node)
                 if self._data_dir is not None:
                     from folkmoot.shared.dead_sessions import close_dead_sessions
                     from folkmoot.shared.layout import Layout
@@ -281,6 +281,14 @@ class Cluster:
                 if node is not None and node.failed is not None:
                     self._client.end(f"the embedded server has stopped: {node.failed}")
                 raise
+
+    async def _reach_server(self, stack: AsyncExitStack, way: AbstractAsyncContextManager[R]) -> R:
+        """Enter a transport or an embedded node, and apply `count_downtime` to its directory."""
+        if (root := self._shared_dir or self._data_dir) is not None:
+            from folkmoot.core.storage.downtime_files import opened
+
+            way = opened(root, way, count_downtime=self._client.config.count_downtime)
+        return await stack.enter_async_context(way)
 
     def _log_failure(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         """Say why the client has ended by itself: only `close` raises it, which may never come."""

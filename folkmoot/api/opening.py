@@ -45,6 +45,7 @@ def open(
     token: str = "",
     require_url: bool = False,
     session_lifetime: SessionLifetime | None = None,
+    count_downtime: bool | None = None,
 ) -> Cluster:
     """Create a cluster client. No I/O happens until you enter it with `async with`.
 
@@ -70,6 +71,8 @@ def open(
         session_lifetime: With `"process"`, a session on `shared://` keeps its grants through any
             stall, and loses them as soon as the process exits. The default is that of `config`,
             normally `"heartbeat"`.
+        count_downtime: Let TTLs, delays and rate limits age while a `shared://` or embedded
+            directory is closed. The directory remembers `True`, and `False` does not undo it.
 
     Returns:
         The cluster, not yet started.
@@ -101,6 +104,8 @@ def open(
     config = _with_arguments(config or _config_of_environment(), name, tls, token)
     if session_lifetime is not None:
         config = attrs.evolve(config, session_lifetime=session_lifetime)
+    if count_downtime is not None:
+        config = attrs.evolve(config, count_downtime=count_downtime)
     if is_explicit and _has_variables():
         uses_tls = addresses is not None and shared_path(addresses[0]) is None
         _check_explicit(url, config, uses_tls=uses_tls)

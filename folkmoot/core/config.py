@@ -512,6 +512,9 @@ class ClientConfig:
     session_lifetime: str = attrs.field(default="heartbeat", validator=_lifetime)
     """`heartbeat` or `process`. With `process`, a session on `shared://` does not time out: it
     lasts until the process exits or the client closes. Other URLs always use heartbeats."""
+    count_downtime: bool = attrs.field(default=False, validator=_flag)
+    """Let TTLs, delays and rate limits age while a `shared://` or embedded directory is closed.
+    The directory remembers this for all its clients. Other URLs ignore it."""
     drift_margin: float = _number(0.1, 0.0, 0.5)
     """Fraction of the session timeout by which the client's deadline precedes the cluster's, to
     allow for clock drift and scheduling delays."""

@@ -76,6 +76,7 @@ def open(
     token: str = "",
     require_url: bool = False,
     session_lifetime: SessionLifetime | None = None,
+    count_downtime: bool | None = None,
 ) -> Cluster:
     """Create a blocking cluster client that all threads can share.
 
@@ -93,6 +94,8 @@ def open(
         require_url: Raise `UsageError` if neither `url` nor `FOLKMOOT_URL` is set.
         session_lifetime: With `"process"`, a session on `shared://` keeps its grants through any
             stall, and loses them as soon as the process exits.
+        count_downtime: Let TTLs, delays and rate limits age while a `shared://` or embedded
+            directory is closed. The directory remembers `True`, and `False` does not undo it.
 
     Returns:
         The cluster, not yet started.
@@ -111,6 +114,7 @@ def open(
             token=token,
             require_url=require_url,
             session_lifetime=session_lifetime,
+            count_downtime=count_downtime,
         )
     )
 

@@ -48,7 +48,8 @@ class LeaderState:
     - Its own log is only appended to (leader append-only, §3.2).
     - It counts itself when its own disk has the entry, not before (bug B8), and only as a voter.
     - commit_index rises only to an entry of its own term (§3.6.2).
-    - Log time rises with its own clock from where the log left it, never with a wall clock.
+    - Log time rises with its own clock from where the log left it, or from `State.time_origin`,
+      never with a wall clock.
     """
 
     __slots__ = (
@@ -74,6 +75,8 @@ class LeaderState:
         self._state = state
         self._since = state.now
         self._base_log_time = state.log.last_log_time
+        if state.time_origin is not None:
+            self._base_log_time = state.time_origin.log_time(state.log, state.now)
         self._rounds = Rounds(newest_round, config.election_timeout_s)
         self._rounds.start(state.now)
         self._replication = Replication(state, self._rounds)
@@ -122,7 +125,7 @@ class LeaderState:
         return batch
 
     def log_time(self) -> int:
-        """Return the log time of an entry made now, in ms: the log's last plus time in office."""
+        """Return the log time of an entry made now, in ms: the term's first plus time since."""
         return self._base_log_time + int((self._state.now - self._since) * 1000)
 
     def advance_commit(self) -> None:

@@ -13,6 +13,7 @@ import enum
 import math
 from collections.abc import Callable
 from random import Random
+from typing import NamedTuple
 
 from folkmoot.core.config import RaftConfig
 from folkmoot.core.protocol.batch import FLAG_CONFIGURATION, Batch
@@ -42,6 +43,18 @@ class Role(enum.StrEnum):
     LEADER = "leader"
 
 
+class TimeOrigin(NamedTuple):
+    """The reading of this server's clock that corresponds to log time 0, in a term that it led."""
+
+    term: int
+    clock_s: float
+
+    def log_time(self, log: LogView, now: float) -> int:
+        """Return the log time that the term would have reached, unless another has followed it."""
+        reached = int(1000 * (now - self.clock_s)) if log.last_term == self.term else 0
+        return max(log.last_log_time, reached)
+
+
 class State:
     """Shared state of one server.
 
@@ -69,6 +82,7 @@ class State:
         "rng",
         "role",
         "term",
+        "time_origin",
         "timeouts",
         "transferred_at",
         "unix_ms",
@@ -111,6 +125,8 @@ class State:
         """When this server last began to hand leadership over, or was handed it (§3.10)."""
         self.unix_ms: Callable[[], int] = lambda: 0
         """The time of day, which a new leader writes down for people: nothing is decided by it."""
+        self.time_origin: TimeOrigin | None = None
+        """If set, log time does not pause between that term and the next that this server leads."""
         self.timeouts: dict[NodeId, float] = {}
         """Other members' election timeouts, as they have said: a lease counts on those."""
         self.commit_index = self.applied_index = known

@@ -51,6 +51,7 @@ from folkmoot.core.runtime.wakeup import Wakeup
 from folkmoot.core.server.audit_trail import AuditTrail
 from folkmoot.core.server.boot_id import boot_id
 from folkmoot.core.server.disk_driver import DiskDriver
+from folkmoot.core.server.downtime import Downtime
 from folkmoot.core.server.free_memory import FreeMemory
 from folkmoot.core.server.incoming_links import IncomingLinks
 from folkmoot.core.server.joining import (
@@ -199,8 +200,9 @@ class Server:
             async with anyio.create_task_group() as tasks:
                 self.peers.begin(tasks, self.replica.peer_handshake, self.replica.lifecycle)
                 listeners.extend(await self._listen())
-                task_status.started()
                 tasks.start_soon(self._loop, tasks.cancel_scope)
+                await self._downtime.catch_up()
+                task_status.started()
                 if self.config.join.addresses:
                     tasks.start_soon(self._watch_join)
         except BaseExceptionGroup as group:
@@ -333,6 +335,7 @@ class Server:
         raft.state.unix_ms = lambda: int(1000 * self.unix_clock())
         if self.clock is boot_clock:
             self.replica.router.boot_id = boot_id()
+        self._downtime = Downtime(self.replica, self._files, self.clock())
         if config.data_dir is not None:
             self.replica.processes.running = ProofReader(config.data_dir).running
         self._check_members(raft.configuration)
@@ -534,6 +537,8 @@ class Server:
                     replica.durable(number, now)
                     replica.settle(now)
                 now = clock()
+                if replica.raft.state.term != self._downtime.recorded_term:
+                    self._downtime.record(now)
                 replica.counts.turn_took(now - begun)
                 if now - begun >= DELAY_MIN_S:
                     replica.timings.delayed(Delay.TURN, begun, now)

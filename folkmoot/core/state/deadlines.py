@@ -160,6 +160,10 @@ class Deadlines:
             self._next = min(self._next, self._next_wall())
         return self._next
 
+    def first_in_log_time(self) -> int | None:
+        """Return the earliest deadline that does not follow the wall clock."""
+        return min((due[0] for due in self._buckets[0] if due[0] < TIME_MAX), default=None)
+
     def _next_wall(self) -> int:
         """Return the log time of the earliest wall-clock deadline, or TIME_MAX."""
         at = bisect_right(self._starts, (WALL, 0, "")) - 1

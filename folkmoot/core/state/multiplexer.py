@@ -322,6 +322,10 @@ class Multiplexer:
             return at if due is None else min(at, due)
         return due
 
+    def first_duration_end(self) -> int | None:
+        """Return the log time at which the first TTL, delay or other duration of a machine ends."""
+        return self._deadlines.first_in_log_time()
+
     def due_sessions(self, time: int) -> list[int]:
         """Return the sessions that at log time `time` have been silent for their timeout.
 

@@ -1,0 +1,129 @@
+"""Downtime of a sole member: the time between its last entry and its next term.
+
+Log time normally pauses for that long. With `count_downtime`, the next term instead begins at the
+log time that the last one would have reached, so every duration ages. Sessions do not, because
+their timeouts restart with each term. Leases do not age twice, because their clock adds only the
+time that log time has missed.
+
+In each term, the server records the origin of log time on the boot clock. That record proves
+downtime only in the same boot and directory, and only while the log ends in the same term. A later
+term, such as one of a release that keeps no record, may have started durations after a pause.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+
+import anyio
+
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.errors import StorageError
+from folkmoot.core.raft.state import TimeOrigin
+from folkmoot.core.replica.replica import Replica
+from folkmoot.core.storage.downtime_files import CLOCK, REPORTED, SETTING, UNREPORTED
+from folkmoot.core.storage.files import DirectoryFiles, Files
+
+log = loggers.server
+
+CATCH_UP_MAX_S = 10.0
+"""The longest that clients wait at startup for overdue deadlines to fire."""
+NOTICEABLE_MS = 5000
+"""Shorter downtime causes a warning only if a duration would have ended during it."""
+_POLL_S = 0.002
+_ORIGIN = struct.Struct(">Qd")
+
+
+class Downtime:
+    """Measures the downtime before this server started, and lets the next server do the same."""
+
+    def __init__(self, replica: Replica, files: Files, now: float) -> None:
+        """Call this before the first election."""
+        self._replica, self._files = replica, files
+        self._boot_id = replica.router.boot_id if isinstance(files, DirectoryFiles) else b""
+        self.recorded_term = 0
+        """The latest term for which `record` has nothing left to do."""
+        self._last_index = replica.raft.last_index
+        """Sessions with a higher ID were opened after the downtime."""
+        self._is_counted = False
+        self._from_ms = self._until_ms = replica.raft.log_time
+        """The downtime, as the log times that it spans if it is counted."""
+        if self._can_measure:
+            self._is_counted = SETTING in files.list()
+            if (origin := self._read_origin()) is not None:
+                self._until_ms = origin.log_time(replica.raft.state.log, now)
+                if self._is_counted:
+                    replica.raft.state.time_origin = origin
+
+    def record(self, now: float) -> None:
+        """Record the current term's origin, once this server leads and has applied the log."""
+        raft = self._replica.raft
+        if self._can_measure:
+            if not raft.is_leader_ready:
+                return
+            self._write(
+                CLOCK, self._encode(TimeOrigin(raft.term, now - raft.leader_time(now) / 1000))
+            )
+            if not self.recorded_term and self._has_delayed_a_duration():
+                seconds = (self._until_ms - self._from_ms) / 1000
+                log.info("durations were paused for %.1f s: count_downtime is off", seconds)
+                if REPORTED not in self._files.list():
+                    self._write(UNREPORTED, b"")
+        self.recorded_term = raft.term
+
+    async def catch_up(self) -> None:
+        """Wait for the deadlines of the downtime to fire. One batch fires only some hundreds."""
+        with anyio.move_on_after(CATCH_UP_MAX_S):
+            while self._is_counted and self._is_behind():  # noqa: ASYNC110 - only at startup
+                await anyio.sleep(_POLL_S)
+
+    @property
+    def _can_measure(self) -> bool:
+        replica = self._replica
+        return bool(self._boot_id) and replica.raft.configuration.is_alone(replica.node_id)
+
+    def _is_behind(self) -> bool:
+        if not self.recorded_term:
+            return True
+        end = self._replica.multiplexer.first_duration_end()
+        return end is not None and end < self._until_ms and not self._may_have_clients()
+
+    def _has_delayed_a_duration(self) -> bool:
+        end = self._replica.multiplexer.first_duration_end()
+        if end is None or self._is_counted or self._may_have_clients():
+            return False
+        return self._from_ms < end < self._until_ms or (
+            self._until_ms - self._from_ms >= NOTICEABLE_MS
+        )
+
+    def _may_have_clients(self) -> bool:
+        """Whether a session may have outlived the downtime, as it does if the server crashed."""
+        return any(
+            one.id <= self._last_index and one.last_seen + one.timeout_ms > self._until_ms
+            for one in self._replica.multiplexer.sessions
+        )
+
+    def _encode(self, origin: TimeOrigin) -> bytes:
+        """Return the record. Its digest fails after damage, a reboot or a change of directory."""
+        fields = _ORIGIN.pack(*origin)
+        scope = self._boot_id + self._replica.lifecycle.identity.directory_id
+        return fields + hashlib.sha256(scope + fields).digest()
+
+    def _read_origin(self) -> TimeOrigin | None:
+        try:
+            data = self._files.read(CLOCK)
+            origin = TimeOrigin(*_ORIGIN.unpack_from(data))
+        except (StorageError, struct.error):
+            return None
+        return origin if data.startswith(self._encode(origin)) else None
+
+    def _write(self, name: str, data: bytes) -> None:
+        """Write without a sync: the page cache lasts as long as the boot clock."""
+        files = self._files
+        try:
+            if name not in files.list():
+                files.create(name)
+            files.write(name, 0, data)
+            files.release(name)
+        except StorageError as error:
+            log.warning("downtime may not be counted or reported: %s", error)

@@ -1,0 +1,81 @@
+"""The files with which a data directory counts its downtime. Releases up to 0.5.0 ignore them.
+
+They hold no data: without them, durations pause while no server runs. They are not in the log,
+because a server needs them to begin its term, before it has applied the log.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from pathlib import Path
+from typing import TypeVar
+
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.errors import StorageError
+from folkmoot.core.storage.ownership import open_inheriting
+
+T = TypeVar("T")
+
+CLOCK = "clock"
+"""Relates log time to the boot clock. See `core/server/downtime.py`."""
+SETTING = "count_downtime"
+"""An empty file that turns counting on."""
+UNREPORTED, REPORTED = "downtime.unreported", "downtime.reported"
+"""A server creates the first when downtime has delayed a duration. The client that renames it to
+the second logs the warning, because a background server's log is rarely read.
+"""
+
+
+@asynccontextmanager
+async def opened(
+    root: str, server: AbstractAsyncContextManager[T], *, count_downtime: bool
+) -> AsyncIterator[T]:
+    """Enter what starts a directory's server, and do a client's part in counting downtime."""
+    if count_downtime:
+        _enable_counting(root)  # so that the downtime that ends now counts too
+    async with server as entered:
+        if count_downtime:
+            _enable_counting(root)  # the directory may be new
+        _report_delay(root)
+        try:
+            yield entered
+        finally:
+            _report_delay(root)  # at first, the server may not have applied its log
+
+
+def _enable_counting(root: str) -> None:
+    """Turn counting on durably, if `root` is a data directory by now. Raises StorageError."""
+    path = Path(root, SETTING)
+    if os.path.exists(path) or not os.path.exists(Path(root, "MANIFEST")):
+        return
+    try:
+        os.close(open_inheriting(path, os.O_WRONLY | os.O_CREAT))
+        directory = os.open(root, os.O_RDONLY)
+        try:
+            os.fsync(directory)
+        finally:
+            os.close(directory)
+    except OSError as error:
+        raise StorageError(
+            f"count_downtime cannot create {path} ({error.strerror}): check the directory's "
+            "permissions and free space"
+        ) from error
+
+
+def _report_delay(root: str) -> None:
+    """Warn if downtime has delayed a duration, unless any process has done so before."""
+    if os.path.exists(Path(root, SETTING)):
+        return
+    try:
+        Path(root, UNREPORTED).rename(Path(root, REPORTED))
+    except OSError:
+        return
+    loggers.general.warning(
+        "a TTL, delay or rate limit in %s was paused while no process had the directory open. To "
+        "count that time, pass count_downtime=True to open() or set "
+        "FOLKMOOT_CLIENT_COUNT_DOWNTIME=true. This warning appears once per directory",
+        root,
+        extra={"folkmoot_event": "downtime"},
+    )
