@@ -13,10 +13,8 @@ from __future__ import annotations
 import hashlib
 import logging
 import math
-import random
 import re
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -29,9 +27,13 @@ from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.schedulers.blocking import BlockingScheduler
 
 import folkmoot.sync
-from folkmoot import ClosedError, FolkmootError, NotHeld, SessionClosed, Unavailable, UsageError
-from folkmoot.core.session.retry import DELAY_MAX_S, is_retried, retry_delay
+from folkmoot import FolkmootError, NotHeld, Unavailable, UsageError
+from folkmoot.core.client.background import BackgroundRetry
+from folkmoot.core.runtime.reloader import is_reloader_parent
+from folkmoot.core.session.retry import DELAY_MAX_S
 from folkmoot.integrations._run_requests import RunRequests, is_on_schedule, may_be_shared, spread_s
+from folkmoot.sync import background
+from folkmoot.sync.lost import Lost
 
 logger = logging.getLogger("folkmoot.apscheduler")
 
@@ -54,7 +56,8 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
 
     A new leader makes up missed runs within their `misfire_grace_time`. Jobs are identified by
     `id`, or else by name and trigger. A running job continues if leadership is lost, so jobs that
-    must not overlap need their own lock and fence.
+    must not overlap need their own lock and fence. The parent process of Flask's or Django's
+    reloader runs no jobs.
 
     Args:
         scheduler: An APScheduler 3 `BackgroundScheduler` that has not been started.
@@ -69,11 +72,10 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
             f"{scheduler!r} would never return from its start: take a BackgroundScheduler"
         )
     runs = _Runs(cluster.map(f"{name}/runs", float))
-    candidate = _Candidate(scheduler, runs)
+    candidate = _Candidate(scheduler, runs, cluster, name)
     scheduler.start(paused=True)
-    threading.Thread(
-        target=candidate.campaign, args=(cluster, name), name=f"folkmoot {name}", daemon=True
-    ).start()
+    candidate.start()
+    background.announce(candidate)
 
 
 class _Candidate:
@@ -83,41 +85,69 @@ class _Candidate:
     executor raises. Jobs are therefore claimed as they leave the store: an unclaimed job stays due.
     """
 
-    def __init__(self, scheduler: Any, runs: _Runs) -> None:
-        self._scheduler = scheduler
+    def __init__(
+        self, scheduler: Any, runs: _Runs, cluster: folkmoot.sync.Cluster, name: str
+    ) -> None:
+        self._scheduler, self._cluster, self._name = scheduler, cluster, name
+        self._term: folkmoot.sync.Term[Any] | None = None
         self._runs = runs
         self._requests = RunRequests(scheduler)
         self._failed = threading.Event()
-        self._attempt = 0
         self._read_errors: list[Exception] = []
         self._process_jobs = scheduler._process_jobs  # noqa: SLF001
         self._lookup_executor = lookup = scheduler._lookup_executor  # noqa: SLF001
         scheduler._process_jobs = self._process_claimed_jobs  # noqa: SLF001
         scheduler._lookup_executor = lambda alias: _Executor(lookup(alias), runs)  # noqa: SLF001
 
-    def campaign(self, cluster: folkmoot.sync.Cluster, name: str) -> None:
-        """Run for election until the scheduler or the cluster is closed."""
-        while self._is_alive():
-            try:
-                cluster.election(name).run(self._lead)
-            except (ClosedError, SessionClosed, SchedulerNotRunningError):
-                return
-            except FolkmootError as error:
-                if not is_retried(error, is_established=True):
-                    raise
-                jitter = random.SystemRandom().random()
-                time.sleep(retry_delay(error, self._attempt, None, jitter) or 0)
-                self._attempt += 1
+    def start(self) -> None:
+        """Run for election in a new thread, until the scheduler or the cluster is closed."""
+        events = self._stopped, self._finished = Lost(), Lost()
+        name = f"folkmoot {self._name}"
+        threading.Thread(target=self._run, args=events, name=name, daemon=True).start()
 
-    def _lead(self, term: folkmoot.sync.Term[Any]) -> None:
+    def _suspend(self) -> tuple[Lost, Callable[[], None]]:
+        self._stopped.set()
+        if self._term is not None:
+            self._term.lost.set()
+        return self._finished, self.start
+
+    def __repr__(self) -> str:
+        return f"<scheduler {self._name!r}>"
+
+    def _run(self, stopped: Lost, finished: Lost) -> None:
+        def is_over() -> bool:
+            return stopped.is_set() or not self._is_alive() or is_reloader_parent()
+
+        cluster = self._cluster
+        try:
+            if background.start_cluster(cluster, self, is_over):
+                retry = BackgroundRetry(cluster.session().cluster.client, f"{self!r} cannot lead")
+                while not is_over():
+                    try:
+                        cluster.election(self._name).run(partial(self._lead, is_over, retry))
+                    except FolkmootError as error:
+                        stopped.wait(retry.delay_after(error))
+        except SchedulerNotRunningError:
+            pass
+        except Exception as error:  # noqa: BLE001 - there is no caller to raise it to
+            background.report_thread_end(cluster, self, error)
+        finally:
+            finished.set()
+
+    def _lead(
+        self, is_over: Callable[[], bool], retry: BackgroundRetry, term: folkmoot.sync.Term[Any]
+    ) -> None:
+        self._term = term
+        if is_over():
+            return
         self._failed.clear()
         self._runs.take_over(term)
         self._scheduler.resume()
         try:
-            while self._is_alive() and not term.lost.wait(LOOK_S):
+            while not is_over() and not term.lost.wait(LOOK_S):
                 if self._failed.is_set():
                     raise Unavailable("the scheduler cannot process its jobs")
-                self._attempt = 0
+                retry.succeeded()
                 if any(map(may_be_shared, self._stores())):  # another process may have added a job
                     self._scheduler.wakeup()
         finally:

@@ -23,6 +23,8 @@ from celery import beat
 
 import folkmoot.sync
 from folkmoot import ElectionTimeout, FolkmootError, LeadershipLost
+from folkmoot.core.client.background import BackgroundRetry
+from folkmoot.core.runtime.reloader import is_reloader_parent
 from folkmoot.integrations._url import find_url
 
 logger = logging.getLogger("folkmoot.celery")
@@ -53,21 +55,23 @@ class Scheduler(beat.Scheduler):
         self._first = {name: entry.last_run_at for name, entry in self.schedule.items()}
         self._leading = ExitStack()
         self._term: folkmoot.sync.Term[Any] | None = None
+        self._retry: BackgroundRetry | None = None
 
     def tick(self, *args: Any, **options: Any) -> float:
         """Send a due task if this beat is the leader.
 
         Returns:
             The seconds until the next tick.
+
+        Raises:
+            FolkmootError: The client has ended, as after `OtherCluster`. Beat needs a restart.
         """
         try:
-            if not self._leads():
-                return LOOK_S
-            seconds: float = super().tick(*args, **options)
+            seconds: float = super().tick(*args, **options) if self._leads() else LOOK_S
         except FolkmootError as error:
-            logger.warning("this beat does not lead any more: %s", error)
             self._resign()
-            return LOOK_S
+            return self._delay_after(error)
+        self._retry = None
         return min(seconds, LOOK_S)  # the leadership may be lost meanwhile
 
     def reserve(self, entry: Any) -> Any:
@@ -89,7 +93,20 @@ class Scheduler(beat.Scheduler):
         self._resign()
         self._cluster.close()
 
+    def _delay_after(self, error: FolkmootError) -> float:
+        client = self._cluster.session().cluster.client
+        if (failure := client.failure) is not None:
+            raise failure from None
+        if client.has_ended:  # another thread has called `close`, and is stopping beat
+            return LOOK_S
+        if self._retry is None:
+            self._retry = BackgroundRetry(client, "this beat cannot lead", also=(FolkmootError,))
+        return max(self._retry.delay_after(error), LOOK_S)
+
     def _leads(self) -> bool:
+        if is_reloader_parent():
+            self._resign()
+            return False
         if self._term is not None and self._term.held:
             return True
         self._resign()

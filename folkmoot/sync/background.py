@@ -19,7 +19,8 @@ _POLL_S = 0.25
 class Restartable(Protocol):
     """Background work that the pytest plugin can move to a test's cluster."""
 
-    _cluster: ClusterBase
+    @property
+    def _cluster(self) -> ClusterBase: ...
 
     def _suspend(self) -> tuple[Lost | None, Callable[[], None]]:
         """Stop without waiting.

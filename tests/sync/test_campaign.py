@@ -55,6 +55,20 @@ def test_a_job_can_close_its_campaign(election):
     assert election.leader() is None
 
 
+def test_it_shows_its_state_and_warns_if_it_is_never_started(election):
+    with pytest.warns(RuntimeWarning, match="never started"):
+        election.campaign(on_elected=print)
+    campaign = election.campaign(on_elected=bool)
+    assert repr(campaign).endswith(", not started>")
+    assert campaign.start() is campaign
+    campaign.wait_elected(timeout=5)
+    assert repr(campaign).endswith(", leader>")
+    campaign.close()
+    assert repr(campaign).endswith(", closed>")
+    with pytest.raises(AttributeError, match=r"`with election.campaign\(\)"):
+        _ = election.is_leader
+
+
 def test_an_async_function_is_refused(election):
     async def job(term): ...
 

@@ -45,6 +45,12 @@ async def test_one_candidate_leads_and_the_other_waits(sim, a, b):
         await first.wait_elected()
 
 
+@simulated
+async def test_it_warns_if_it_is_never_started(sim, a, b):
+    with pytest.warns(RuntimeWarning, match="never started"):
+        a.election("e").campaign(on_elected=print)
+
+
 async def transfer(campaign, cluster):
     election = cluster.election("e")
     await election.transfer_to((await election.candidates())[0])
