@@ -6,13 +6,15 @@ import os
 import random
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import lru_cache
 
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import StorageError
 from folkmoot.core.runtime import real_time
 from folkmoot.core.state.machine import Machine
 from folkmoot.shared import directory
 from folkmoot.shared.boot import Mode
-from folkmoot.shared.control import ServerInfo, check_compatible, query
+from folkmoot.shared.control import ServerInfo, check_compatible, query, restart_obstacle
 from folkmoot.shared.launcher import Launcher
 from folkmoot.shared.layout import POLL_S, FileLock, Layout
 from folkmoot.shared.path_claim import PathClaim, check_not_replaced
@@ -51,6 +53,12 @@ class Attachment:
             self._claim.acquire()
         except OSError as error:
             raise StorageError(f"cannot share {self.layout.root}: {error}") from error
+
+    def warn_if_dependent(self) -> None:
+        """Warn, once for each reason, if this process could not restart the server that it uses."""
+        assert self._last_server is not None, "call ensure_server() first"
+        if obstacle := restart_obstacle(self._own, self._last_server):
+            _warn_once(self.layout.root, obstacle)
 
     async def detach(self) -> None:
         """Release the directory. The last client waits for the background server to exit."""
@@ -113,6 +121,16 @@ class Attachment:
             spawn.release()
         await real_time.sleep(2 * POLL_S)
         return False
+
+
+@lru_cache(maxsize=64)
+def _warn_once(root: str, obstacle: str) -> None:
+    loggers.client.warning(
+        "this process could not restart the server of shared://%s, because %s",
+        root,
+        obstacle,
+        extra={"folkmoot_event": "cannot_restart"},
+    )
 
 
 async def _share(lock: FileLock) -> None:

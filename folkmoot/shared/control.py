@@ -16,9 +16,11 @@ import attrs
 
 from folkmoot.core.errors import ConfigError
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION
+from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL
 from folkmoot.core.version import __version__
 from folkmoot.shared import sockets
 from folkmoot.shared.layout import Layout
+from folkmoot.shared.spawning import interpreter
 
 if TYPE_CHECKING:
     from folkmoot.core.state.machine import Machine
@@ -37,6 +39,9 @@ class ServerInfo:
     background: bool = True
     """False for `folkmoot server`, which clients never stop or replace."""
     stopping: bool = False
+    data_needs: dict[str, int] = attrs.field(factory=dict)
+    """What a server needs to open the data: the feature level, under the name "", and the version
+    in force of each custom machine that has resources. Empty before 0.6.0."""
 
     @classmethod
     def of(cls, machines: Iterable[type[Machine]], keyring: str) -> ServerInfo:
@@ -83,6 +88,27 @@ def check_compatible(root: str, own: ServerInfo, server: ServerInfo) -> None:
             else "restart `folkmoot server` with the same machines (--machine) and keyring"
         )
         raise ConfigError(f"{served}, which lacks {missing}: {advice}")
+
+
+def restart_obstacle(own: ServerInfo, server: ServerInfo) -> str:
+    """Say why a client's own server could not open the data, with the remedy. Empty if it could."""
+    if (level := server.data_needs.get(PROGRAM, 0)) > PROGRAM_LEVEL:
+        return (
+            f"the data is at feature level {level}, which Folkmoot {own.version} cannot open: "
+            f"install Folkmoot {server.version}"
+        )
+    if not server.background:  # its operator restarts it, with its machines and keyring
+        return ""
+    for name, version in server.data_needs.items():
+        if name != PROGRAM and own.machines.get(name, 0) < version:
+            return f"the data needs machine {name!r} version {version}: pass it in machines="
+    if server.encrypted and not own.encrypted:
+        return "the data is encrypted: set FOLKMOOT_STORAGE_KEYRING"
+    try:
+        interpreter()
+    except ConfigError as error:
+        return str(error)
+    return ""
 
 
 async def query(layout: Layout) -> ServerInfo | None:

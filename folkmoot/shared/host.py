@@ -16,6 +16,7 @@ from anyio.abc import TaskGroup, TaskStatus
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import DirectoryLocked
+from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.node import Node
 from folkmoot.shared import directory, sockets
@@ -114,7 +115,9 @@ class Host:
 
     async def _describe(self, sock: socket.socket, pid: int) -> None:
         self._stop_if_unneeded()
-        info = attrs.evolve(self._info, stopping=self._stopping.is_set())
+        info = attrs.evolve(
+            self._info, stopping=self._stopping.is_set(), data_needs=self._data_needs()
+        )
         with sock, suppress(ConnectionError):
             sock.sendall(info.encode())
 
@@ -133,6 +136,17 @@ class Host:
         from folkmoot.admin.owner import OwnerConsole  # would slow down every start
 
         return OwnerConsole(self._node)
+
+    def _data_needs(self) -> dict[str, int]:
+        replica = self._node.server.replica
+        resources = replica.multiplexer.directory.resources.values()
+        unseen = set(self._info.machines)
+        for resource in resources:
+            if not unseen:
+                break
+            unseen.discard(resource.type_name)
+        needed = [PROGRAM, *sorted(self._info.machines.keys() - unseen)]
+        return {name: level_of(replica.raft.configuration.levels, name) for name in needed}
 
     async def _serve_client(self, sock: socket.socket, pid: int) -> None:
         def connected(link: ProtocolLink) -> None:

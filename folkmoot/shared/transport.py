@@ -88,6 +88,7 @@ class _SharedTransport(BaseTransport):
     async def _find_server(self, search: _Search) -> None:
         try:
             await self._attachment.ensure_server()
+            self._attachment.warn_if_dependent()
         except FolkmootError as error:
             search.error = error
         search.done.set()

@@ -70,6 +70,8 @@ def of_health(view: ClusterView) -> Iterator[tuple[int, Finding]]:
         yield 0, Finding(State.OK, "health", "all members serve; disks and certificates last")
     if view.data_in_words:
         yield 0, Finding(State.OK, "data", view.data_in_words)
+    if view.upgrade_in_words:
+        yield 0, Finding(State.OK, "upgrade", view.upgrade_in_words)
     for reading in readings_of(view):
         measure = MEASURES[reading.name]
         if measure.topic:

@@ -268,6 +268,23 @@ class ClusterView:
         return "" if capacity == "-" else f"{size(self.data_bytes)} of {capacity} used"
 
     @property
+    def upgrade(self) -> Mapping[str, Any] | None:
+        """The best-informed report on the upgrade; None if all servers are older than 0.6.0."""
+        answers = [self.best, *(one.status or {} for one in self.members)]
+        return next((one["upgrade"] for one in answers if "upgrade" in one), None)
+
+    @property
+    def upgrade_in_words(self) -> str:
+        """The oldest release that can open the data, and what finishing the upgrade would bring."""
+        if (upgrade := self.upgrade) is None:
+            return ""
+        text = f"Folkmoot {upgrade['oldest_release']} or later can open the data"
+        if not upgrade["finished"]:
+            brings = "; ".join(upgrade["finishing_brings"])
+            text += f". `folkmoot upgrade finish` ends that, and brings: {brings}"
+        return text
+
+    @property
     def up(self) -> int:
         """How many members answered."""
         return sum(member.status is not None for member in self.members)
@@ -313,6 +330,7 @@ class ClusterView:
             "data_capacity_bytes": self.data_capacity_bytes,
             "members": [member.row() for member in self.members],
             "configuration": best.get("configuration"),
+            "upgrade": self.upgrade,
         }
 
 

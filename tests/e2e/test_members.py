@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 import shutil
+import sys
 import time
 from collections.abc import AsyncIterator
 from contextlib import contextmanager
@@ -165,7 +166,7 @@ async def _through_all_steps(machines: Machines, work: Work, gaps: dict[str, flo
 async def test_an_upgrade_under_load_and_the_refusal_to_go_back(
     machines: Machines, tmp_path: Path
 ) -> None:
-    """The next release knows a higher level: it is in force once all servers have it."""
+    """The next release knows a higher level: it is in force once the upgrade is finished."""
     later = tmp_path / "later"
     shutil.copytree(ROOT / "folkmoot", later / "folkmoot")
     levels = later / "folkmoot" / "core" / "protocol" / "levels.py"
@@ -192,6 +193,9 @@ async def test_an_upgrade_under_load_and_the_refusal_to_go_back(
                     machines.start(number)
                     await machines.members(1, 2, 3)
                     await anyio.sleep(0.5)
+            assert await machines.levels() == {"": PROGRAM_LEVEL}
+            finish = f"-m folkmoot upgrade finish --yes --url folkmoot://{machines.client[1]}"
+            await anyio.run_process([sys.executable, *finish.split()], stderr=None)
             with anyio.fail_after(20):
                 while await machines.levels() != {"": 99}:  # noqa: ASYNC110 - real processes
                     await anyio.sleep(0.05)

@@ -38,6 +38,7 @@ class Load:
         while not self.is_stopping:
             await getattr(self, name)(self.counts[name])
             self.counts[name] += 1
+            await anyio.sleep(0.01)  # leaves CPU time for the servers that are starting
 
     async def advance(self):
         goals = {name: count + 10 for name, count in self.counts.items()}

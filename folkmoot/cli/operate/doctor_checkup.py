@@ -135,7 +135,7 @@ class Checkup:
             report = self.reports[view.leader.node_id]
             yield diagnosis.of_timeouts(view, report.get("shortest_session_timeout_s"))
         if versions := {at: one["version"] for at, one in self.reports.items()}:
-            yield diagnosis.of_agreement("version", versions, "Finish the upgrade.")
+            yield diagnosis.of_agreement("version", versions, "Upgrade the remaining members.")
         yield from diagnosis.of_machines(
             {at: one["machines"] for at, one in self.reports.items() if "machines" in one}
         )

@@ -1,0 +1,106 @@
+"""`folkmoot upgrade finish`."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from folkmoot.cli.common.exits import ExitCode
+from folkmoot.cli.common.invocation import typed
+from folkmoot.cli.common.options import CliGroup, Options
+
+if TYPE_CHECKING:
+    from folkmoot.views.members import MemberView
+
+POLL_INTERVAL_S = 0.05
+
+
+@click.group(cls=CliGroup)
+def upgrade() -> None:
+    """Finish an upgrade."""
+
+
+@upgrade.command()
+@click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")
+@click.pass_obj
+def finish(options: Options, yes: bool) -> int:
+    """Enable everything that this release brings, and give up the ability to roll back.
+
+    Afterwards, earlier releases cannot open the data or new backups, so save a backup first.
+    Every member must be running this release. It needs the admin permission, interrupts no
+    client, and is safe to repeat. `folkmoot doctor` shows what finishing would bring.
+    """
+    from folkmoot.cli.common import running
+
+    state: dict[str, Any] = {}
+
+    async def inspect(signals: running.Signals) -> int:
+        state.update((await _ready_leader(options))[1])
+        return ExitCode.OK
+
+    if code := running.run(inspect):
+        return code
+    if not state["finished"]:
+        _confirm(options, state, is_confirmed=yes)
+    return running.run(lambda signals: _finish(options))
+
+
+def _confirm(options: Options, state: Mapping[str, Any], *, is_confirmed: bool) -> None:
+    oldest = state["oldest_release"]
+    options.notice(f"finishing brings: {'; '.join(state['finishing_brings'])}")
+    options.notice(
+        typed(
+            f"afterwards, the only way back to {oldest} is a backup that was saved first, with "
+            "`folkmoot snapshot save FILE`"
+        )
+    )
+    if not is_confirmed:
+        if not sys.stdin.isatty():
+            raise click.UsageError("cannot prompt for confirmation here: pass --yes")
+        click.confirm("Finish the upgrade?", abort=True, err=True)
+
+
+async def _ready_leader(options: Options) -> tuple[MemberView, Mapping[str, Any]]:
+    """Return the leader and its report on the upgrade. Raises if it cannot be finished."""
+    from folkmoot.cli.common.members import find_leader
+    from folkmoot.core.errors import BadCommand, NoLeader
+
+    view = await find_leader(options)
+    if view.leader is None:
+        raise NoLeader(f"no leader: {view.up} of {len(view.members)} members responded")
+    older = f"member {view.leader.node_id} runs {view.best['version']}: upgrade it"
+    state = view.best.get("upgrade", {"obstacle": older})
+    if state["obstacle"]:
+        raise BadCommand(f"the upgrade cannot be finished, because {state['obstacle']}")
+    return view.leader, state
+
+
+async def _finish(options: Options) -> int:
+    import anyio
+
+    from folkmoot.cli.common.members import ask_member
+    from folkmoot.core.errors import NoLeader, NotLeader, OutcomeUnknown
+    from folkmoot.core.protocol.releases import oldest_release
+
+    level = None
+    with anyio.move_on_after(options.timeout):
+        while level is None:
+            try:
+                leader, _ = await _ready_leader(options)
+                level = await ask_member(leader, "finish_upgrade", timeout_s=options.timeout)
+                options.applied = "maybe"
+            except (NoLeader, NotLeader):
+                pass  # an election is running
+            await anyio.sleep(POLL_INTERVAL_S)
+    if level is None:
+        raise OutcomeUnknown(
+            f"the upgrade was not confirmed within {options.timeout:g} s: run this command again"
+        )
+    options.applied = "yes"
+    oldest = oldest_release(level)
+    text = f"the upgrade is finished: the data needs {oldest} or later (feature level {level})"
+    options.out.show({"level": level, "oldest_release": oldest}, text)
+    return ExitCode.OK

@@ -1,0 +1,194 @@
+"""A store of 0.5.0 is upgraded and rolled back under load, until the upgrade is finished."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+from unittest import mock
+
+import anyio
+import pytest
+from anyio.streams.buffered import BufferedByteReceiveStream
+
+import folkmoot
+from folkmoot.cli.common.members import look
+from folkmoot.cli.local.processes import local_cluster
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL, calls_of
+from folkmoot.core.protocol.releases import AUTOMATIC_LEVEL
+from folkmoot.core.state.machine import Registry
+from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.shared.control import query
+from folkmoot.shared.layout import Layout
+from tests.upgrade.archives import HERE
+from tests.upgrade.test_leases_after_upgrade import restart
+from tests.upgrade.test_mixed_releases import (  # noqa: F401 - two fixtures
+    ROOT,
+    anyio_backend,
+    old_client,
+    old_environment,
+    running,
+    transfer,
+    wait_caught_up,
+)
+
+pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.anyio, pytest.mark.timeout(300)]
+
+MACHINE = "old_data:Tally"
+LOCKED_OUT = f"feature level {PROGRAM_LEVEL} is in force"
+
+
+class Release:
+    """Runs programs on one release."""
+
+    def __init__(self, path, directory):
+        self.environment = {**os.environ, "PYTHONPATH": f"{path}{os.pathsep}{HERE}"}
+        self.directory = directory
+
+    async def run(self, line, *, fails=False):
+        done = await anyio.run_process(
+            [sys.executable, "-P", "-m", "folkmoot", *line.split()],
+            env=self.environment,
+            cwd=self.directory,
+            stdin=subprocess.DEVNULL,
+            check=False,
+        )
+        assert bool(done.returncode) == fails, done.stderr.decode()
+        return (done.stderr if fails else done.stdout).decode()
+
+    @asynccontextmanager
+    async def deployed(self, url, part):
+        command = [sys.executable, HERE / "deployed_app.py", url, self.directory / "ledger", part]
+        async with running(command, self.environment) as app:
+            assert await app.stdout.receive(5) == b"ready"
+            yield
+            await app.stdin.aclose()
+            await app.wait()
+
+    @asynccontextmanager
+    async def load(self, url):
+        """Yield a function that waits for progress. The load fails if it loses anything."""
+        async with running(old_client("load", url), self.environment) as client:
+            output = BufferedByteReceiveStream(client.stdout)
+
+            async def advance():
+                await client.stdin.send(b"\n")
+                assert await output.receive_until(b"\n", 1000) == b"advanced"
+
+            await advance()
+            yield advance
+            await advance()
+            await client.stdin.aclose()
+            counts = json.loads(await output.receive_until(b"\n", 1000))
+        async with folkmoot.open(url) as cluster:
+            assert await cluster.map("fenced").size() == counts["lock"]
+
+    async def install_on(self, server, servers):
+        with mock.patch.dict(os.environ, self.environment):
+            await restart(server)
+        await wait_caught_up(servers)
+
+
+@pytest.fixture(scope="module")
+def release():
+    return "8f0109d0"
+
+
+@pytest.fixture
+def old(old_environment, tmp_path):  # noqa: F811
+    return Release(old_environment["PYTHONPATH"], tmp_path)
+
+
+@pytest.fixture
+def new(tmp_path):
+    return Release(ROOT, tmp_path)
+
+
+def test_nothing_beyond_the_old_release_comes_in_force_by_itself(old):
+    program = """if True:
+        from folkmoot.core.protocol.levels import calls_of
+        from folkmoot.core.state.machine import Registry
+        from folkmoot.core.state.resource_directory import shapes_of
+        from folkmoot.primitives import BUILTIN_MACHINES
+        import json
+        registry = Registry.of(BUILTIN_MACHINES)
+        print(json.dumps([registry.levels, calls_of(shapes_of(registry.machines))], default=list))
+    """
+    output = subprocess.check_output([sys.executable, "-Pc", program], env=old.environment)
+    levels, calls = json.loads(output)
+    directory = Multiplexer(Registry.of(BUILTIN_MACHINES), folkmoot.LimitsConfig()).directory
+    own = directory.level_rules.calls_at(AUTOMATIC_LEVEL, calls_of(directory.calls()))
+    assert directory.types.automatic_levels == levels
+    changed = [name for name in own if [*own[name]] != calls.get(name)]
+    assert not changed, "leave released commands unchanged, and mark new ones with needs_level"
+
+
+async def test_shared_directory(old, new, tmp_path):
+    url, layout = f"shared://{tmp_path}/data", Layout(f"{tmp_path}/data")
+    async with old.deployed(url, "before"), old.load(url) as advance:
+        async with new.deployed(url, "snapshot"):
+            await advance()
+            await new.run(f"--url {url} snapshot save new.fm")  # compacts
+        async with new.deployed(url, "log"):
+            status = json.loads(await new.run(f"--url {url} status --json"))
+            assert status["upgrade"]["oldest_release"] == "0.5.0"
+            assert "0.5.0 or later can open the data" in await new.run(f"--url {url} doctor")
+        server = await query(layout)
+        assert server.version == folkmoot.__version__
+        os.kill(server.pid, signal.SIGKILL)
+        await advance()
+        async with old.deployed(url, "after"):
+            assert (await query(layout)).version == "0.5.0"
+
+    await old.run(f"snapshot restore new.fm --embedded --data-dir by-old --machine {MACHINE}")
+    await new.run(f"snapshot restore new.fm --embedded --data-dir by-new --machine {MACHINE}")
+    for one, directory in (new, "by-new"), (old, "by-new"), (old, "by-old"):
+        program = (
+            "import folkmoot.sync, old_data\n"
+            f"with folkmoot.sync.open('{tmp_path / directory}', machines=[old_data.Tally]) as c:\n"
+            "    assert c.value('snapshot/under mutex').get() == 40; c.counter('c').add()"
+        )
+        await anyio.run_process([sys.executable, "-Pc", program], env=one.environment, stderr=None)
+
+
+async def test_finishing_a_closed_directory(old, new, tmp_path):
+    url = f"--url shared://{tmp_path}/data"
+    await old.run(f"{url} set m key 1")
+    refusal = await new.run(f"{url} upgrade finish", fails=True)
+    assert "snapshot save" in refusal
+    assert "--yes" in refusal
+    assert await old.run(f"{url} get m key") == "1\n"
+    assert "needs 0.6.0 or later" in await new.run(f"{url} upgrade finish --yes")
+    assert json.loads(await new.run(f"{url} upgrade finish --json"))["level"] == PROGRAM_LEVEL
+    assert LOCKED_OUT in await old.run(f"{url} get m key", fails=True)
+
+
+async def test_three_servers(old, new):
+    with local_cluster(nodes=3, port=0, machines=[MACHINE]) as servers:
+        with mock.patch.dict(os.environ, old.environment):
+            servers.start()
+        await servers.wait_ready(60)
+        url = servers.url
+        finish = f"--url {url} upgrade finish --yes"
+        compact = f"--url {url} snapshot save --force backup.fm"  # on the leader
+        async with old.deployed(url, "before"), old.load(url) as advance:
+            for server in servers.servers:
+                assert "upgrade it" in await new.run(finish, fails=True)
+                await new.install_on(server, servers)
+                await transfer(servers, server.node_id)
+                await new.run(compact)
+                await advance()
+            async with new.deployed(url, "snapshot"):
+                await new.run(compact)
+            async with new.deployed(url, "log"):
+                for server in servers.servers:
+                    await old.install_on(server, servers)
+                    await advance()
+            async with old.deployed(url, "after"):
+                members = (await look(servers.addresses, timeout_s=5)).members
+                assert [one.status["version"] for one in members] == ["0.5.0"] * 3
+                assert all(one.storage["compaction_index"] for one in members)
+        for server in servers.servers:
+            assert "Traceback" not in server.log_path.read_text()
