@@ -15,12 +15,11 @@ from __future__ import annotations
 import hashlib
 import struct
 
-import anyio
-
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import StorageError
 from folkmoot.core.raft.state import TimeOrigin
 from folkmoot.core.replica.replica import Replica
+from folkmoot.core.runtime import real_time
 from folkmoot.core.storage.downtime_files import CLOCK, REPORTED, SETTING, UNREPORTED
 from folkmoot.core.storage.files import DirectoryFiles, Files
 
@@ -73,9 +72,9 @@ class Downtime:
 
     async def catch_up(self) -> None:
         """Wait for the deadlines of the downtime to fire. One batch fires only some hundreds."""
-        with anyio.move_on_after(CATCH_UP_MAX_S):
-            while self._is_counted and self._is_behind():  # noqa: ASYNC110 - only at startup
-                await anyio.sleep(_POLL_S)
+        with real_time.move_on_after(CATCH_UP_MAX_S):
+            while self._is_counted and self._is_behind():
+                await real_time.sleep(_POLL_S)
 
     @property
     def _can_measure(self) -> bool:
