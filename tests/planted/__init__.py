@@ -6,6 +6,7 @@ is tests/planted/README.md.
 
 from tests.planted import (  # noqa: F401 - importing them registers their twins
     across,
+    availability,
     compaction,
     consensus,
     disk,

@@ -27,7 +27,7 @@ PROGRESS_EACH = 100
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run one seed or many; 1 if one fails, 2 if a long run never saw something."""
+    """Run one seed or many; 1 if one fails, 2 if a long run covered too little."""
     parser = _parser()
     arguments = parser.parse_args(argv)
     if arguments.bug and arguments.bug not in TWINS:
@@ -130,7 +130,9 @@ def _run_many(arguments: argparse.Namespace) -> int:
     is_incomplete = tally.never and tally.seeds >= LONG_RUN and not arguments.changes
     if is_incomplete:
         print(f"- never happened: {', '.join(tally.never)}")
-    return 1 if tally.failed else 2 if is_incomplete else 0
+    for name in tally.rarely_applied:
+        print(f"- {name} in fewer than half of the seeds")
+    return 1 if tally.failed else 2 if is_incomplete or tally.rarely_applied else 0
 
 
 def _suffix(arguments: argparse.Namespace) -> str:

@@ -20,10 +20,12 @@ import attrs
 from tests.planted import planted
 from tests.sim.options import Options
 from tests.sim.simulation import Failure, Outcome, simulate
-from tests.sim.trace import SOMETIMES
+from tests.sim.trace import APPLIED, SOMETIMES
 
 LONG_RUN = 300
 """From so many seeds on, each counter must have counted."""
+SAMPLE_MIN = 20
+"""From this many seeds on, each check of availability must have applied in half of them."""
 REPEAT_EACH = 100
 """One seed in so many is run again, in a new process in which strings hash differently."""
 CPU_S_MAX = 300
@@ -119,6 +121,8 @@ class Tally:
     simulated_s: float = 0.0
     cpu_s: float = 0.0
     counts: Counter[str] = attrs.field(factory=Counter)
+    applied: Counter[str] = attrs.field(factory=Counter)
+    """For each name in APPLIED, the number of seeds that counted it."""
     failed: list[Result] = attrs.field(factory=list)
 
     def add(self, result: Result) -> None:
@@ -132,6 +136,13 @@ class Tally:
             self.events += result.outcome.events
             self.simulated_s += result.outcome.simulated_s
             self.counts.update(result.outcome.counts)
+            self.applied.update(name for name in APPLIED if result.outcome.counts[name])
+
+    @property
+    def rarely_applied(self) -> list[str]:
+        """The checks that applied in fewer than half of the seeds, once there are enough."""
+        rare = [name for name in APPLIED if 2 * self.applied[name] < self.seeds]
+        return rare if self.seeds >= SAMPLE_MIN else []
 
     @property
     def never(self) -> list[str]:
@@ -147,6 +158,7 @@ class Tally:
             "simulated": f"{self.simulated_s / 3600:.2f} cluster-hours, {self.events:,} events",
             **{name: f"{self.counts[name]:,}" for name in _SHOWN},
             '"sometimes" counters hit': f"{len(SOMETIMES) - len(self.never)} of {len(SOMETIMES)}",
+            **{name: f"in {self.applied[name]:,} of {self.seeds:,} seeds" for name in APPLIED},
             "seeds a second": f"{self.seeds / elapsed_s:.2f} with `JOBS={jobs}`",
             "CPU time a seed": f"{self.cpu_s / max(self.seeds, 1):.2f} s",
             "for each CPU second": ", ".join(

@@ -63,6 +63,7 @@ class SimClient:
         self.connections: dict[int, Connection] = {}
         """By the numbers that the session gives them."""
         self._connected_session = 0
+        self._is_holding = False
         self._served_at = world.scheduler.now
         self._readers: dict[int, FrameReader] = {}
         self._inbox: list[tuple[int, list[Frame] | None, str]] = []
@@ -130,6 +131,10 @@ class SimClient:
             self.connections[number].drop()
             self._forget(number)
             core.disconnected(number, "no connection in time", now)
+        is_holding = any(claim.state == "held" for claim in self.application.claims)
+        if is_holding != self._is_holding:
+            self._is_holding = is_holding
+            core.set_holding(is_holding)
         core.tick(now)
         self._perform(core.effects(now))
         if core.state is ConnectionState.CONNECTED:

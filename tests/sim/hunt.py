@@ -95,6 +95,8 @@ BY_SEED = {
     "whoever_holds_something_is_refused": "NoCircles",
     "choices_forgotten": "OneOfSeveral",
     "refusals_beside_others_passed_over": "",
+    "links_never_probed": "CommitsSoon",
+    "client_stays_with_a_silent_server": "ServedSoon",
 }
 """Bug -> what is to be said of it (empty: it shows in many ways)."""
 

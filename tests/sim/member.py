@@ -36,7 +36,8 @@ from tests.core.known import known_by
 from tests.sim.checks import Checks, Violation
 from tests.sim.disk import SimDisk
 from tests.sim.fragile import Fragile, mend, mended
-from tests.sim.links import Connection, PeerLink, ServerLink
+from tests.sim.links import Connection, ServerLink
+from tests.sim.peer_link import PeerLink
 from tests.sim.scheduler import Clock, Timer, end_of
 from tests.sim.watched import WatchedMultiplexer, WatchedRaft
 
@@ -445,9 +446,15 @@ class Member:
 
     def on_peer_down(self, node_id: NodeId) -> None:
         """A link to another member is lost."""
-        if self.world.options.upgrade_rate:  # in other runs, one more turn would void stored seeds
-            self._ups.append((node_id, None))
-            self.wake()
+        self._ups.append((node_id, None))
+        self.wake()
+
+    def on_peer_hello(self, node_id: NodeId) -> None:
+        """Another member has opened its link to this one."""
+        if node_id in self.links:
+            self.links[node_id].hurry()
+        self.raft.peer_connected(node_id)
+        self.wake()
 
     def accept(self, connection: Connection) -> ClientConnection:
         """A client has connected."""
@@ -577,6 +584,7 @@ class Member:
                 replica.peer_down(node_id)
             else:
                 replica.peer_up(node_id, told)
+                self.raft.peer_connected(node_id)
         peer_inbox, self._peer_inbox = self._peer_inbox, []
         for sender, frames in peer_inbox:
             for frame_type, _, body in frames:
@@ -603,7 +611,7 @@ class Member:
         self.disk.close()
         self.world.crashed(self)
 
-    def break_a_connection(self, rng: random.Random) -> None:
-        """Lose one connection, of a member's or a client's."""
-        everything: list[PeerLink | Connection] = [*self.links.values(), *self._connections]
-        rng.choice(everything).breaks()
+    @property
+    def connections(self) -> list[PeerLink | Connection]:
+        """Its links to other members, and its clients' connections."""
+        return [*self.links.values(), *self._connections]

@@ -19,7 +19,9 @@ from tests.sim.options import Fault, Options
 
 if TYPE_CHECKING:
     from tests.sim.client import SimClient
+    from tests.sim.links import Connection
     from tests.sim.member import Member
+    from tests.sim.peer_link import PeerLink
     from tests.sim.simulation import Simulation
 
 POINTS = ("after a send", "before a sync", "after a sync")
@@ -409,7 +411,20 @@ class Nemesis:
         if member is not None:
             self.world.trace.count("links broken")
             self.world.trace.add("break", member.name)
-            member.break_a_connection(self.rng)
+            self.rng.choice(member.connections).breaks()
+
+    def silence_connections(self) -> None:
+        """Silence a few connections, half of them, or all."""
+        share = self.rng.choice((0.1, 0.5, 1.0))
+        connections = [one for member in self.world.up for one in member.connections]
+        self.silence([one for one in connections if self.rng.random() < share])
+
+    def silence(self, connections: list[PeerLink | Connection]) -> None:
+        """Silence these connections permanently. Healing does not restore them."""
+        self.world.trace.count("connections silenced", len(connections))
+        self.world.trace.add("silence", len(connections))
+        for connection in connections:
+            connection.silence()
 
     # -- clients -------------------------------------------------------------------------------
 
@@ -460,6 +475,7 @@ def faults_of(options: Options) -> list[tuple[float, Callable[[Nemesis], None]]]
         (options.wall_jump_rate, Nemesis.jump_wall_clock),
         (options.delay_rate, Nemesis.delay_network),
         (options.hung_disk_rate, Nemesis.hang_disk),
+        (options.silence_rate, Nemesis.silence_connections),
     ]
     return [(rate, act) for rate, act in rates if rate]
 

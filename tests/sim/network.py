@@ -3,7 +3,8 @@
 A STREAM is one direction of a connection, as TCP gives it: bytes come in order, late, or not at
 all. While its way is blocked it stalls, and goes on when the block is lifted (with everything that
 is old by then, which is the hard part for consensus). When the connection breaks, what was under
-way is lost from some point on.
+way is lost from some point on. A silent stream accepts bytes but delivers nothing, not even its
+end, like a proxy that has stopped forwarding.
 
 A DATAGRAM is lost, repeated and overtaken for itself. No real link of ours does that; consensus
 must stand it all the same.
@@ -168,6 +169,7 @@ class Stream:
     __slots__ = (
         "_deliver",
         "_flight",
+        "_is_silent",
         "_network",
         "_scheduled",
         "is_over",
@@ -192,6 +194,7 @@ class Stream:
         """Bytes that are under way."""
         self.on_arrival: Callable[[], None] = lambda: None
         self._network = network
+        self._is_silent = False
         self._deliver = deliver
         self._flight: deque[tuple[float, bytes | None, float]] = deque()
         """When each piece is due, what it is, and when it was sent."""
@@ -219,6 +222,11 @@ class Stream:
         self._lose_all_but(0)
         self.is_over = True
 
+    def silence(self) -> None:
+        """Lose what is under way, and all that follows."""
+        self._lose_all_but(0)
+        self._is_silent = True
+
     def _lose_all_but(self, count: int) -> None:
         while len(self._flight) > count:
             _, data, sent_at = self._flight.pop()
@@ -231,6 +239,9 @@ class Stream:
 
     def _put(self, data: bytes | None) -> None:
         network = self._network
+        if self._is_silent:
+            network.note((self.sender, self.receiver), network.scheduler.now, data, is_lost=True)
+            return
         when = network.scheduler.now + network.delay()
         if self._flight:
             when = max(when, self._flight[-1][0])

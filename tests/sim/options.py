@@ -88,6 +88,8 @@ class Options:
     """Every frame takes longer for several seconds, as after a change of route."""
     break_rate: float = 0.0
     """Connections lost, with the frames that were under way from some point on."""
+    silence_rate: float = 0.0
+    """Connections stop delivering, and neither end is notified. New ones work."""
     partition_rate: float = 0.0
     one_way_rate: float = 0.0
 
@@ -515,6 +517,7 @@ def _draw_later_faults(seed: int) -> dict[str, Any]:
         "memory_rate": maybe.rate(0.3, 0.1, 0.6),
         "delay_rate": maybe.rate(0.25, 0.05, 0.2),
         "hung_disk_rate": maybe.rate(0.25, 0.05, 0.2),
+        "silence_rate": maybe.rate(0.3, 0.05, 0.4),
     }
 
 

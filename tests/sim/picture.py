@@ -33,7 +33,7 @@ MARKS = {
     **dict.fromkeys(("slow disk", "failing disk", "full disk", "fault", "break"), "fault"),
     **dict.fromkeys(("members", "transfer", "stop", "upgrade", "rollback", "move"), "operator"),
     **dict.fromkeys(("compacted", "snapshot taken"), "snapshot"),
-    "low memory": "fault",
+    **dict.fromkeys(("low memory", "last fault"), "fault"),
     "event": "event",
 }
 """Records of the trace that are drawn, and as what."""

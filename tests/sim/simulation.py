@@ -5,6 +5,7 @@
     rest     within ten election timeouts there is a leader, a command commits, all servers have
              applied the same, and every call has ended as ok, failed or unknown; compactions end,
              logs are trimmed, and so once more for whatever is left
+    ending   one last fault, and quiet for the checks of availability (`quiet_ending.py`)
 
 A SCRIPT may take the place of the nemesis: a function that is called with the simulation when it
 has begun, and schedules what it likes.
@@ -41,6 +42,7 @@ from tests.sim.nemesis import Nemesis
 from tests.sim.network import Network
 from tests.sim.newcomers import Newcomers
 from tests.sim.options import Fault, Options
+from tests.sim.quiet_ending import end_quietly
 from tests.sim.releases import NewTill, Till
 from tests.sim.scale import scaled
 from tests.sim.scheduler import Clock, Scheduler
@@ -269,6 +271,8 @@ class Simulation:
             workload.finish()
         self._demand_rest()
         self.checks.finished()
+        if self._script is None and self.clients:
+            end_quietly(self)
         self.trace.count("segments sealed", self._segments())
         return self
 

@@ -25,6 +25,7 @@ from folkmoot.core.replica.member_frames import (
     decode_consensus,
     decode_forward,
 )
+from folkmoot.core.server.link_monitor import PING, RECEIPT
 from folkmoot.core.snapshot.frames import decode_snapshot, is_snapshot
 from folkmoot.core.state.access.policy import QUOTAS
 from folkmoot.transport.codec import pack_checked
@@ -35,6 +36,8 @@ from tests.tables import TABLES
 
 _CHUNK = 1024
 _OF_MEMBERS = {
+    PING: "ping",
+    RECEIPT: "receipt",
     SHORTAGE: "shortage",
     INFO: "info",
     TRANSFER: "transfer",
@@ -93,6 +96,8 @@ SOMETIMES = (
     "links with room again",
     "turns that left clients waiting",
     "links broken",
+    "connections silenced",
+    "silent links replaced",
     "frames dropped",
     "frames repeated",
     "pauses",
@@ -190,13 +195,15 @@ WITH_LEASES = (
     "wall clock jumps",
 )
 """The same for runs with leases."""
+APPLIED = ("ServedSoon applied", "CommitsSoon applied")
+"""Verdicts of the checks that have exemptions. Half the seeds of a long run must have each."""
 
 
 class Trace:
     """The trace of one run."""
 
     def __init__(self, scheduler: Scheduler) -> None:
-        self.counts: dict[str, int] = dict.fromkeys((*SOMETIMES, *WITH_LEASES), 0)
+        self.counts: dict[str, int] = dict.fromkeys((*SOMETIMES, *WITH_LEASES, *APPLIED), 0)
         self._scheduler = scheduler
         self._hash = hashlib.sha256()
         self._chunk: list[tuple[Any, ...]] = []

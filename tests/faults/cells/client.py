@@ -129,7 +129,7 @@ async def main(directory: Path, name: str, addresses: list[str]) -> None:
 def with_bug(name: str) -> AbstractContextManager[None]:
     if not name:
         return nullcontext()
-    from tests.planted import planted  # noqa: PLC0415 - it imports the whole server
+    from tests.planted import planted
 
     return planted(name)
 

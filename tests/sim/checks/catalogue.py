@@ -39,7 +39,7 @@ from tests.sim.checks.promises import LeasesArePromised, ReadsAreConfirmed, Vote
 from tests.sim.checks.reads import LeaseExcludesCommits, ReadsAreTrue, ReadsSeeTheirPast
 from tests.sim.checks.releases import OneVersionAtATime
 from tests.sim.checks.replicas import OneDigest, SameAnswers
-from tests.sim.checks.serving import ServedSoon
+from tests.sim.checks.serving import CommitsSoon, ServedSoon
 from tests.sim.checks.sessions import (
     CountedOnce,
     ExactlyOnce,
@@ -89,6 +89,7 @@ CHECKERS: list[type[Checker]] = [
     ReadsAreTrue,
     LeaseExcludesCommits,
     ServedSoon,
+    CommitsSoon,
     EverythingBounded,
     InvariantsHold,
     SnapshotSpeaks,

@@ -1,4 +1,7 @@
-"""Clients find a server that serves, wherever they are, soon after everything has become quiet."""
+"""Availability: soon after the last fault, the cluster commits and its clients are served.
+
+Both checks count their verdicts, so that a long run fails if they rarely apply.
+"""
 
 from __future__ import annotations
 
@@ -23,12 +26,30 @@ REST_S = 1.0
 DELAY_MAX_S = 0.06
 """The timeouts cover round trips of 120 ms. A longer delay is a fault for as long as it lasts."""
 LAG_MAX = 20
-DISTURBANCES = ("links broken", "clock changes", "clients paused", "pauses")
+DISTURBANCES = ("links broken", "connections silenced", "clock changes", "clients paused", "pauses")
+COMMIT_S = 3.5
+
+
+@attrs.define(eq=False, slots=False)
+class CommitsSoon(Checker):
+    rule = f"a majority that can open connections commits within {COMMIT_S} s of the last fault"
+
+    def expect(self) -> None:
+        """Start the time limit. The caller makes clients write, and adds no further fault."""
+        last_index = max(member.raft.last_index for member in self.world.up)
+        self.world.scheduler.after(COMMIT_S, self._judge, last_index)
+
+    def _judge(self, last_index: int) -> None:
+        self.world.trace.count("CommitsSoon applied")
+        if self.world.checks.step_index <= last_index:
+            self.fail(f"nothing was committed after entry {last_index}\n{self.world.state()}")
 
 
 @attrs.define(eq=False, slots=False)
 class ServedSoon(Checker):
     rule = "a client that reaches a server with a majority is served soon after the last fault"
+    applied_at: float = 0.0
+    """When it last judged a client to which no exemption applied."""
     _state: Any = None
     _since: float = 0.0
     """Since when the state is what it is."""
@@ -47,8 +68,8 @@ class ServedSoon(Checker):
 
     def client_turned(self, client: SimClient) -> None:
         world, options = self.world, self.world.options
-        if options.tail or options.datagrams or not options.uses_leases:
-            return  # frames that are late, lost or overtaken are faults without an end
+        if not world.is_healing and (options.tail or options.datagrams or not options.uses_leases):
+            return  # late or lost frames and wrong clocks are faults that last until healing
         now, leader = world.scheduler.now, world.leader()
         state = self._circumstances(leader)
         if state != self._state or world.network.added_delay_s > DELAY_MAX_S:
@@ -66,14 +87,18 @@ class ServedSoon(Checker):
         quiet_s = now - max(self._since, self._clients.setdefault(client, now))
         if quiet_s < limit_s or leader is None or not leader.raft.is_leader_ready:
             return
-        if served or client.is_stranded or self._is_quorum_hung(leader):
+        if client.is_stranded or self._is_quorum_hung(leader):
             return
         if client in self._over_quota:
             # It was sent away for its rate, or waits until the session of an earlier life expires.
             waited_s = min(quiet_s, now - self._served_at.get(client, 0.0))
             if waited_s < limit_s + options.session_timeout_s:
                 return
-        if any(self._serves(one, leader, client) for one in world.members.values()):
+        if not any(self._serves(one, leader, client) for one in world.members.values()):
+            return
+        self.applied_at = now
+        world.trace.count("ServedSoon applied")
+        if not served:
             self.fail(
                 f"{client.name} is {client.core.state.value} after {quiet_s:.2f} quiet seconds: "
                 f"{client.core.connector.describe()}"

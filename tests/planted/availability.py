@@ -1,0 +1,23 @@
+"""Planted bugs that cost only availability, and only while a fault lasts."""
+
+from __future__ import annotations
+
+from folkmoot.core.server.link_monitor import LinkMonitor
+from folkmoot.core.session.liveness import Doubt
+from tests.planted.registry import plants
+
+_heard = LinkMonitor.heard
+_ask = Doubt.ask
+
+
+@plants(LinkMonitor, "heard")
+def links_never_probed(self: LinkMonitor, now: float, *, can_probe: bool = True) -> None:
+    """A member trusts a link until it closes."""
+    _heard(self, now, can_probe=False)
+
+
+@plants(Doubt, "ask")
+def client_stays_with_a_silent_server(self: Doubt, now: float) -> bool:
+    """A client keeps asking its server whether it serves, and never tries another."""
+    self.is_asked = False
+    return _ask(self, now)

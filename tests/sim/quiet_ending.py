@@ -1,0 +1,56 @@
+"""The end of a random run: one lasting fault that leaves a majority, and then no other.
+
+Random faults rarely pause for the seconds that the checks of availability need. This period lets
+them apply in nearly every run. The fault is never healed, so the cluster must work around it.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from tests.sim.checks.serving import ATTEMPT_S, CommitsSoon, ServedSoon
+from tests.sim.nemesis import both
+
+if TYPE_CHECKING:
+    from tests.sim.member import Member
+    from tests.sim.simulation import Simulation
+
+DURATION_MAX_S = 15.0
+
+
+def silence_everything(world: Simulation, victim: Member) -> None:
+    """All connections go silent. New ones work."""
+    world.nemesis.silence([one for member in world.up for one in member.connections])
+
+
+def cut_from_members(world: Simulation, victim: Member) -> None:
+    """Clients still reach the victim."""
+    world.network.block(way for one in world.up for way in both(victim.name, one.name))
+
+
+def cut_from_clients(world: Simulation, victim: Member) -> None:
+    """Members still reach the victim."""
+    clients = world.clients.values()
+    world.network.block(way for one in clients for way in both(victim.name, one.name))
+
+
+def pause(world: Simulation, victim: Member) -> None:
+    """The victim's host still accepts connections."""
+    victim.pause()
+
+
+def end_quietly(world: Simulation) -> None:
+    """Strike a cluster that is at rest, and run until both checks have judged it."""
+    rng, scheduler = world.random("quiet ending"), world.scheduler
+    victim = rng.choice([world.leader(), None]) or rng.choice(world.up)
+    strike = silence_everything
+    if len(world.up) >= 3 and rng.random() < 0.6:
+        strike = rng.choice((cut_from_members, cut_from_clients, pause))
+    world.trace.add("last fault", victim.name, strike.__name__)
+    strike(world, victim)
+    world.checker(CommitsSoon).expect()
+    for client in world.clients.values():
+        client.application.probe()
+    began, served = scheduler.now, world.checker(ServedSoon)
+    scheduler.run(began + DURATION_MAX_S, lambda: served.applied_at > began)
+    scheduler.run(scheduler.now + 2 * ATTEMPT_S)  # a client that still searches takes a turn
