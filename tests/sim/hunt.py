@@ -7,12 +7,14 @@ Here they are kept where one of them still shows its bug.
 
 from __future__ import annotations
 
+import argparse
 import itertools
 import json
 import sys
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import attrs
@@ -210,12 +212,13 @@ def stored() -> dict[str, list[int]]:
     return found
 
 
-def hunt(bug: str, known: list[int]) -> list[int]:
-    """Return the known seeds if one of them still shows a bug, else others that do."""
-    if any(is_caught(bug, seed) for seed in known):
-        return known
-    found = (seed for seed in range(SEARCH) if seed not in known and is_caught(bug, seed))
-    return list(itertools.islice(found, KEPT))
+def hunt(bug: str, known: list[int], *, keep: int, search: int) -> list[int]:
+    """Return the known seeds from the first that still shows a bug, or else new ones."""
+    for position, seed in enumerate(known):
+        if is_caught(bug, seed):
+            return known[position:]
+    found = (seed for seed in range(search) if seed not in known and is_caught(bug, seed))
+    return list(itertools.islice(found, keep))
 
 
 def store(found: Mapping[str, list[int]]) -> None:
@@ -231,17 +234,24 @@ def store(found: Mapping[str, list[int]]) -> None:
     STORED.write_text("{\n" + ",\n".join(lines) + "\n}\n")
 
 
-def main(chosen: Sequence[str]) -> int:
+def main(argv: Sequence[str]) -> int:
     """Look for seeds for these bugs, or for all; 1 if one shows in none."""
+    parser = argparse.ArgumentParser(prog="python -m tests.sim.hunt", description=__doc__)
+    parser.add_argument("bugs", nargs="*", metavar="BUG", help="default: all")
+    parser.add_argument("--keep", type=int, default=KEPT, help="seeds to find for each stale bug")
+    parser.add_argument("--search", type=int, default=SEARCH, help="seeds to try for each")
+    parser.add_argument("--jobs", type=int, help="processes (default: one per core)")
+    options = parser.parse_args(argv)
     by_bug = stored()
     listed = [*BY_SEED, *BY_CHANGES_OF_MEMBERS, *BY_MIX_UPS, *BY_SMALL_DISKS, *BY_SCRIPT]
-    bugs = chosen or listed
+    bugs = options.bugs or listed
     if unknown := sorted(set(bugs) - set(listed)):
         sys.exit(f"{unknown[0]!r} is in no table of tests/sim/hunt.py: add it to BY_SEED first")
-    with ProcessPoolExecutor() as processes:
-        found = processes.map(hunt, bugs, [by_bug.get(bug, []) for bug in bugs])
+    search = partial(hunt, keep=options.keep, search=options.search)
+    with ProcessPoolExecutor(options.jobs) as processes:
+        found = processes.map(search, bugs, [by_bug.get(bug, []) for bug in bugs])
         for bug, seeds in zip(bugs, found, strict=True):
-            print(f"{bug}: {seeds or f'NOT SHOWN by the seeds up to {SEARCH}'}", flush=True)
+            print(f"{bug}: {seeds or f'NOT SHOWN by the seeds up to {options.search}'}", flush=True)
             by_bug[bug] = seeds
             store(by_bug)
     return 0 if all(by_bug.values()) else 1

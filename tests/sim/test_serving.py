@@ -73,6 +73,11 @@ def vanishes(world: Simulation) -> None:
     vanish(world, parts(world)[0])
 
 
+def goes_silent(world: Simulation) -> None:
+    """Every connection stops delivering, and new ones work."""
+    world.nemesis.silence([one for member in world.up for one in member.connections])
+
+
 def vanish(world: Simulation, member: Member) -> None:
     """A server's machine is gone."""
     others = [one.name for one in world.members.values() if one is not member]
@@ -114,6 +119,7 @@ class Waits:
         cut_off_from_the_members,
         stands_still,
         vanishes,
+        goes_silent,
     ],
 )
 def test_a_cut_costs_a_client_less_than_two_seconds_and_never_its_session(

@@ -10,7 +10,7 @@ import attrs
 import pytest
 
 from tests.sim.__main__ import main
-from tests.sim.campaign import repeat, with_bug
+from tests.sim.campaign import SAMPLE_MIN, Result, Tally, repeat, with_bug
 from tests.sim.options import Options
 from tests.sim.picture import draw, observe
 from tests.sim.shrink import Shrinker
@@ -82,6 +82,15 @@ def test_many_seeds_go_on_after_a_failure(capsys: pytest.CaptureFixture[str]) ->
     printed = capsys.readouterr().out
     assert re.findall(r"SEED=(\d+) BUG=vote_not_persisted", printed) == ["7", "8", "9"]
     assert "FIRST=10" in printed
+
+
+@pytest.mark.parametrize(("missing", "rare"), [(0, []), (1, ["ServedSoon applied"])])
+def test_a_check_must_apply_in_half_of_the_seeds(missing: int, rare: list[str]) -> None:
+    tally, outcome = Tally(0), clean(ROUGH, None)
+    skipped = attrs.evolve(outcome, counts=outcome.counts | {"ServedSoon applied": 0})
+    for seed in range(SAMPLE_MIN):
+        tally.add(Result(ROUGH, outcome if seed < SAMPLE_MIN // 2 - missing else skipped))
+    assert tally.rarely_applied == rare
 
 
 def test_a_repetition_with_another_trace_is_noticed() -> None:

@@ -61,6 +61,7 @@ _IN_WORDS = {
 SOMETIMES = (
     "elections",
     "pre-votes lost",
+    "early votes for a resigned leader",
     "crashes",
     "power cuts",
     "kills",

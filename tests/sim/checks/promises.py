@@ -29,22 +29,25 @@ ROUNDING_S = 1e-6
 class VotesAreEarned(Checker):
     rule = (
         "§3.6.1, §4.2.3, C7: no vote for a log that is behind, nor, but in a transfer, within an "
-        "election timeout of hearing a leader, restart or not"
+        "election timeout of hearing a leader, restart or not, unless that leader asks for it"
     )
     led: dict[Member, tuple[int, float]] = attrs.field(factory=dict)
     """The term of the last append that each has taken, and when, by its own clock."""
+    leaders: dict[int, NodeId | None] = attrs.field(factory=dict)
+    """The leader of each term."""
 
     def heard(self, member: Member, message: Message, now: float) -> None:
         state = member.raft.state
         if type(message) is Append and message.term == state.term:
             self.led[member] = message.term, now
+            self.leaders[message.term] = state.leader
         elif type(message) is VoteRequest:
             answer = state.effects.trace[-1]
             if isinstance(answer, RoleChanged) and message.pre:  # it has given way to the sender
                 answer = state.effects.trace[-2]
             assert isinstance(answer, VoteAnswered), f"{message} is answered by {answer}"
             if answer.granted:
-                self._check(member, message, now)
+                self._check(member, answer.candidate, message, now)
 
     def booted(self, member: Member, batches: list[Batch]) -> None:
         # Nobody counts on it if it never answered, as the term was not durable, or if it is alone.
@@ -52,15 +55,22 @@ class VotesAreEarned(Checker):
         if member.raft.term < term or member.raft.configuration.is_alone(member.node_id):
             self.led.pop(member, None)
 
-    def _check(self, member: Member, request: VoteRequest, now: float) -> None:
+    def _check(self, member: Member, candidate: NodeId, request: VoteRequest, now: float) -> None:
         log = member.raft.log
         if (request.last_term, request.last_index) < (log.last_term, log.last_index):
             own = f"{log.last_index} of term {log.last_term}"
             self.fail(f"server {member.name} grants {request}; its log ends with {own}")
         if member in self.led and not request.transfer:
-            silent_s = now - self.led[member][1]
-            if silent_s < member.config.raft.election_timeout_s - ROUNDING_S:
+            term, heard_at = self.led[member]
+            silent_s = now - heard_at
+            if silent_s >= member.config.raft.election_timeout_s - ROUNDING_S:
+                return
+            still_leads = any(
+                one.raft.role is Role.LEADER and one.raft.term == term for one in self.world.up
+            )
+            if still_leads or candidate != self.leaders[term]:
                 self.fail(f"server {member.name} grants {request} {silent_s:.3f} s after an append")
+            self.world.trace.count("early votes for a resigned leader")
 
 
 @attrs.define(eq=False, slots=False)
