@@ -17,7 +17,7 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, closing, suppress
 from datetime import tzinfo
-from functools import wraps
+from functools import partial, wraps
 from inspect import iscoroutinefunction
 from random import Random
 from types import TracebackType
@@ -242,7 +242,7 @@ class Cluster:
             if path := os.environ.get("FOLKMOOT_HISTORY"):
                 self._record(path, stack)
             REDIRECTION.started.add(self)
-            if (address := REDIRECTION.address) is not None:
+            if (address := await REDIRECTION.address_for(self)) is not None:
                 from folkmoot.transport.tcp import TcpTransport
 
                 self._client.use([address], await stack.enter_async_context(TcpTransport()))
@@ -262,6 +262,7 @@ class Cluster:
                 storage = StorageConfig(keyring=os.environ.get("FOLKMOOT_STORAGE_KEYRING", ""))
                 config = NodeConfig(data_dir=self._data_dir, storage=storage)
                 node = Node(config, machines=self._machines)
+                self._client.server_failure = partial(getattr, node, "failed")
                 await self._reach_server(stack, node)
                 if self._data_dir is not None:
                     from folkmoot.shared.dead_sessions import close_dead_sessions

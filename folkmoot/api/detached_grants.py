@@ -19,10 +19,12 @@ from typing import Any, NamedTuple
 import msgpack
 
 from folkmoot.api.cluster import Cluster
+from folkmoot.core.client.background import BackgroundRetry
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.resource import ResourceHandle, Undo
 from folkmoot.core.errors import (
     Fenced,
+    FolkmootError,
     LeaseLost,
     NotHeld,
     PermissionDenied,
@@ -310,6 +312,16 @@ async def lease_by_id(cluster: Cluster, lease_id: str) -> Lease:
     lease = Lease(cluster.client, lease_id)
     await require_leases(cluster.client, Deadline(cluster.client.default_timeout_s))
     return lease
+
+
+async def keep_renewing(cluster: Cluster, lease: Lease, ttl_s: float) -> None:
+    """Renew a waiter's lease until it or the client ends, which the waiting request reports."""
+    retry = BackgroundRetry(cluster.client, f"lease {lease.number} cannot be renewed")
+    with suppress(FolkmootError):
+        while lease.remaining:
+            await cluster.client.sleep(lease.remaining / 3)
+            await retry.run(partial(lease.renew, ttl_s))
+            retry.succeeded()
 
 
 def revoke_nowait(cluster: Cluster, lease: Lease) -> None:

@@ -7,6 +7,7 @@ servers there. All give the same `Cluster`.
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterable
 from functools import cache
 from typing import TYPE_CHECKING, Any
@@ -33,6 +34,11 @@ from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import SessionLifetime
 
 logger = loggers.general
+
+_PYTEST_HINT = (
+    ". pytest ignores that variable: add `folkmoot_isolate = true` to its configuration, or set "
+    "FOLKMOOT_TEST_URL"
+)
 
 
 def open(
@@ -96,6 +102,7 @@ def open(
             raise UsageError(
                 f"a cluster URL is required: pass one, or set {URL_VARIABLE}=folkmoot://HOST:PORT "
                 "(or shared://./data on one machine)"
+                + (_PYTEST_HINT if "folkmoot.testing.plugin" in sys.modules else "")
             )
         _warn_of_memory()
         url = MEMORY

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
 from random import Random
@@ -39,6 +39,16 @@ class Redirection:
     """The server's plain TCP address while the `folkmoot_app_cluster` fixture is active."""
     started: WeakSet[Any] = attrs.field(factory=WeakSet)
     """Every `Cluster` that has started, whether or not it was redirected."""
+    stand_in: Callable[[Any], Awaitable[str | None]] | None = None
+    """With `folkmoot_isolate`, finds the server for a `Cluster` while there is no `address`."""
+    test_stores: set[str] = attrs.field(factory=set)
+    """The addresses and directories that are meant for tests, and need no stand-in."""
+
+    async def address_for(self, cluster: Any) -> str | None:
+        """Return where a starting `Cluster` must connect, or None to use its own URL."""
+        if self.address is None and self.stand_in is not None:
+            return await self.stand_in(cluster)
+        return self.address
 
 
 REDIRECTION = Redirection()

@@ -17,7 +17,6 @@ import attrs
 import folkmoot
 from folkmoot.api import detached_grants
 from folkmoot.api.detached_grants import DetachedGrant
-from folkmoot.core.client.background import BackgroundRetry
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.problems import Problem, grant_lost, invalid
 from folkmoot.gateway.schemas import Granted, Leased, Validity
@@ -109,7 +108,10 @@ class Acquisition(Generic[S]):
         with repeatable():
             lease = await cluster.lease(ttl_s)
         wait_s = max(0.0, wait_until - time.monotonic())
-        renewals = asyncio.create_task(_keep_renewing(cluster, lease)) if wait_s else None
+        renewals = None
+        if wait_s:
+            renewed_s = max(lease.ttl, _WAITING_TTL_MIN_S)
+            renewals = asyncio.create_task(detached_grants.keep_renewing(cluster, lease, renewed_s))
         try:
             return lease, await self.obtain(lease, wait_s)
         except BaseException as error:
@@ -187,16 +189,6 @@ def repeatable() -> Iterator[None]:
         yield
     except folkmoot.OutcomeUnknown as error:
         raise folkmoot.Unavailable("the cluster did not answer in time: retry") from error
-
-
-async def _keep_renewing(cluster: folkmoot.Cluster, lease: folkmoot.Lease) -> None:
-    ttl_s = max(lease.ttl, _WAITING_TTL_MIN_S)
-    retry = BackgroundRetry(cluster.client, f"lease {lease.number} cannot be renewed")
-    with suppress(folkmoot.FolkmootError):  # the waiting request fails too, and reports it
-        while lease.remaining:
-            await asyncio.sleep(lease.remaining / 3)
-            await retry.run(lambda: lease.renew(ttl_s))
-            retry.succeeded()
 
 
 def _round_down(seconds: float) -> float:

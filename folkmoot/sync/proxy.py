@@ -195,7 +195,8 @@ class ClusterBase:
 
     def _adopt(self, cluster: AsyncCluster) -> None:
         self._session = session = self._session_type(cluster)
-        weakref.finalize(self, _let_go, session).atexit = False
+        self._finalizer = weakref.finalize(self, _let_go, session)
+        self._finalizer.atexit = False
 
     def session(self) -> Session:
         """Return the session of this process.
@@ -209,6 +210,8 @@ class ClusterBase:
                 if session.process is not process:
                     self._adopt(self._for_fork(session))
                 elif session.must_be_replaced:
+                    if session.has_failed:  # or each retry of the start would keep a client
+                        self._finalizer.detach()
                     self._adopt(session.cluster.again())
                     self._session.is_closed = session.is_closed  # it was closed while it started
         return self._session

@@ -26,9 +26,11 @@ import pytest
 from _pytest.logging import LogCaptureHandler
 
 if TYPE_CHECKING:
+    from folkmoot.testing.isolation import BackgroundWork
     from folkmoot.testing.servers import Servers
 
 _URL_OF_SHELL = pytest.StashKey[str]()
+_ISOLATED_WORK: pytest.StashKey[BackgroundWork] = pytest.StashKey()
 _NO_URL_WARNING = "FOLKMOOT_URL is not set"
 _CLUSTER_FIXTURES = ("folkmoot_cluster", "folkmoot_app_cluster")
 SEEDS = 20
@@ -36,7 +38,13 @@ SEEDS = 20
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add what replays a simulated test."""
+    """Add the isolation setting, and the option that replays a simulated test."""
+    parser.addini(
+        "folkmoot_isolate",
+        "keep imports and tests away from real Folkmoot stores, whatever URL they open",
+        type="bool",
+        default=False,
+    )
     parser.getgroup("folkmoot").addoption(
         "--folkmoot-seed",
         type=int,
@@ -47,6 +55,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     """Explain the marker."""
+    _isolate(config)  # if a conftest file has loaded the plugin, the earlier hook did not run
     config.addinivalue_line(
         "markers",
         f"folkmoot(seeds={SEEDS}, first=0, machines=[]): run a test of folkmoot_simulation under "
@@ -63,6 +72,15 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
     early_config.addinivalue_line("filterwarnings", f"ignore:{_NO_URL_WARNING}:RuntimeWarning")
     if os.environ.get("FOLKMOOT_TEST_URL"):
         os.environ["FOLKMOOT_URL"] = os.environ["FOLKMOOT_TEST_URL"]
+    _isolate(early_config)
+
+
+def _isolate(config: pytest.Config) -> None:
+    if config.getini("folkmoot_isolate"):
+        from folkmoot.testing.isolation import isolate
+
+        os.environ.setdefault("FOLKMOOT_URL", "memory://")  # satisfies require_url=True
+        config.stash[_ISOLATED_WORK] = isolate()
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:
@@ -99,7 +117,9 @@ def _folkmoot_redirect(request: pytest.FixtureRequest) -> Iterator[None]:
         if other in request.fixturenames:
             text = f"folkmoot_app_cluster replaces every cluster, including {other}: use only one"
             pytest.fail(text, pytrace=False)
-    with redirect_to_new_server(_machines(request.node)):
+    work = request.config.stash.get(_ISOLATED_WORK, None)
+    redirect = redirect_to_new_server if work is None else work.on_new_server
+    with redirect(_machines(request.node)):
         yield
 
 
@@ -178,6 +198,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """Have the test run as its fixtures need it."""
     if not isinstance(item, pytest.Function):
         return
+    if _ISOLATED_WORK in item.config.stash and "_folkmoot_redirect" not in item.fixturenames:
+        item.config.stash[_ISOLATED_WORK].resume()
     if not _is_async(item):
         if "folkmoot_simulation" in item.fixturenames:
             pytest.fail("a test with folkmoot_simulation has to be `async def`", pytrace=False)

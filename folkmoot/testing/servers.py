@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import attrs
 
 import folkmoot.sync
+from folkmoot.api.surroundings import REDIRECTION
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
 
 READY_S = 30.0
@@ -72,6 +73,7 @@ def three_servers(count: int = 3, *, machines: Sequence[str] = ()) -> Iterator[S
         The running servers.
     """
     with local_cluster(nodes=count, port=0, machines=machines) as cluster:
+        REDIRECTION.test_stores.update(cluster.addresses)
         cluster.start()
         servers = Servers(cluster)
         servers.restart()

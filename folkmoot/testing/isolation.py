@@ -1,0 +1,127 @@
+"""The pytest setting `folkmoot_isolate`, which keeps the whole process away from real stores.
+
+Outside `folkmoot_app_cluster`, as during imports, an in-memory server stands in for each URL. That
+lasts until the process exits, because threads and exit handlers outlive the tests.
+"""
+
+# ruff: noqa: SLF001 - moving clusters and background work is deliberately not public
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import os
+import traceback
+import warnings
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import Context
+from functools import cache, partial
+from weakref import WeakKeyDictionary
+
+from folkmoot.api.cluster import Cluster
+from folkmoot.api.opening import open as open_cluster
+from folkmoot.api.surroundings import REDIRECTION, SURROUNDINGS
+from folkmoot.core.errors import UsageError
+from folkmoot.core.state.machine import Machine
+from folkmoot.sync import background, thread
+from folkmoot.testing.redirection import _Server, redirect_to_new_server
+
+STOP_S = 5.0
+"""How long a job or callback has to return, before and after a test."""
+
+
+@cache
+def isolate() -> BackgroundWork:
+    """Isolate this process, and return the record of its background work. Starts no thread."""
+    if url := os.environ.get("FOLKMOOT_TEST_URL"):
+        REDIRECTION.test_stores.update(_store_of(open_cluster(url)))
+    REDIRECTION.stand_in = _StandIns().address_for
+    work = BackgroundWork()
+    background.ON_CREATE.append(work.add)
+    return work
+
+
+def _store_of(cluster: Cluster) -> frozenset[str]:
+    """Return a cluster's addresses or its directory. `memory://` has neither."""
+    return frozenset(filter(None, cluster._addresses or [cluster._data_dir or ""]))
+
+
+class _StandIns:
+    """One in-memory server for each store, started on first use."""
+
+    def __init__(self) -> None:
+        self._starts: dict[frozenset[str], asyncio.Task[str]] = {}
+
+    async def address_for(self, cluster: Cluster) -> str | None:
+        store = _store_of(cluster)
+        if store <= REDIRECTION.test_stores:
+            return None
+        if SURROUNDINGS.get() is not None:
+            if cluster.is_embedded:
+                raise UsageError(f"folkmoot_isolate forbids {cluster!r}: open the simulation's URL")
+            return None
+        start = partial(self._start, store, cluster._machines)
+        return await start() if thread.is_in_loop() else thread.run(start)
+
+    async def _start(self, store: frozenset[str], machines: Iterable[type[Machine]]) -> str:
+        if store not in self._starts:
+            self._starts[store] = asyncio.create_task(_Server(machines).start(), context=Context())
+        return await asyncio.shield(self._starts[store])
+
+
+class BackgroundWork:
+    """The campaigns, callbacks and schedulers that outlive a test.
+
+    They stay stopped between two tests of `folkmoot_app_cluster`, and each such test finds them as
+    the first one did, even if another has closed them.
+    """
+
+    def __init__(self) -> None:
+        self._known: WeakKeyDictionary[background.Restartable, None] = WeakKeyDictionary()
+        self._stopped: dict[background.Restartable, Callable[[], None]] = {}
+        """The function that restores each."""
+
+    def add(self, work: background.Restartable) -> None:
+        """Record new work, unless it belongs to the current test alone."""
+        if REDIRECTION.address is None or _is_importing():
+            self._known[work] = None
+
+    @contextmanager
+    def on_new_server(self, machines: Iterable[type[Machine]]) -> Iterator[None]:
+        """Redirect all clusters to an empty server, and run the work there."""
+        self._stop()
+        with redirect_to_new_server(machines):
+            try:
+                self._restore()
+                yield
+            finally:
+                self._stop()
+
+    def resume(self) -> None:
+        """Run the work on the stand-in servers again, for a test without the fixture."""
+        self._restore()
+        self._stopped.clear()
+
+    def _restore(self) -> None:
+        for work, restore in self._stopped.items():
+            if not work._cluster._session.is_closed:
+                restore()
+
+    def _stop(self) -> None:
+        stopping = [(work, *work._suspend()) for work in list(self._known)]
+        for work, _, restore in stopping:
+            self._stopped.setdefault(work, restore)
+        for work, finished, _ in stopping:
+            if finished is not None and not finished.wait(STOP_S):
+                finished.set()  # wait for each thread only once
+                text = (
+                    f"{work!r} did not stop within {STOP_S:g} s, and may disturb later tests: "
+                    "a callback must return, and a job must return when term.lost is set"
+                )
+                warnings.warn(text, RuntimeWarning, stacklevel=2)
+
+
+def _is_importing() -> bool:
+    frames = traceback.walk_stack(inspect.currentframe())
+    return any(frame.f_globals.get("__name__") == "importlib._bootstrap" for frame, _ in frames)
