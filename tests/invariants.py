@@ -55,6 +55,7 @@ from folkmoot.core.state.fault_votes import Findings
 from folkmoot.core.state.leases.table import _SMALL, Lease, LeaseTable
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.owned_items import OwnedItems
+from folkmoot.core.state.provisional import ProvisionalClaims
 from folkmoot.core.state.resource import UNTRACKED, Resource
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.resource_types import ResourceTypes
@@ -405,7 +406,9 @@ def _(it: SessionTable) -> None:
     for time, session_id in it._heap:
         times.setdefault(session_id, []).append(time)
     for session in it:
-        assert session.witness or min(times[session.id]) <= it.expiry(session)
+        if session.awaited or not session.witness:
+            assert min(times[session.id]) <= it.expiry(session)
+    assert it._in_heap == times.keys() & it._sessions.keys()
     assert it.witnessed == {one.id: one for one in (*it, *it.leaving.values()) if one.witness}
     assert it.kept.sessions == len(it)
     assert it.kept.size_bytes == sum(one.kept_bytes for one in it)
@@ -413,6 +416,24 @@ def _(it: SessionTable) -> None:
     assert not it._owners.keys() & it.leaving.keys()
     blocked = [task for session in it for task in session.blocked.values()]
     assert it.blocked.size == sum(task.size for task in blocked)
+
+
+@holds(ProvisionalClaims)
+def _(it: ProvisionalClaims) -> None:
+    askers = {key: some for claims in it._askers.values() for key, some in claims.items()}
+    assert all(askers.values())
+    assert {(key, one) for key in askers for one in askers[key]} == {
+        (key, one) for one in it._sessions for key in one.awaited
+    }
+    assert dict(it._count_by_owner) == Counter(owner for _, owner, _ in askers)
+    for resource_id, owner, request in askers:
+        machine = it._sessions.holder(owner).opened[resource_id].machine
+        if machine.type_name == "queue":
+            assert (owner, request) in machine._waits.all or request in machine._takers[owner]
+        elif machine.type_name == "topic":
+            assert any(one.grants.find(owner, request) for one in machine._claimed[owner].values())
+        else:
+            assert machine.has_claim(owner, request)
 
 
 @holds(Lease)

@@ -21,6 +21,7 @@ _ASKED = {
     "transferred": "a leadership transfer was requested",
 }
 _TAKEN = {
+    "absent": "the waiting process was stopped or had ended",
     "resigned": "it has resigned",
     "resized": "a resize left fewer permits than it requested",
     "deleted": "the resource was deleted",

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import attrs
 
+from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.errors import (
     GrantLost,
     LimitExceeded,
@@ -28,6 +29,7 @@ from folkmoot.core.errors import (
 from folkmoot.core.protocol.choice import CHOICE, CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import Duration
+from folkmoot.primitives.base.confirmation import WaitDropped
 from folkmoot.primitives.base.guarded_grant import Grant
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.transport.backend import ON_BEHALF_OF, caller
@@ -138,6 +140,22 @@ async def wait_any(
     if not ways:
         raise UsageError("wait_any(): there is nothing to wait for")
     _check_apart(ways)
+    left, wait = Deadline(timeout), timeout
+    while True:
+        try:
+            found = await _choose(client, ways, wait)
+        except WaitDropped:  # the chosen grant was taken back before it arrived
+            wait = left.seconds()
+            continue
+        if found is None:
+            raise OperationTimeout(f"wait_any(): none of {len(ways)} was ready within {timeout=}")
+        return found
+
+
+async def _choose(
+    client: Client, ways: Sequence[_Way], timeout: Duration | None
+) -> tuple[int, Any] | None:
+    """Request all of them as one choice. Return None after the timeout."""
     if len(client.open_choices) >= CHOICES_MAX:
         raise LimitExceeded(
             f"wait_any(): {CHOICES_MAX} calls of this cluster object are waiting already, the "
@@ -167,7 +185,7 @@ async def wait_any(
         position, found = race.first
         end = ways[position].end
         return position, found if end is None else await end(found)
-    raise OperationTimeout(f"wait_any(): none of {len(ways)} was ready within {timeout=}")
+    return None
 
 
 async def _put_back(found: object) -> None:

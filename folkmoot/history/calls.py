@@ -80,6 +80,8 @@ class Call:
     """Whether an earlier command of its transaction went to the same resource."""
     event: Call | None = None
     """If it had to wait: the same call, with the event that ended the wait as its answer."""
+    is_provisional: bool = False
+    """Whether its grant needed a confirmation that is not recorded, and so may end at any time."""
     place: str = ""
     """File and line."""
 

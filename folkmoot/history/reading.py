@@ -11,6 +11,7 @@ from typing import Any
 import attrs
 
 from folkmoot.core.errors import UsageError
+from folkmoot.core.protocol.choice import NUMBER_MAX
 from folkmoot.history.calls import DELETED, FENCED, NEVER, UNKNOWN, Call, Digest, Resource, Session
 from folkmoot.history.recorder import FORMAT
 
@@ -52,9 +53,36 @@ class _Cluster:
                 index = call.index - call.step  # a transaction's fences are judged before it
                 fenced = attrs.evolve(call, name=FENCED, args=(token,), index=index, step=0)
                 resource.calls.append(fenced)
+        self._mark_provisional()
         self._mark_new()
         self._move_reads_out_of_transactions()
         return [one for one in self.resources.values() if one is not directory and one.calls]
+
+    def _mark_provisional(self) -> None:
+        """Mark the grants that the cluster may have taken back (core/state/provisional.py)."""
+        confirmed = {
+            (self.by_id.get(resource_id), token)
+            for call, resource_id, token in self.fenced
+            if call.name == "confirm_grant" and call.is_answered and not call.error
+        }
+        claims = [
+            (resource, call)
+            for resource in self.resources.values()
+            for call in resource.effective(
+                "acquire", "campaign", "fire", "take", "consume", "resume"
+            )
+        ]
+        waiting_transactions = {
+            call.index - call.step
+            for _, call in claims
+            if call.step and call.output == 0 and call.arg(0, 0) > NUMBER_MAX
+        }
+        for resource, call in claims:
+            if (event := call.event) and event.is_provisional:
+                event.is_provisional = (resource, event.output[0]) not in confirmed
+                call.is_provisional = event.is_provisional
+            elif call.step and call.output and call.index - call.step in waiting_transactions:
+                call.is_provisional = (resource, call.output) not in confirmed
 
     def _mark_new(self) -> None:
         # Sessions and resources alike have the index of the entry that made them as their id.
@@ -290,7 +318,8 @@ def _event(client: _Client, line: Line, ended: int) -> None:
     request, *answer = _frozen(line["output"])
     key, index = (_resource(client, line), request), int(line["index"])
     if call := client.requests.get(key) or _waiting(client.lease_requests.get(key, []), index):
-        call.event = attrs.evolve(call, ended=ended, index=index, output=tuple(answer))
+        call.is_provisional = len(answer) > 2  # only a grant has a further field
+        call.event = attrs.evolve(call, ended=ended, index=index, output=tuple(answer[:2]))
 
 
 def _waiting(calls: list[Call], index: int) -> Call | None:

@@ -236,7 +236,11 @@ class CommandRunner:
             answers = Answers([None] * len(positions), dict.fromkeys(positions, cut))
         else:
             is_judged = self._sessions.policy.is_active
-            answers = self._together.do(session, operations, is_judged=is_judged)
+            self._context.provisional.begin_transaction()
+            try:
+                answers = self._together.do(session, operations, is_judged=is_judged)
+            finally:
+                self._context.provisional.end_transaction()
         size_bytes = answers.size_bytes
         for position, error in answers.errors.items():
             fields, error_bytes = carry_error(error)
@@ -318,7 +322,7 @@ class CommandRunner:
         try:
             if operation[0] == DIRECTORY:  # its own commands remain the session's
                 return carry(directory.itself.call(context, operation[1], operation[2]))
-            context.session = lease.id
+            context.session, context.provisional.sender = lease.id, session.id
             answer = self._reach(session, operation[:3])
         finally:
             context.lease, context.folkmoot_attempt, context.session = None, None, session.id

@@ -38,6 +38,7 @@ from folkmoot.core.state.machine_faults import (
     changed,
     check_cause,
 )
+from folkmoot.core.state.provisional import ProvisionalClaims
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
@@ -153,6 +154,7 @@ class EntryContext(ReadContext):
         "lease",
         "levels",
         "overflowed",
+        "provisional",
         "publications",
         "published",
         "resource",
@@ -238,6 +240,7 @@ class EntryContext(ReadContext):
         self._changes = changes
         changes.withhold = self.withhold
         self.begin_period()
+        self.provisional = ProvisionalClaims(self, sessions, changes, deadlines)
         self.handed = MachineContext(self)
         """What machines have of this."""
         self._count_max = limits.session_events_max
@@ -643,6 +646,7 @@ class EntryContext(ReadContext):
         self._take_back(resource.id)
         self.count_work(LOSS)
         self._deadlines.drop(resource.id)
+        self.provisional.forget_resource(resource.id)
         if resource.by_entries:
             self._changes.ledger.deleted.append(resource.id)
         self._changes.break_resource(resource, fault)
@@ -742,6 +746,7 @@ class MachineContext:
         "clear_deadline",
         "clear_deadlines",
         "client_name",
+        "folkmoot_provisional",
         "folkmoot_was_released",
         "fulfilled",
         "index",
@@ -771,6 +776,7 @@ class MachineContext:
         self.is_overdue = entry.is_overdue
         self.fulfilled = entry.fulfilled
         self.folkmoot_was_released = entry.folkmoot_was_released
+        self.folkmoot_provisional = entry.provisional
         self.worked = entry.worked
         self.note = entry.note
         self.publish = entry.publish

@@ -606,6 +606,15 @@ class Machine:
             session: The session ID.
         """
 
+    def folkmoot_drop_claim(self, context: Context, session: int, request: int) -> None:
+        """End a claim whose caller went away before receiving it. Internal to built-in machines.
+
+        Args:
+            context: The context of the current log entry.
+            session: The session or lease that owns the claim.
+            request: The request number that the client chose.
+        """
+
     def session_offered(self, context: Context, session: int) -> None:
         """Prepare for a hand-over. Either `hand_over()` or the end of the session follows.
 

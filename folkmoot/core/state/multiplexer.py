@@ -392,6 +392,7 @@ class Multiplexer:
         yield from restore.run()
         found.index, found.time = restore.index, restore.time
         found._frame.context.epoch = restore.epoch
+        found._frame.context.provisional.restore(found.sessions)
         found.levels = restore.levels
         found.unix_offset = restore.unix_offset
         found.journal.begin(restore.time, restore.unix_offset or 0)
@@ -400,6 +401,7 @@ class Multiplexer:
         for resource_id in restore.broken:
             found._changes.touch_resource(found.directory.resources[resource_id])
             found._changes.ledger.deleted.append(resource_id)
+            found._frame.context.provisional.forget_resource(resource_id)
         found.foresee(known)
         found._frame.context.begin_period()
         return found
@@ -540,7 +542,11 @@ class Multiplexer:
     def _expire_session(self, group: Group, index: int) -> None:
         """End a session if it is still silent: a keep-alive that got into the log first wins."""
         session = self._named_session(group)
-        if session is not None and self.sessions.expiry(session) <= self.time:
+        if session is None or self.sessions.expiry(session) > self.time:
+            return
+        if session.witness:  # the process lifetime covers its grants, but not its waits
+            self._frame.context.provisional.remove_asker(session)
+        else:
             self._frame.end(session, "expired")
 
     def _close_session(self, group: Group, index: int) -> None:

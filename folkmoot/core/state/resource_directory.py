@@ -37,6 +37,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.client_frames import DIRECTORY, EXISTING, TOGETHER_MAX
 from folkmoot.core.protocol.codec_record import CODEC_KEY, check_codec_name, claim_in, without_claim
+from folkmoot.core.protocol.confirmation import CONFIRMATION_LEVEL
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.levels import Shapes
 from folkmoot.core.protocol.space_shortage import Shortage, Supply
@@ -58,6 +59,7 @@ from folkmoot.core.state.machine import (
     for_anybody,
     frees,
     needs,
+    needs_level,
     operates,
     query,
 )
@@ -217,6 +219,7 @@ class Directory(LeaseCommands):
         if resource.by_entries:
             self._changes.ledger.deleted.append(resource_id)
         context.count_work(self._deadlines.count(resource_id))
+        context.provisional.forget_resource(resource_id)
         self.remove(resource)
         return None
 
@@ -231,6 +234,18 @@ class Directory(LeaseCommands):
             raise deleted(resource_id)
         check_codec_name(codec)
         self.codecs.set(context, resource, codec)
+
+    @command
+    @frees
+    @for_anybody
+    @needs_level(CONFIRMATION_LEVEL)
+    def confirm_grant(self, context: EntryContext, resource_id: int, request: int) -> None:
+        """Give a provisional grant its owner's lifetime (see core/state/provisional.py).
+
+        The caller passes the grant as the fence, so this fails if it was dropped first.
+        """
+        owner = context.session if context.lease is None else context.lease.id
+        context.provisional.forget((resource_id, owner, request))
 
     @command
     @frees

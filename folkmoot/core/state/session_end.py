@@ -60,6 +60,8 @@ class SessionEnd:
         self._changes.touch_session(left)
         context.dirty.pop(session.id, None)
         context.overflowed.pop(session.id, None)
+        if session.awaited:
+            context.provisional.remove_asker(session)
         if not early or not left.opened:
             self.tell_resources(left, context.aside_max())
         ended = applied.leases_ended if session.is_lease else applied.ended

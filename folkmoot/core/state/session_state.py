@@ -21,6 +21,8 @@ from folkmoot.transport.codec import pack_checked, unpack
 
 LEASE_RECORD = "lease"
 """The first field of a lease's record (`leases/table.py`). That of any other session is its ID."""
+ClaimKey = tuple[int, int, int]
+"""A resource's ID, the session or lease that owns a claim there, and the request number."""
 
 
 @attrs.define(eq=False)
@@ -59,6 +61,8 @@ class Session:
     """Of the token by which that identity was proved, if it was. It ends when that is revoked."""
     witness: int = 0
     """With the process lifetime, the member that can tell when the process exits. Otherwise 0."""
+    awaited: set[ClaimKey] = attrs.field(factory=set, repr=False)
+    """The provisional claims that it has asked for (core/state/provisional.py)."""
     result_bytes: int = 0
     choices: dict[int, None] = attrs.field(factory=dict)
     """Those that were made and that it may still have requests of, in order
@@ -180,12 +184,14 @@ class Session:
             [r.first_sequence, r.index, r.values, r.errors, r.size_bytes] for r in self.results
         ]
         # Trailing defaults are omitted, so that a session keeps the record of earlier releases.
-        optional = self.ended, self.early, self.identity, self.token_hash, self.witness
-        count = 5 if self.witness else 4 if self.token_hash else 3 if self.identity else 2
+        awaited = sorted(map(list, self.awaited))
+        optional = [self.ended, self.early, self.identity, self.token_hash, self.witness, awaited]
+        while len(optional) > 2 and not optional[-1]:
+            optional.pop()
         return [
             *(self.id, self.secret_hash, self.timeout_ms, self.client_name),
             *(self.opened_at, self.last_seen, self.sequence, self.low_water, self.origin),
-            *(optional[:count] if any(optional) else ()),
+            *(optional if any(optional) else ()),
             *(results, self.events.snapshot(), sorted(self.opened), list(self.choices)),
             [task.as_data() for task in self.blocked.values()],
             None if self.heir is None else [self.heir[0], list(self.heir[1])],
@@ -210,6 +216,7 @@ class Session:
         left = attrs.evolve(self, ended=True, early=early, opened=opened, result_bytes=0)
         left.results, left.events, left.choices, left.blocked = deque(), PendingEvents(), {}, {}
         left.heir, left.taken, left.witness = None, (), self.witness if early else 0
+        left.awaited = set()
         return left
 
     @classmethod
@@ -224,6 +231,7 @@ class Session:
             data = [*data, [], [], None, []]
         *fields, results, events, opened, choices, blocked, heir, taken = data
         session = cls(*fields)
+        session.awaited = {(where, owner, request) for where, owner, request in session.awaited}
         session.choices = dict.fromkeys(choices)
         session.heir = heir and (heir[0], tuple(heir[1]))
         session.taken = tuple(taken)

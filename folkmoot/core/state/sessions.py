@@ -15,8 +15,8 @@ whichever is later: no session expires because of an election. A server finds ou
 heap of one item per session, whose time is never later than the true one; a sign of life is one
 assignment and does not touch it.
 
-A session with the PROCESS LIFETIME has a `witness`, and is not in the heap. It ends by a
-PROCESS_EXIT entry instead (core/replica/process_watch.py).
+A session with the PROCESS LIFETIME has a `witness`, and ends by a PROCESS_EXIT entry instead
+(core/replica/process_watch.py). Its expiry ends only its waits (`provisional.py`).
 
 LEASES are sessions without a connection (`leases/table.py`). `get` and `holder` find them too.
 They are not counted or iterated with the others, and expire by their own rule.
@@ -71,7 +71,7 @@ class SessionTable:
     """All living sessions, by id and by secret.
 
     - Ids rise in the order of opening, so walking the table is walking it by id.
-    - `_heap` has one item per session without a witness, whose time is at or before its expiry,
+    - `_heap` has one item per session that can expire, whose time is at or before its expiry,
       beside remains of sessions that have ended; those never outnumber the living by many.
     """
 
@@ -102,6 +102,8 @@ class SessionTable:
         self._sessions: dict[int, Session] = {}
         self._by_secret: dict[bytes, Session] = {}
         self._heap: list[tuple[int, int]] = []
+        self._in_heap: set[int] = set()
+        """The living sessions that have an item in `_heap`."""
         self.places = Places(self._sessions, sessions_max)
         self.leases = LeaseTable()
         self._owners: dict[int, Session] = {}
@@ -155,16 +157,23 @@ class SessionTable:
             self.cut[session.id] = session
         if session.witness:
             self.witnessed[session.id] = session
-        else:
-            heapq.heappush(self._heap, (self.expiry(session), session.id))
+        self.watch_silence(session)
         self.places.taken(session)
+
+    def watch_silence(self, session: Session) -> bool:
+        """Put a living session into the heap if it can expire. Return whether it was added."""
+        if session.id in self._in_heap or (expiry := self.expiry(session)) == _NEVER_MS:
+            return False
+        self._in_heap.add(session.id)
+        heapq.heappush(self._heap, (expiry, session.id))
+        return True
 
     def drop_witness(self, session: Session) -> None:
         """Put a living or leaving session under its timeout, if it had the process lifetime."""
         if self.witnessed.pop(session.id, None) is not None:
             session.witness, self.leave_at = 0, 0
             if not session.ended:
-                heapq.heappush(self._heap, (self.expiry(session), session.id))
+                self.watch_silence(session)
 
     def acknowledge(self, session: Session, low_water: int, event_index: int, index: int) -> None:
         """Take the marks that the entry `index` carries (see `Session.acknowledge`)."""
@@ -198,8 +207,9 @@ class SessionTable:
         self.witnessed.pop(session.id, None)
         self.blocked.remove_all(session)
         self.places.left(session)
+        self._in_heap.discard(session.id)
         if len(self._heap) > 2 * len(self._sessions) + _SMALL:
-            self._heap = [(self.expiry(one), one.id) for one in self if not one.witness]
+            self._heap = [item for item in self._heap if item[1] in self._in_heap]
             heapq.heapify(self._heap)
 
     def add_leaving(self, left: Session) -> None:
@@ -222,7 +232,7 @@ class SessionTable:
 
     def expiry(self, session: Session) -> int:
         """Return the log time at which the session will have been silent for its timeout."""
-        if session.witness:
+        if session.witness and not session.awaited:
             return _NEVER_MS
         return max(session.last_seen, self.floor) + session.timeout_ms
 
@@ -243,10 +253,9 @@ class SessionTable:
         while heap:
             time, session_id = heap[0]
             session = self._sessions.get(session_id)
-            if session is None:
-                heapq.heappop(heap)
+            if session is None or (expiry := self.expiry(session)) == _NEVER_MS:
+                self._in_heap.discard(heapq.heappop(heap)[1])
                 continue
-            expiry = self.expiry(session)
             if expiry == time:
                 return expiry
             assert expiry > time, (

@@ -80,6 +80,8 @@ class _Accepted(BaseException):
 class _TrialContext:
     """The context of a command that is tried. Before `accept` it may only look."""
 
+    folkmoot_provisional = None
+
     def __init__(self, entry: EntryContext) -> None:
         self.index = self.time = self.session = 0
         self.client_name, self.lives = entry.client_name, entry.lives

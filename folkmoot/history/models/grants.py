@@ -168,7 +168,7 @@ def _add_ends(part: Part, resource: Resource, claims: dict[int, Call]) -> None:
             continue  # there was nothing to end
         if call.name == "withdraw":
             tokens = by_request[call.session, call.args[0]]
-            if call.session.is_lease:
+            if call.session.is_lease or (tokens and claims[tokens[-1]].is_provisional):
                 part.add(call, _may_withdraw, frozenset(tokens))
                 continue
             token = tokens[-1] if tokens else 0

@@ -57,7 +57,7 @@ def perhaps(call: Call) -> Call:
 
 def session_end(call: Call) -> Call:
     """Return the end of a call's session, which may have come after its last sign of life."""
-    since = max(call.began, call.session.alive_at)
+    since = call.began if call.is_provisional else max(call.began, call.session.alive_at)
     return Call(
         call.client,
         "end of session",

@@ -82,10 +82,10 @@ def queue(resource: Resource) -> Iterator[Part]:
             after = {"ack": DONE, "nack": READY, FENCED: one.token}[call.name]
             items[one.item].add(call, _move, one.token, after)
     for call in resource.effective("withdraw"):
-        # A lease reuses its request, so it may have withdrawn any of these, or only a wait.
-        withdrawal = perhaps(call) if call.session.is_lease else call
         for one in by_request[call.session, call.args[0]] if call.output else ():
-            items[one.item].add(withdrawal, _move, one.token, READY)
+            # If the request was reused, this may have withdrawn another delivery, or only a wait.
+            is_reused = call.session.is_lease or one.call.is_provisional
+            items[one.item].add(perhaps(call) if is_reused else call, _move, one.token, READY)
     yield from items.values()
 
 

@@ -38,17 +38,20 @@ from folkmoot.core.state.deadlock import NAMED_MAX
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.base.confirmation import WaitDropped
 from folkmoot.primitives.base.timeouts import TimedWait
 from folkmoot.transport.backend import caller
 
 UNANSWERED = SessionEnded, OutcomeUnknown, OperationTimeout
 """The errors of a command that has no answer."""
+Send = Callable[[int | None], Call[Any]]
+"""Sends the command that requests a claim, given the timeout in ms."""
 
 
 class Acquisition:
     """One caller's wait for a claim. The log has `grace_s` beyond the timeout to decide it."""
 
-    __slots__ = ("claim", "limit_s", "timeout_ms")
+    __slots__ = ("_decided", "_sent_at", "claim", "limit_s", "timeout_ms")
 
     def __init__(self, claim: Claim, timeout: Duration | None, grace_s: float = GRACE_S) -> None:
         self.claim = claim
@@ -62,7 +65,7 @@ class Acquisition:
             self.limit_s = (timeout_s or claim.client.config.connect_timeout_s) + grace_s
             claim.timed = TimedWait(claim.resource, timeout_s)
 
-    async def obtain(self, send: Callable[[int | None], Call[Any]]) -> None:
+    async def obtain(self, send: Send) -> None:
         """Request the claim with `send(timeout_ms)` and wait for the grant, or withdraw it.
 
         Raises the primitive's timeout, UsageError on re-entry, SessionEnded, ResourceDeleted, and
@@ -74,7 +77,7 @@ class Acquisition:
         self.begin()
         try:
             self.sent(send(self.timeout_ms))
-            await self.finish()
+            await self.finish(send)
         except BaseException as error:
             self.give_up()
             if isinstance(error, GrantLost | OperationTimeout):  # not during a hand-over
@@ -93,21 +96,45 @@ class Acquisition:
 
     def sent(self, call: Call[Any]) -> None:
         """Record the opening command and start the timeout."""
-        self.claim.call = call
+        self.claim.call, self._decided = call, self.claim.decided
         if self.limit_s is not None:
+            self._sent_at = self.claim.client.now()
             self.claim.client.expire_after(self, self.limit_s)
 
-    async def finish(self) -> None:
-        """Wait for the answer, then for the grant."""
+    async def finish(self, resend: Send | None = None) -> None:
+        """Wait for the answer, then for the grant. Repeat a dropped request with `resend`.
+
+        Raises WaitDropped if the caller has to start over, with its other requests.
+        """
         claim = self.claim
-        assert claim.call is not None, f"{claim.title} was never requested"
-        try:
-            answer = await claim.call.wait(NO_TIMEOUT)
-        except UNANSWERED as error:
-            raise await self.why_not(error) from error
-        self.answered(answer)
-        await (claim.decided.wait() if claim.decided.done else until_granted([claim]))
+        while True:
+            assert claim.call is not None, f"{claim.title} was never requested"
+            try:
+                answer = await claim.call.wait(NO_TIMEOUT)
+            except UNANSWERED as error:
+                raise await self.why_not(error) from error
+            self.answered(answer)
+            try:
+                await (self._decided.wait() if self._decided.done else until_granted([claim]))
+                break
+            except WaitDropped as dropped:
+                # A grant has made the cluster discard the other requests of its `wait_any`.
+                if resend is None or (dropped.was_granted and CHOICE.get()):
+                    raise
+            self._ask_again(resend)
         claim.check()
+
+    def _ask_again(self, resend: Send) -> None:
+        """Join the queue again for the rest of the timeout, unless the wait has ended since."""
+        claim, timeout_ms = self.claim, self.timeout_ms
+        self._decided = claim.decided
+        if claim.decided.done or not claim.is_open:
+            return
+        if timeout_ms is not None:
+            timeout_ms -= int(1000 * (claim.client.now() - self._sent_at))
+            if timeout_ms <= 0:
+                raise claim.timeout_error()
+        claim.call = resend(timeout_ms)
 
     def answered(self, answer: Any) -> None:
         """Apply the answer. Raises the primitive's timeout if a timeout of 0 found it taken."""

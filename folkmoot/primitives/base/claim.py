@@ -7,7 +7,8 @@ Other threads read `status`, which is replaced as a whole. `acquire.py` waits fo
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Protocol
 from weakref import ref
 
@@ -28,6 +29,7 @@ from folkmoot.core.errors import (
     Unavailable,
 )
 from folkmoot.core.protocol.choice import next_request
+from folkmoot.core.protocol.confirmation import ABSENT, promising
 from folkmoot.core.protocol.lease_scope import LeaseScope
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.claim_states import (
@@ -41,6 +43,7 @@ from folkmoot.core.session.claim_states import (
 )
 from folkmoot.core.session.requests import CLOSED, EXPIRED, Ending, Request
 from folkmoot.core.types import ConnectionState
+from folkmoot.primitives.base.confirmation import Confirmation, WaitDropped
 from folkmoot.primitives.base.timeouts import TimedWait
 from folkmoot.transport.backend import caller
 
@@ -97,6 +100,10 @@ class Claim(Request):
     key: int
     call: Call[Any] | None
     timed: TimedWait | None = None
+    group: Sequence[Claim] = ()
+    """While it is acquired together with others: all claims of that call."""
+    confirmation: Confirmation | None = None
+    """Set while it waits only for the confirmation of its grant to commit."""
     on_final: Callable[[], None] | None = None
     """Called in the event loop when it has ended for any reason, including its release."""
     creator: ref[Any] | None = None
@@ -112,7 +119,9 @@ class Claim(Request):
         client = self.client = resource.client
         self.resource = resource
         self.kind = kind
-        self.key = next_request(client.numbers, client.requests.keys_of(resource))
+        outlasts_silence = client.config.session_lifetime == "process"
+        numbers = promising(client.numbers) if outlasts_silence else client.numbers
+        self.key = next_request(numbers, client.requests.keys_of(resource))
         self.part = part
         """The number of permits, or 1."""
         self.cursor = cursor
@@ -318,7 +327,10 @@ class Claim(Request):
         """Apply an event of its grant queue."""
         if kind == "grant":
             self.note = payload[2]
-            self.grant(payload[1])
+            (self._confirm if len(payload) > 3 else self.grant)(payload[1])
+        elif kind == "ended" and payload[2] == ABSENT and not self.decided.done:
+            dropped, self.decided, self.confirmation = self.decided, Waiter(), None
+            dropped.set_exception(WaitDropped(was_granted=payload[1] > 0))
         elif kind == "timed_out":
             self.apply(Input.END, Ending("timed out", index))
             self.decided.set_exception(self.timeout_error())
@@ -326,10 +338,39 @@ class Claim(Request):
             ending = Ending(payload[2], index)
             self.apply(Input.END, ending)
             self.decided.set_exception(self.error(ending))
+        elif kind == "revoked" and self.confirmation is not None:
+            self.confirmation.revocation = Ending(payload[2], index)
         elif kind == "revoked":
-            if self.call is not None and self.call.answered and self.call.error is None:
-                self.grant(self.kind.token(self.call.value))  # its task may not have run yet
+            if token := self.known_token:
+                self.grant(token)
             self.revoke(Ending(payload[2], index))
+
+    @property
+    def known_token(self) -> int:
+        """Its token, even if that is in an answer which its task has not read yet; or 0."""
+        call = self.call
+        if self.token or call is None or not call.answered or call.error is not None:
+            return self.token
+        return self.kind.token(call.value)
+
+    def _confirm(self, token: int) -> None:
+        """Accept a provisional grant. The last one of a call waits until all are confirmed."""
+        tokens = {one: one.known_token for one in self.group} | {self: token}
+        if all(tokens.values()):
+            self.confirmation = Confirmation(tokens.items(), partial(self._confirmed, token))
+        else:
+            self.grant(token)
+
+    def _confirmed(self, token: int, confirmation: Confirmation) -> None:
+        if confirmation is not self.confirmation:
+            return  # the claim was dropped meanwhile
+        self.confirmation = None
+        if confirmation.error is not None:
+            self.decided.set_exception(confirmation.error)
+            return
+        self.grant(token)
+        if confirmation.revocation is not None:
+            self.revoke(confirmation.revocation)
 
     def on_end(self, ending: Ending) -> None:
         """Fail the waiter, or tell the holder."""

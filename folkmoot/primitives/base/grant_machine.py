@@ -27,6 +27,7 @@ from itertools import islice
 from typing import Annotated, Any, TypedDict
 
 from folkmoot.core.errors import LimitExceeded, NotHeld
+from folkmoot.core.protocol.confirmation import ABSENT
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, operates, query
 from folkmoot.core.state.signature import DURATION_MAX_MS, Between, Size
 from folkmoot.primitives.base.grant_queue import HEIR, INHERITED, Claim, GrantQueue
@@ -304,6 +305,14 @@ class HeldMachine(WatchedMachine):
         elif key != _NEXT:
             self._grants.on_deadline(context, key)
         self.grant_next(context)
+
+    def folkmoot_drop_claim(self, context: Context, session: int, request: int) -> None:
+        """End an absent waiter's claim. No code ran under its grant, so that counts as released."""
+        if (claim := self._grants.find(session, request)) is not None:
+            self._grants.eject(context, claim, ABSENT)
+            if claim.token:
+                self.freed(context, [claim], "released")
+            self.grant_next(context)
 
     def keeps_open(self, context: Context, session: int) -> bool:
         """Say whether something was handed over to the session: no proxy knows of that yet."""

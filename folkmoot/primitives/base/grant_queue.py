@@ -16,6 +16,8 @@ rank, or it holds the grant and has a token. Its owner hears, in the log's order
     ended      [request, token, cause]   an operator ended the claim (token 0: it was waiting)
     revoked    [request, token, cause]   the holder is asked to give it up; it still holds
 
+A fourth field in `grant` asks for a confirmation (`core/state/provisional.py`).
+
 A claim that is granted by its own entry hears so in that entry's answer and not as an event.
 
 A lease may REPEAT a request, from any process, and then continues the same claim. Several calls
@@ -33,8 +35,9 @@ from typing import Any
 import attrs
 
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
-from folkmoot.core.protocol.choice import NUMBER_BITS
+from folkmoot.core.protocol.choice import NUMBER_BITS, NUMBER_MAX
 from folkmoot.core.state.machine import Context
+from folkmoot.core.state.provisional import ProvisionalClaims
 from folkmoot.core.util.sorted_keys import SortedKeys
 
 WAITING_BYTES_MAX = 4_000_000
@@ -274,6 +277,8 @@ class GrantQueue:
             if timeout_ms is not None:
                 claim.until = context.time + timeout_ms
                 context.set_deadline(_deadline_key(claim), claim.until)
+        if request > NUMBER_MAX:  # saves a call for an ordinary lock, as in `remove`
+            note_request(context, request, is_new=True, waits=not is_free)
         return claim
 
     def repeat(
@@ -302,6 +307,7 @@ class GrantQueue:
         else:
             claim.until = context.time + timeout_ms
             context.set_deadline(_deadline_key(claim), claim.until)
+        note_request(context, request, is_new=False, waits=not claim.token)
         return claim
 
     def remind(self, context: Context, claim: Claim) -> None:
@@ -317,7 +323,7 @@ class GrantQueue:
             return None
         self._leave_queue(context, claim)
         self._grant(context, claim)
-        context.publish(claim.session, "grant", [claim.request, claim.token, note], keep=True)
+        tell_of_grant(context, claim.session, claim.request, claim.token, note)
         return claim
 
     def _next(self, context: Context) -> Claim | None:
@@ -377,6 +383,7 @@ class GrantQueue:
         if ttl_ms:
             context.set_deadline(_holding_key(claim), context.time + ttl_ms)
         context.fulfilled(claim.session, request)
+        note_request(context, request, is_new=True, waits=False)
         return claim
 
     def inherited_by(self, session: int) -> list[Claim]:
@@ -414,8 +421,7 @@ class GrantQueue:
                 self.remove(context, inherited)
                 self._leave_queue(context, claim)
                 self._grant(context, claim, inherited.token)
-                fields = [claim.request, claim.token, None]
-                context.publish(session, "grant", fields, keep=True)
+                tell_of_grant(context, session, claim.request, claim.token, None)
                 given.append(claim)
         return given
 
@@ -441,6 +447,8 @@ class GrantQueue:
         del mine[claim.request]
         if not mine:
             del self._claims[claim.session]
+        if claim.request > NUMBER_MAX:
+            note_end(context, claim.session, claim.request)
 
     def eject(self, context: Context, claim: Claim, cause: str) -> None:
         """Remove a claim against its owner's will, and tell the owner."""
@@ -450,8 +458,7 @@ class GrantQueue:
         """Remove several claims against their owners' will, and tell the owners."""
         for claim in claims:
             self.remove(context, claim)
-            context.publish(claim.session, "ended", [claim.request, claim.token, cause], keep=True)
-            context.note("taken", claim.session, claim.token, why=cause)
+            tell_of_ejection(context, claim.session, claim.request, claim.token, cause)
 
     def revoke(self, context: Context, claim: Claim, cause: str) -> None:
         """Ask who holds to end its work and give back what it holds. Once is enough."""
@@ -592,6 +599,41 @@ class GrantQueue:
 HEIR = "heir:"
 _DEADLINE = "wait:"
 _HOLDING = "hold:"
+
+
+def _provisional(context: Context) -> ProvisionalClaims | None:
+    """Return the table of provisional claims. The contexts of trials and unit tests have none."""
+    return getattr(context, "folkmoot_provisional", None)
+
+
+def note_request(context: Context, request: int, *, is_new: bool, waits: bool) -> None:
+    """Report a claim that the current command has made or repeated."""
+    if request > NUMBER_MAX and (claims := _provisional(context)):
+        claims.requested(request, is_new=is_new, waits=waits)
+
+
+def note_end(context: Context, owner: int, request: int) -> None:
+    """Report that a claim no longer exists."""
+    if request > NUMBER_MAX and (claims := _provisional(context)):
+        claims.ended(owner, request)
+
+
+def tell_of_grant(context: Context, owner: int, request: int, token: int, note: object) -> None:
+    """Tell a waiter of its grant, and whether it must confirm it."""
+    fields = [request, token, note]
+    if (
+        request > NUMBER_MAX
+        and (claims := _provisional(context))
+        and claims.granted(owner, request)
+    ):
+        fields.append(True)
+    context.publish(owner, "grant", fields, keep=True)
+
+
+def tell_of_ejection(context: Context, owner: int, request: int, token: int, cause: str) -> None:
+    """Tell an owner that its claim was removed against its will."""
+    context.publish(owner, "ended", [request, token, cause], keep=True)
+    context.note("taken", owner, token, why=cause)
 
 
 def tell_lease_of_release(context: Context, lease: int, request: int, token: int) -> None:

@@ -32,6 +32,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.protocol.choice import CHOICE
+from folkmoot.core.protocol.confirmation import PROMISING_ATTEMPT
 from folkmoot.core.protocol.lease_scope import LeaseScope
 from folkmoot.core.session.claim_states import GRANTED, Input, State
 from folkmoot.core.session.requests import EXPIRED, Ending
@@ -68,6 +69,8 @@ class LeaseRequest:
             digest = hashlib.sha256(f"{lease.number}/{key}".encode(errors="surrogatepass")).digest()
             number = int.from_bytes(digest[:8]) >> (64 - _REQUEST_BITS)
         attempt = 1 + random.getrandbits(_REQUEST_BITS)
+        if not keeps_place:  # such a wait is meant to outlast its caller
+            attempt |= PROMISING_ATTEMPT
         return cls(lease, 1 << _REQUEST_BITS | number, attempt, key is not None, keeps_place)
 
 

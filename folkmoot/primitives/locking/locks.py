@@ -34,6 +34,7 @@ from folkmoot.primitives.base.acquire import (
 )
 from folkmoot.primitives.base.call_origin import acquires
 from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.base.confirmation import WaitDropped
 from folkmoot.primitives.base.guarded_grant import Grant
 from folkmoot.primitives.base.lease import Lease, lease_request
 from folkmoot.primitives.base.lease_claim import LeaseClaim, across_sessions
@@ -103,6 +104,8 @@ class Locks:
         while True:
             try:
                 return await self._obtain(left.seconds())
+            except WaitDropped:
+                continue  # all are given back, and are requested together again
             except Deadlock:
                 # Some were taken over from another process, past those who had waited for them. All
                 # are given back now, so the next time this one stands where it belongs.
@@ -140,6 +143,9 @@ class Locks:
             for wait in waits.values():
                 wait.give_up()
             raise
+        finally:
+            for claim in claims:
+                claim.group = ()  # a reference cycle would keep their resources open
         return Grants((name, Grant(wait.claim)) for name, wait in waits.items())
 
     async def __aenter__(self) -> Grants[Grant]:
@@ -176,7 +182,7 @@ class _AllGranted(Waiter[None]):
         super().__init__()
         self._missing = len(claims)
         for claim in claims:
-            claim.decided = self
+            claim.decided, claim.group = self, claims
 
     def set_result(self, value: None) -> None:
         """Count one that is granted, or given up."""

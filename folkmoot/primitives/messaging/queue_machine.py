@@ -34,6 +34,7 @@ from operator import attrgetter
 from typing import Annotated, Any, ClassVar, Self, TypedDict
 
 from folkmoot.core.errors import BadCommand, LimitExceeded, NotHeld
+from folkmoot.core.protocol.confirmation import ABSENT
 from folkmoot.core.state.machine import (
     ITEM_BYTES,
     Context,
@@ -48,7 +49,14 @@ from folkmoot.core.state.machine import (
 )
 from folkmoot.core.state.signature import Between, Key, Milliseconds, Request, Size, Value
 from folkmoot.core.util.sorted_keys import SortedKeys
-from folkmoot.primitives.base.grant_queue import Tokens, tell_lease_of_release
+from folkmoot.primitives.base.grant_queue import (
+    Tokens,
+    note_end,
+    note_request,
+    tell_lease_of_release,
+    tell_of_ejection,
+    tell_of_grant,
+)
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
 from folkmoot.primitives.base.waiting_machine import WaitList
 from folkmoot.primitives.messaging._queue_order import Item, QueueOrder
@@ -187,6 +195,7 @@ class QueueMachine(ConfigurableMachine):
             self._waits.check_room()
             context.accept()
             self._waits.add(context.session, request, True)
+            note_request(context, request, is_new=True, waits=True)
         return NOTHING
 
     @command
@@ -225,17 +234,14 @@ class QueueMachine(ConfigurableMachine):
         session = context.session
         if (session, request) in self._waits.all:
             context.accept()
-            self._waits.remove(session, request)
+            self._end_wait(context, session, request)
             if context.folkmoot_attempt is not None:
                 tell_lease_of_release(context, session, request, 0)
             return True
         token = self._takers.get(session, {}).get(request)
         if token is None or context.folkmoot_attempt:  # another call may rely on the delivery
             return False
-        item = self._returned(context, token)
-        self._count(item, -1)
-        self._order.free(item)
-        self._serve(context)
+        self._put_back(context, self._returned(context, token))
         return True
 
     @command
@@ -376,11 +382,11 @@ class QueueMachine(ConfigurableMachine):
         """What it worked on is delivered again, or dead."""
         requests = self._waits.of_session(session)
         for request in requests:
-            self._waits.remove(session, request)
+            self._end_wait(context, session, request)
         tokens = list(self._takers.get(session, {}).values())
         context.worked(len(requests) + len(tokens))
         for token in tokens:
-            is_unheard, item = token in self._unheard, self._take_back(token)
+            is_unheard, item = token in self._unheard, self._take_back(context, token)
             context.note("lost", session, token, why=f"item {item.id}")
             if is_unheard:
                 self._count(item, -1)
@@ -389,6 +395,15 @@ class QueueMachine(ConfigurableMachine):
             else:
                 self._order.free(item)
         self._serve(context)
+
+    def folkmoot_drop_claim(self, context: Context, session: int, request: int) -> None:
+        """End an absent worker's wait, or take back the item that it never received."""
+        token = self._takers.get(session, {}).get(request, 0)
+        tell_of_ejection(context, session, request, token, ABSENT)
+        if token:
+            self._put_back(context, self._take_back(context, token))
+        elif (session, request) in self._waits.all:
+            self._end_wait(context, session, request)
 
     def holds_grant(self, token: int) -> bool:
         """Say whether an item is worked on under this token."""
@@ -527,11 +542,14 @@ class QueueMachine(ConfigurableMachine):
         token = self._takers.get(context.session, {}).get(request)
         if token is not None:
             context.accept()
+            note_request(context, request, is_new=False, waits=False)
             item = self._items[self._delivered[token][2]]
             return token, item.id, item.tries, item.value
         if (context.session, request) not in self._waits.all:
             return None
-        if not waits:
+        if waits:
+            note_request(context, request, is_new=False, waits=True)
+        else:
             self.withdraw(context, request)
         return NOTHING
 
@@ -558,6 +576,7 @@ class QueueMachine(ConfigurableMachine):
             session, request = next(iter(self._waits.all))
             self._waits.remove(session, request)
             if not context.lives(session, request):
+                note_end(context, session, request)
                 context.worked(1)
                 continue
             found = self._deliver(context, session, request, self._items[first])
@@ -566,7 +585,7 @@ class QueueMachine(ConfigurableMachine):
                 self._unheard.add(token)
             are_few = len(self._takers[session]) <= INLINE_COUNT_MAX
             note = token, item, tries, value if are_few and len(value) <= INLINE_BYTES_MAX else None
-            context.publish(session, "grant", [request, token, note], keep=True)
+            tell_of_grant(context, session, request, token, note)
 
     def _returned(self, context: Context, token: int) -> Item:
         """Take an item back from the calling session. Raises NotHeld."""
@@ -575,10 +594,21 @@ class QueueMachine(ConfigurableMachine):
         context.accept()
         if context.folkmoot_attempt is not None:
             tell_lease_of_release(context, context.session, self._delivered[token][1], token)
-        return self._take_back(token)
+        return self._take_back(context, token)
 
-    def _take_back(self, token: int) -> Item:
+    def _end_wait(self, context: Context, session: int, request: int) -> None:
+        self._waits.remove(session, request)
+        note_end(context, session, request)
+
+    def _put_back(self, context: Context, item: Item) -> None:
+        """Offer an item again without counting its last delivery."""
+        self._count(item, -1)
+        self._order.free(item)
+        self._serve(context)
+
+    def _take_back(self, context: Context, token: int) -> Item:
         session, request, item = self._delivered.pop(token)
+        note_end(context, session, request)
         self._unheard.discard(token)
         tokens = self._takers[session]
         del tokens[request]

@@ -36,6 +36,7 @@ from typing import Annotated, Any, ClassVar, Self, TypedDict
 import attrs
 
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded, NotHeld
+from folkmoot.core.protocol.confirmation import ABSENT
 from folkmoot.core.state.machine import (
     ITEM_BYTES,
     Context,
@@ -317,6 +318,14 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         self.cut_subscriptions(context, session)
         for _, cursor in sorted(self._claimed.pop(session, {}).items()):
             if cursor.grants.drop_session(context, session):
+                cursor.grants.grant_next(context, cursor.acknowledged)
+
+    def folkmoot_drop_claim(self, context: Context, session: int, request: int) -> None:
+        """End an absent waiter's claim on a cursor."""
+        for _, cursor in sorted(self._claimed.get(session, {}).items()):
+            if (claim := cursor.grants.find(session, request)) is not None:
+                cursor.grants.eject(context, claim, ABSENT)
+                self._forget_claim(cursor, claim)
                 cursor.grants.grant_next(context, cursor.acknowledged)
 
     def count_claims(self) -> int:

@@ -135,13 +135,17 @@ class DirectAcquire(Exchange):
         client.check_process()  # a signal handler may have forked
         assert acquisition is not None, f"the request for {self._claim.title} was not adopted"
         try:
-            await acquisition.finish()
+            await acquisition.finish(self._resend)
         except BaseException as error:
             acquisition.give_up()
             if isinstance(error, GrantLost | OperationTimeout):  # not during a hand-over
                 await client.decided()
             raise
         return Grant(acquisition.claim)
+
+    def _resend(self, timeout_ms: int | None) -> Call[Any]:
+        request, _, *options = self._args
+        return self._resource.send("acquire", request, timeout_ms, *options)
 
     def _give_up(self) -> None:
         if self._adopted is not None:

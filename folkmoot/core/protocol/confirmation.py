@@ -1,0 +1,36 @@
+"""How a request promises to confirm a grant for which it had to wait.
+
+Pure: no I/O, no clock, no randomness. `core/state/provisional.py` has the rules.
+
+The promise is part of a number that the client chooses anyway, so it needs no extra command, and
+has no effect below `CONFIRMATION_LEVEL`. Earlier releases never choose these numbers for a lease,
+or for a session with the process lifetime.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from folkmoot.core.protocol.choice import NUMBER_BITS, NUMBER_MAX
+
+CONFIRMATION_LEVEL = 5
+PROMISING_REQUESTS = range(NUMBER_MAX + 1, NUMBER_MAX + 1 + (1 << 22))
+"""A session promises by a request number in this range, not counting the bits of a choice."""
+PROMISING_ATTEMPT = 1 << 62
+"""A call for a lease promises by this bit of its attempt, because calls share request numbers."""
+ABSENT = "absent"
+"""The cause in the `ended` event of a provisional claim that the cluster has dropped."""
+
+
+def promising(numbers: Iterator[int]) -> Iterator[int]:
+    """Map a client's request numbers to ones that promise a confirmation."""
+    return map(_promising, numbers)
+
+
+def _promising(number: int) -> int:
+    return PROMISING_REQUESTS[number % len(PROMISING_REQUESTS)]
+
+
+def is_promising(request: int) -> bool:
+    """Return whether a session's request number promises a confirmation."""
+    return request % (1 << NUMBER_BITS) in PROMISING_REQUESTS

@@ -1,0 +1,66 @@
+"""Confirming a grant that the cluster may still take back.
+
+`core/state/provisional.py` is the replicated half. The claim stays WAITING until its confirmation
+has committed, so a timeout, a cancellation, a close or a hand-over treats it like any other waiter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Protocol
+
+from folkmoot.core.client.resource import ResourceHandle, Undo
+from folkmoot.core.errors import Fenced, FolkmootError, OutcomeUnknown, SessionEnded
+from folkmoot.core.protocol.lease_scope import LeaseScope
+from folkmoot.core.session.requests import Ending
+from folkmoot.core.state.resource_directory import Directory
+
+
+class WaitDropped(Exception):
+    """The cluster dropped a claim while this client was silent. The acquiring code asks again."""
+
+    def __init__(self, *, was_granted: bool) -> None:
+        super().__init__("the claim was dropped")
+        self.was_granted = was_granted
+
+
+class _Claim(Protocol):
+    resource: ResourceHandle
+    key: int
+    scope: LeaseScope | None
+
+
+class Confirmation:
+    """Confirms the grants of one call, given as claims and tokens, and then calls `on_done`."""
+
+    def __init__(
+        self, grants: Iterable[tuple[_Claim, int]], on_done: Callable[[Confirmation], None]
+    ) -> None:
+        self.error: FolkmootError | None = None
+        self.revocation: Ending | None = None
+        """A request to release the grant that arrived meanwhile."""
+        self._on_done = on_done
+        self._missing = len([_Confirm(self, claim, token).issue() for claim, token in grants])
+
+    def answered(self, error: FolkmootError | None) -> None:
+        """Count the answer to one command."""
+        if isinstance(error, Fenced | SessionEnded | OutcomeUnknown):
+            return  # an event, or the end of the session, tells the waiter the exact cause
+        self._missing -= 1
+        self.error = self.error or error
+        if not self._missing:
+            self._on_done(self)
+
+
+class _Confirm(Undo):
+    __slots__ = ("_confirmation",)
+
+    def __init__(self, confirmation: Confirmation, claim: _Claim, token: int) -> None:
+        resource_id = claim.resource.resource_id
+        scope = claim.scope and claim.scope._replace(fence_resource=resource_id, fence_token=token)
+        name, args = Directory.confirm_grant.__name__, (resource_id, claim.key)
+        super().__init__(claim.resource.client.directory, name, args, scope or (resource_id, token))
+        self._confirmation = confirmation
+
+    def finished(self) -> None:
+        self._confirmation.answered(self.error)
