@@ -84,6 +84,10 @@ func main() {
 		holdLocks(os.Args[1], integer(os.Args[3]), integer(os.Args[4]), integer(os.Args[5]))
 		return
 	}
+	if len(os.Args) == 6 && os.Args[2] == "network" {
+		runClientHost(os.Args[1], os.Args[3], integer(os.Args[4]), os.Args[5])
+		return
+	}
 	if len(os.Args) != 4 {
 		log.Fatal("usage: etcd_client ADDRESS write|read|lock CONNECTIONS")
 	}

@@ -1,0 +1,1 @@
+"""Network faults between separate hosts: `python -m benchmarks.network --help`."""
