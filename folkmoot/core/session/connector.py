@@ -21,8 +21,8 @@ There are four reasons for a trial:
   serves. Any other will do, or another connection to the same. In an election no server can answer:
   the trial waits, and so does the client, until the first one can.
 
-Trials normally run one at a time. While an unserved session can still be saved, they overlap: each
-time that all have been silent for `Addresses.stagger_s`, another starts. The first to serve wins.
+Trials normally run one at a time. Early in an outage, when a session is at stake, they overlap:
+whenever all have been silent for `Addresses.stagger_s`, another starts. The first to serve wins.
 
 A present connection that has not come to WELCOME is worth nothing: the trial that does takes its
 place at once, and so it does when the present one is lost.
@@ -66,8 +66,8 @@ class Carried(Protocol):
         """When the session needs the rest of its timeout to find another server."""
 
     @property
-    def local_deadline(self) -> float:
-        """When the session is lost unless a server serves it. NEVER if nothing is at stake."""
+    def urgent_until(self) -> float:
+        """Until when finding a server is worth parallel attempts."""
 
 
 class Connector:
@@ -316,7 +316,7 @@ class Connector:
         """When to start an attempt beside those in flight."""
         is_dialing = self.present is not None and not self.present.is_connected
         is_searching = bool(self.trials) if self.doubt.is_certain else is_dialing
-        if is_searching and self._stagger_at < self._session.local_deadline < NEVER:
+        if is_searching and self._stagger_at < self._session.urgent_until:
             return self._stagger_at
         return NEVER
 

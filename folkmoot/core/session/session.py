@@ -573,6 +573,13 @@ class SessionClient:
         """When the session needs the rest of its timeout to find another server."""
         return self.signs.doubtful_at
 
+    @property
+    def urgent_until(self) -> float:
+        """Until when to try servers in parallel. Leases and waiting calls outlast the session."""
+        signs = self.signs
+        is_timed = self.session.id and signs.can_time_out
+        return signs.alive_at + 2 * signs.timeout_s if is_timed else -NEVER
+
     def _change(self, state: ConnectionState, cause: str, index: int = 0) -> None:
         self.look()
         self.state = state
