@@ -118,6 +118,9 @@ async def test_an_embedded_node_keeps_its_data(tmp_path: Path, expected: Any) ->
         assert {part: await read(cluster, part) for part in data} == data
         await check_since_0_4(cluster, expected["embedded"])
         await check_leases(cluster, expected["embedded"])
+    config = folkmoot.NodeConfig(data_dir=str(tmp_path / "embedded"))
+    async with folkmoot.Node(config, machines=[Tally]) as node:
+        assert node.server.replica.upgrade.status()["upgrade"]["oldest_release"] == "0.5.0"
 
 
 @pytest.mark.parametrize(("name", "count"), [("one", 1), ("three", 3)])
