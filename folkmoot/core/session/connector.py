@@ -216,8 +216,9 @@ class Connector:
 
         `may_move`: the session can go to the leader now without loss.
         """
-        for trial in [one for one in self.trials.values() if now >= one.trial_until]:
-            self._lose_patience(trial, now)
+        for trial in tuple(self.trials.values()):
+            if now >= trial.trial_until:
+                self._lose_patience(trial, now)
         if now >= self.doubt.due_at:
             self._look(now)
         if now >= self._attempt_at(may_move=may_move):

@@ -264,8 +264,7 @@ class SessionClient:
                     if frame_type == RESULTS:
                         self.signs.received_results(len(fields[2]), len(body))
                     elif frame_type == KEPT and flags:
-                        connector.addresses.sessions = 1 << flags
-                        self._pace()
+                        self._on_fleet_size(1 << flags)
                 elif number in connector.trials:
                     connector.heard(number, now, frame_type, decode(frame_type, body))
                     if connector.is_waiting:  # it has moved there, and checks are due
@@ -575,10 +574,10 @@ class SessionClient:
 
     @property
     def urgent_until(self) -> float:
-        """Until when to try servers in parallel. Leases and waiting calls outlast the session."""
+        """Until when to try servers in parallel: for a timeout after a keep-alive was missed."""
         signs = self.signs
         is_timed = self.session.id and signs.can_time_out
-        return signs.alive_at + 2 * signs.timeout_s if is_timed else -NEVER
+        return signs.alive_at + signs.timeout_s * 4 / 3 if is_timed else -NEVER
 
     def _change(self, state: ConnectionState, cause: str, index: int = 0) -> None:
         self.look()
@@ -597,6 +596,11 @@ class SessionClient:
                 if number & PROBE:
                     self.pipeline.probed(min(latency_s, BASE_SHARE_MAX * self.signs.timeout_s))
             self._serves(now)
+
+    def _on_fleet_size(self, sessions: int) -> None:
+        if sessions != self.connector.addresses.sessions:
+            self.connector.addresses.sessions = sessions
+            self._pace()
 
     def _on_results(self, now: float, fields: list[object]) -> None:
         if not self.bound:
