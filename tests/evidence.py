@@ -63,6 +63,7 @@ AMOUNTS: dict[str, Callable[[Table], str]] = {
     "leases": _simulated,
     "programs": _programs,
     "blocking": _programs,
+    "applications": lambda table: f"{table['seeds']} runs, {table['faults']} faults",
     "faults": lambda table: f"{table.total('faults')} faults, {table.total('calls checked')} calls",
     "load": lambda table: f"{sum(map(bool, table.column('trial')))} scenarios",
     "bugs": lambda table: (

@@ -1,0 +1,8 @@
+"""Whole web applications under a seeded sequence of faults: `python -m tests.applications --help`.
+
+sites/          one shop each for Flask, FastAPI, and Django with Celery
+journal.py      the file in which their processes record what they did
+deployment.py   starts and stops the processes and their store
+driver.py       sends requests, injects faults and waits for recovery
+oracle.py       checks the journal, without any Folkmoot code
+"""
