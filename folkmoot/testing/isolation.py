@@ -90,13 +90,13 @@ class BackgroundWork:
     @contextmanager
     def on_new_server(self, machines: Iterable[type[Machine]]) -> Iterator[None]:
         """Redirect all clusters to an empty server, and run the work there."""
-        self._stop()
+        self.stop()
         with redirect_to_new_server(machines):
             try:
                 self._restore()
                 yield
             finally:
-                self._stop()
+                self.stop()
 
     def resume(self) -> None:
         """Run the work on the stand-in servers again, for a test without the fixture."""
@@ -108,7 +108,8 @@ class BackgroundWork:
             if not work._cluster._session.is_closed:
                 restore()
 
-    def _stop(self) -> None:
+    def stop(self) -> None:
+        """Stop the work, and wait for its threads."""
         stopping = [(work, *work._suspend()) for work in list(self._known)]
         for work, _, restore in stopping:
             self._stopped.setdefault(work, restore)

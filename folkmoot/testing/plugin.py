@@ -76,11 +76,12 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
 
 def _isolate(config: pytest.Config) -> None:
-    if config.getini("folkmoot_isolate"):
+    if config.getini("folkmoot_isolate") and _ISOLATED_WORK not in config.stash:
         from folkmoot.testing.isolation import isolate
 
         os.environ.setdefault("FOLKMOOT_URL", "memory://")  # satisfies require_url=True
-        config.stash[_ISOLATED_WORK] = isolate()
+        config.stash[_ISOLATED_WORK] = work = isolate()
+        config.add_cleanup(work.stop)
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:

@@ -1,0 +1,97 @@
+"""The `folkmoot_isolate` setting, in a pytest run of its own."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = pytest.mark.e2e
+
+APP = """
+import queue, folkmoot.sync
+from apscheduler.schedulers.background import BackgroundScheduler
+from folkmoot.integrations.apscheduler import only_one
+
+def work(term):
+    cluster.counter(f"{__name__}/terms").add(fence=term)
+    term.lost.wait()
+
+folkmoot.sync.open(require_url=True).counter("imports").add()
+cluster = folkmoot.sync.open("shared://./real")
+cluster.counter("imports").add()
+job = cluster.election(__name__).campaign(on_elected=work).start()
+job.wait_elected()
+unstarted = cluster.election("unstarted").campaign()
+received = queue.SimpleQueue()
+handle = cluster.topic("news").on_message(lambda message: received.put(message.value))
+scheduler = BackgroundScheduler()
+scheduler.add_job(lambda: cluster.counter(f"{__name__}/runs").add(), "interval", seconds=0.05)
+only_one(scheduler, cluster, f"{__name__}-scheduler")
+"""
+TESTS = """
+import importlib, folkmoot, folkmoot.sync, pytest
+import early
+
+@pytest.mark.parametrize("name", ["early", "early", "late", "late", "early"])
+def test_work_restarts(folkmoot_app_cluster, name):
+    app, cluster = importlib.import_module(name), folkmoot_app_cluster
+    assert cluster.counter(f"{name}/terms").wait_for(at_least=1, timeout=20).value == 1
+    cluster.counter(f"{name}/runs").wait_for(at_least=1, timeout=20)
+    cluster.topic("news").publish(name)
+    assert app.received.get(timeout=20) == name
+    assert app.job.is_leader and cluster.election("unstarted").leader() is None
+    if name == "early":
+        app.job.close(), app.handle.close()
+    else:
+        assert early.received.get(timeout=20) == name
+
+@pytest.mark.parametrize("value", [1, 2])
+def test_work_of_a_test_ends_with_it(folkmoot_app_cluster, value):
+    early.cluster.election("own").campaign(value=value).wait_elected(timeout=20)
+    assert folkmoot_app_cluster.election("own").describe().waiting == 0
+
+@pytest.mark.anyio
+async def test_without_the_fixture():
+    async with folkmoot.open("shared://./real") as cluster:
+        assert await cluster.counter("imports").get() == 1
+        await cluster.counter("early/runs").wait_for(at_least=2, timeout=20)
+    async with folkmoot.open("./real") as cluster:
+        assert await cluster.counter("imports").get() == 0
+
+def test_private_cluster(folkmoot_cluster):
+    assert folkmoot_cluster.counter("imports").get() == 0
+
+def test_real_servers(folkmoot_servers):
+    with folkmoot.sync.open() as cluster:
+        cluster.wait_ready()
+        assert cluster._async.client.core.connector.addresses.cluster.given[2]
+
+@pytest.mark.folkmoot(seeds=1)
+async def test_simulation(folkmoot_simulation):
+    async with folkmoot.open() as cluster:
+        assert await cluster.counter("imports").add() == 1
+"""
+
+
+def run_pytest(directory, settings):
+    files = {"early.py": APP, "late.py": APP, "conftest.py": "import early", "test_app.py": TESTS}
+    for name, text in {**files, "pytest.ini": f"[pytest]\n{settings}"}.items():
+        (directory / name).write_text(text)
+    plugins = "-p", "folkmoot.testing.plugin", "-p", "anyio.pytest_plugin"
+    env = {**os.environ, "FOLKMOOT_URL": "shared://./real", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    command = [sys.executable, "-m", "pytest", "-xq", "-Werror::RuntimeWarning", *plugins]
+    return subprocess.run(
+        command, cwd=directory, env=env, capture_output=True, text=True, check=False, timeout=55
+    )
+
+
+def test_an_unchanged_application_is_isolated(tmp_path):
+    result = run_pytest(tmp_path, "folkmoot_isolate = true")
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "Traceback" not in result.stderr
+    assert not (tmp_path / "real").exists()
+
+
+def test_a_required_url_names_the_setting(tmp_path):
+    assert "folkmoot_isolate = true" in run_pytest(tmp_path, "").stderr
