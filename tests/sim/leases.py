@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from folkmoot.core.protocol.confirmation import PROMISING_ATTEMPT
 from folkmoot.core.protocol.lease_scope import LEASE_SECRET_BYTES, LeaseScope
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.resources import Target
@@ -56,6 +57,11 @@ class Attempt:
     withdrawn_at: float = float("inf")
 
     @property
+    def promises(self) -> bool:
+        """Whether it confirms a grant. Clients of 0.5.0 never do."""
+        return self.number >= PROMISING_ATTEMPT
+
+    @property
     def request(self) -> int:
         """The same for all attempts of a lease."""
         return 1 << 61 | self.lease.number
@@ -82,10 +88,12 @@ class LeaseWork:
         """End the waits that an event decides."""
         for attempt in list(self._waiting):
             is_mine = attempt.target is event.target and event.index >= attempt.index
-            is_decision = event.kind in ("grant", "timed_out")
+            is_decision = event.kind in ("grant", "timed_out", "ended")
             if is_mine and is_decision and event.payload[0] == attempt.request:
                 self._waiting.remove(attempt)
-                if event.kind == "grant":
+                if event.kind == "grant" and event.payload[3:] and attempt.promises:
+                    self._confirm(attempt, event.payload[1])
+                elif event.kind == "grant":
                     self._granted(attempt, event.payload[1])
 
     def on_session_lost(self) -> None:
@@ -142,6 +150,8 @@ class LeaseWork:
 
     def _acquire(self, lease: SharedLease) -> None:
         attempt = Attempt(lease, self._exclusive(), 1 + self.rng.getrandbits(61))
+        if attempt.number % 4:
+            attempt.number |= PROMISING_ATTEMPT
         self._attempts = [*self._attempts[-3:], attempt]
         timeout_ms = self.rng.choice((None, None, 0, 300))
         name, args = "acquire", (attempt.request, timeout_ms)
@@ -157,6 +167,16 @@ class LeaseWork:
                 self._granted(attempt, token)
             elif call.args[-1] != 0:
                 self._waiting.append(attempt)
+
+    def _confirm(self, attempt: Attempt, token: int) -> None:
+        def confirmed(call: Call) -> None:
+            if call.error is None:
+                self.world.trace.count("grants confirmed")
+                self._granted(attempt, token)
+
+        args = attempt.target.id, attempt.request
+        scope = attempt.lease.scope(0, (attempt.target.id, token))
+        self.application._call(self._directory, "confirm_grant", args, confirmed, scope)
 
     def _granted(self, attempt: Attempt, token: int) -> None:
         attempt.token = token

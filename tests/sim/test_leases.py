@@ -8,11 +8,12 @@ from collections import Counter
 import attrs
 import pytest
 
-from folkmoot.core.state import multiplexer
+from folkmoot.core.state import multiplexer, provisional
 from folkmoot.core.state.context import MachineContext
 from folkmoot.core.state.leases.table import LeaseClock, LeaseTable
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import SessionTable
+from folkmoot.primitives.base.grant_machine import HeldMachine
 from tests.sim.options import Options
 from tests.sim.simulation import Failure, clean, simulate
 from tests.sim.trace import WITH_LEASES
@@ -24,6 +25,7 @@ BUSY = Options(work_rate=0.2, lease_rate=15.0, duration_s=6.0, wall_jump_rate=0.
 ELECTIONS = attrs.evolve(BUSY, transfer_rate=0.7, compacts=True, crash_rate=0.3)
 ALONE = attrs.evolve(BUSY, nodes=1, crash_rate=0.8, compacts=True, clock_spread=0.04)
 IDLE = attrs.evolve(BUSY, clients=1, lease_rate=1.0, session_timeout_s=30.0, wall_jump_rate=0.0)
+ABSENT = attrs.evolve(BUSY, session_timeout_s=0.6, client_crash_rate=1.0, client_pause_rate=1.0)
 SEEDS = range(10)
 
 _extend, _anchor, _initialize = LeaseTable.extend, LeaseClock.anchor, Multiplexer._initialize
@@ -79,6 +81,20 @@ BUGS = {
         1 << 40,
         "LeasesEnd",
     ),
+    "a dead waiter keeps its claim": (
+        ABSENT,
+        HeldMachine,
+        "folkmoot_drop_claim",
+        lambda *_: None,
+        "AbsentWaitersLeave",
+    ),
+    "a request that promised no confirmation is dropped": (
+        ABSENT,
+        provisional,
+        "PROMISING_ATTEMPT",
+        0,
+        "AbsentWaitersLeave",
+    ),
     "any secret is accepted": (BUSY, hmac, "compare_digest", lambda *_: True, "LeasesAreSecret"),
 }
 
@@ -108,4 +124,6 @@ def test_random_runs_with_leases_are_clean_and_reach_every_case():
         counts.update(simulate(Options.draw(seed, changes="leases")).counts)
     restarts = attrs.evolve(ALONE, power_cut=0.0, instant_restart=0.0, duration_s=10.0)
     counts.update(simulate(restarts).counts)
+    for seed in range(3):
+        counts.update(simulate(attrs.evolve(ABSENT, seed=seed)).counts)
     assert [name for name in WITH_LEASES if not counts[name]] == []

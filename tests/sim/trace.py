@@ -192,6 +192,8 @@ WITH_LEASES = (
     "leases restored",
     "lease grants",
     "lease grants repeated",
+    "grants confirmed",
+    "absent waiters dropped",
     "forged leases refused",
     "wall clock jumps",
 )

@@ -29,7 +29,7 @@ from tests.sim.checks.durability import (
 from tests.sim.checks.encryption import RotationEnds
 from tests.sim.checks.events import EventsOnceInOrder
 from tests.sim.checks.invariants import InvariantsHold
-from tests.sim.checks.leases import LeasesAreSecret, LeasesEnd, LeasesLast
+from tests.sim.checks.leases import AbsentWaitersLeave, LeasesAreSecret, LeasesEnd, LeasesLast
 from tests.sim.checks.ledger import Ledger
 from tests.sim.checks.limits import EverythingBounded
 from tests.sim.checks.members import OnlyMembersSpeak
@@ -84,6 +84,7 @@ CHECKERS: list[type[Checker]] = [
     BelieversExclude,
     LeasesLast,
     LeasesEnd,
+    AbsentWaitersLeave,
     LeasesAreSecret,
     ReadsSeeTheirPast,
     ReadsAreTrue,

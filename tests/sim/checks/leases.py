@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 from folkmoot.core.errors import LeaseLost
+from folkmoot.core.protocol.confirmation import ABSENT, PROMISING_ATTEMPT
 from folkmoot.core.protocol.lease_scope import LeaseScope, acts_for_lease
 from folkmoot.core.state.multiplexer import Multiplexer
 from tests.sim.checks import Checker, Done, Step
@@ -172,6 +173,72 @@ class LeasesEnd(Checker):
                 self.idle_since[member.name] = state.index, now
             elif now - since > PROPOSED_S:
                 self.fail(f"server {member.name} has owed an entry for {now - since:.2f} s")
+
+
+@attrs.define(eq=False, slots=False)
+class AbsentWaitersLeave(Checker):
+    """Follows the claims on the locks and elections of `LeaseWork`, by their commands."""
+
+    rule = (
+        "a lease's claim that no caller has received ends with the last session that asked, if all "
+        "promised to confirm; no other claim ends with a session"
+    )
+    askers: dict[tuple[int, int, int], set[int] | None] = attrs.field(factory=dict)
+    """(Resource, lease, order) -> the sessions that keep it alive, or None if it needs none."""
+
+    def step(self, step: Step) -> None:
+        if not self.world.options.lease_rate:
+            return
+        state, used = step.multiplexer, set()
+        for done in step.done:
+            if not done.error and acts_for_lease(done.operation):
+                scope = LeaseScope(*done.operation[3])
+                used.add(scope.lease)
+                self._follow(done, scope, state)
+        for key, askers in list(self.askers.items()):
+            resource, lease, order = key
+            is_absent = askers is not None and not any(map(state.sessions.get, askers))
+            if (claim := _claim(state, resource, lease)) and claim.order == order:
+                if is_absent:
+                    self.fail(f"claim {order} of lease {lease} outlives sessions {askers}")
+                continue
+            del self.askers[key]
+            # A command in the same batch may have replaced it with the claim that was dropped.
+            if lease not in used and _was_dropped(step, resource, lease):
+                self.world.trace.count("absent waiters dropped")
+                if not is_absent:
+                    self.fail(f"claim {order} of lease {lease} was dropped; askers: {askers}")
+
+    def _follow(self, done: Done, scope: LeaseScope, state: Multiplexer) -> None:
+        _, name, args, _ = done.operation
+        if name not in ("acquire", "campaign", "confirm_grant"):
+            return
+        resource = args[0] if name == "confirm_grant" else done.resource
+        claim = _claim(state, resource, scope.lease)
+        if claim is None or claim.order > done.index:
+            return  # it has ended in the same batch
+        key = resource, scope.lease, claim.order
+        token = done.value[1] if name == "campaign" else done.value
+        if name == "confirm_grant" or token or scope.attempt < PROMISING_ATTEMPT:
+            self.askers[key] = None
+        elif (askers := self.askers.setdefault(key, set())) is not None:
+            askers.add(done.session)
+
+
+def _claim(state, resource_id, lease):
+    resource = state.directory.resources.get(resource_id)
+    if resource is None or not resource.name.endswith(" of leases"):
+        return None
+    return resource.machine._grants.find(lease, 1 << 61 | lease)
+
+
+def _was_dropped(step, resource_id, lease):
+    resource = step.multiplexer.directory.resources.get(resource_id)
+    notes = step.multiplexer.journal._by_name.get(resource and resource.name, ())
+    return any(
+        index >= step.batch.first_index and (owner, why) == (lease, ABSENT)
+        for _, index, _, owner, _, _, _, why, _ in notes
+    )
 
 
 @attrs.define(eq=False, slots=False)
