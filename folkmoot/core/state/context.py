@@ -84,7 +84,7 @@ _NOBODY = cast("Resource", _Nobody())
 
 
 class ReadContext:
-    """The context of a query."""
+    """What queries and commands can both read."""
 
     __slots__ = ("_sessions", "identity", "index", "session", "time", "unix_offset")
 
@@ -109,6 +109,19 @@ class ReadContext:
         """Whether a session has not ended, and wants the request (see `Context.lives`)."""
         found = self._sessions.get(session)
         return found is not None and request >> NUMBER_BITS not in found.choices
+
+
+class ListingContext(ReadContext):
+    """The context of a query, whose answer is not replicated state."""
+
+    __slots__ = ()
+
+    def client_name(self, session: int) -> str:
+        """Also name a session or lease that has ended early, and still has its grants."""
+        left = self._sessions.leaving.get(session)
+        return (
+            f"{left.client_name} (ended)" if left and left.early else super().client_name(session)
+        )
 
 
 class EntryContext(ReadContext):

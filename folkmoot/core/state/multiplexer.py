@@ -48,7 +48,7 @@ from folkmoot.core.protocol.levels import PROGRAM, Levels, check_known, level_of
 from folkmoot.core.protocol.snapshot_data import RecordKind, SnapshotSource
 from folkmoot.core.state.apply_results import Applied, Ended, Kept, Opened, Results
 from folkmoot.core.state.commands import CommandRunner
-from folkmoot.core.state.context import EntryContext, ReadContext
+from folkmoot.core.state.context import EntryContext, ListingContext
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.entry_frame import DUE_MAX, EntryFrame
 from folkmoot.core.state.fault_votes import decode_findings
@@ -99,7 +99,7 @@ class Multiplexer:
         self.limits = limits
         """Of the cluster: see core/snapshot/bootstrap.py."""
         self._registry = registry
-        self._read_context = ReadContext(self.sessions)
+        self._read_context = ListingContext(self.sessions)
         context = EntryContext(
             self.sessions, self._deadlines, self._changes, limits, self.directory.broken
         )

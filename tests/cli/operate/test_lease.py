@@ -124,7 +124,7 @@ def test_listings(shell, create, monkeypatch):
     assert shell("lock x --lease env").startswith(f"lease {number} holds 'x' with token")
     assert shell("lease renew").startswith(f"renewed lease {number}: it lasts at least")
     assert shell(f"session end {number}").startswith(f"ended lease {number}: its locks will")
-    assert shell("lease ls") == "There are no leases."
+    assert "(deploy) (ended)" in shell("lease ls")  # it still has its locks
     assert json.loads(shell(f"lease show {number} --json"))["has_ended"]
     shell("lock x --timeout 0 true", 75)
 

@@ -6,8 +6,10 @@ Pure: no I/O, no clock, no randomness. The holder's commands name the lease in t
 
 from __future__ import annotations
 
+import heapq
 import hmac
 from itertools import islice
+from operator import attrgetter
 from typing import Annotated
 
 from folkmoot.core.diagnostics.lease_names import lease_name
@@ -138,15 +140,20 @@ class LeaseCommands(PolicyCommands):
     @query
     @for_anybody
     def list_leases(self, context: ReadContext, after: int) -> list[LeaseRow]:
-        """Return a page of leases with numbers above `after`: the caller's, or all for an admin."""
-        table = self._sessions.leases
-        found = table.after(after)
+        """Return a page of leases with numbers above `after`: the caller's, or all for an admin.
+
+        An admin also sees those that have ended early and keep their grants, to revoke them.
+        """
+        table, by_number = self._sessions.leases, attrgetter("id")
+        leaving = self._sessions.leaving.values()
+        ended = [one for one in leaving if isinstance(one, Lease) and one.early and one.id > after]
+        found = heapq.merge(table.after(after), sorted(ended, key=by_number), key=by_number)
         if not self._sessions.policy.allows(context.identity, "admin"):
             found = (one for one in table.by_identity.get(context.identity, ()) if one.id > after)
         return [
             (
                 *(one.id, one.label, one.timeout_ms, max(0, table.expiry(one) - context.time)),
-                *(one.client_name, one.identity),
+                *(context.client_name(one.id), one.identity),
             )
             for one in islice(found, LISTED_MAX)
         ]

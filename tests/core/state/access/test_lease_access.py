@@ -69,3 +69,17 @@ def test_a_withdrawn_right_ends_a_lease_whose_lock_passes_on_at_its_deadline(wor
     world.tick(1_000)
     told = explanation("l", world.mux.explain("l")).happenings[-1]
     assert told.text.endswith("the lease ended because a permission that it was using was revoked")
+
+
+def test_an_admin_can_find_and_revoke_a_lease_that_lost_its_rights(world):
+    ann = world.as_()
+    lease, later = open_lease(ann), open_lease(world.root)
+    ann.do(LOCK, "acquire", 1, None, fence=scope(lease, 7))
+    name = world.mux.sessions.get(lease).client_name
+    world.rule("l", "lock", None)
+    rows = world.ask(0, "list_leases", 0, who="client/root")
+    (holder,) = world.ask(LOCK, "describe", who="client/root")["holders"]
+    assert [row[0] for row in rows] == [lease, later]
+    assert rows[0][4] == holder[2] == f"{name} (ended)"
+    assert world.root.do(0, "revoke_lease", lease) is True
+    assert [row[0] for row in world.ask(0, "list_leases", 0, who="client/root")] == [later]
