@@ -31,6 +31,7 @@ from folkmoot.primitives.base.proxy_recipe import recipe_of
 from folkmoot.sync import thread
 from folkmoot.sync.direct.calls import DirectCall, borrow, is_plain
 from folkmoot.sync.direct.lender import Lane
+from folkmoot.sync.direct.patches import methods_of
 from folkmoot.sync.statement import unless_left, watched
 
 if TYPE_CHECKING:
@@ -361,13 +362,15 @@ class Proxy(Generic[A]):
     def _bind(self, session: Session) -> None:
         self._found = self._cluster.make(lambda: self._make(session.cluster))
         session.note_proxy(self._found)
-        self._is_plain = is_plain(self._found)
+        self._direct_methods = methods_of(self._found) if is_plain(self._found) else None
         self._session = session
 
     def _borrow(self) -> Loan | None:
         """Return the loan of its session, if the calling code may use one now."""
-        session = self._session
-        return borrow(session.lane, session.process) if self._is_plain else None
+        session, methods = self._session, self._direct_methods
+        if methods is None or session.lane is None or methods.are_patched():
+            return None
+        return borrow(session.lane, session.process)
 
     def _run_method(self, method: Callable[[A], Awaitable[R]], *, is_simple: bool = True) -> R:
         """Await a method of the counterpart, on the direct path if it is a single operation."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import functools
 import gc
 import subprocess
 import sys
@@ -242,3 +244,29 @@ def test_unused_loans_become_rare(cluster: folkmoot.sync.Cluster, monkeypatch) -
     for number in range(300):
         cluster.map(f"per call {number}").get("key")
     assert len(loans) < 100
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "use"),
+    [
+        (folkmoot.Map, "set", lambda proxy: proxy.set("k", 1)),
+        (folkmoot.Lock, "acquire", lambda proxy: proxy.acquire().release()),
+    ],
+)
+def test_a_patched_async_method_runs_once_in_the_loop(cluster, monkeypatch, kind, name, use):
+    proxy = getattr(cluster, kind.__name__.lower())(f"patched {name}")
+    original, calls = getattr(kind, name), []
+
+    @functools.wraps(original)
+    async def slow(*args, **options):
+        calls.append(thread.is_in_loop())
+        await asyncio.sleep(0.001)
+        return await original(*args, **options)
+
+    directly(cluster, lambda: use(proxy))
+    with monkeypatch.context() as patch:
+        patch.setattr(kind, name, slow)
+        lent(cluster)
+        use(proxy)
+    assert calls == [True]
+    directly(cluster, lambda: use(proxy))
