@@ -714,7 +714,8 @@ class Cluster:
         Args:
             *names: The names of the locks.
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the locks are revoked, counted from when all are held.
+            ttl: Seconds after which the block is told to stop, counted from when all are held. The
+                locks are released only when the block ends.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
 

@@ -899,8 +899,8 @@ class Lock(Watchable, Entered[_lock.Lock]):
 
         Args:
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
-                default it lasts as long as the session.
+            ttl: Seconds after which the block is told to stop, unless `extend()` is called. The
+                grant is released only when the block ends. By default there is no limit.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
 
@@ -935,8 +935,8 @@ class Lock(Watchable, Entered[_lock.Lock]):
 
         Args:
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
-                default it lasts as long as the session.
+            ttl: Seconds after which the grant is released, unless `extend()` is called. If it
+                guards a block, that must end first. By default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             keep_place: With `lease`, stay in the queue after a timeout, for the next call.
@@ -1125,8 +1125,8 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
 
         Args:
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
-                default it lasts as long as the session.
+            ttl: Seconds after which the block is told to stop, unless `extend()` is called. The
+                grant is released only when the block ends. By default there is no limit.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
@@ -1165,8 +1165,8 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
 
         Args:
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
-                default it lasts as long as the session.
+            ttl: Seconds after which the block is told to stop, unless `extend()` is called. The
+                grant is released only when the block ends. By default there is no limit.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
 
@@ -1202,8 +1202,8 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
 
         Args:
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
-                default it lasts as long as the session.
+            ttl: Seconds after which the grant is released, unless `extend()` is called. If it
+                guards a block, that must end first. By default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
@@ -1245,8 +1245,8 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
 
         Args:
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
-                default it lasts as long as the session.
+            ttl: Seconds after which the grant is released, unless `extend()` is called. If it
+                guards a block, that must end first. By default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             keep_place: With `lease`, stay in the queue after a timeout, for the next call.
@@ -1400,8 +1400,8 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
         Args:
             permits: Number of permits, at least 1.
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
-                default it lasts as long as the session.
+            ttl: Seconds after which the block is told to stop, unless `extend()` is called. The
+                grant is released only when the block ends. By default there is no limit.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
@@ -1445,8 +1445,8 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
         Args:
             permits: Number of permits, at least 1.
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
-                default it lasts as long as the session.
+            ttl: Seconds after which the grant is released, unless `extend()` is called. If it
+                guards a block, that must end first. By default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
@@ -4942,7 +4942,8 @@ class Cluster(ClusterWithMutexes):
         Args:
             *names: The names of the locks.
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the locks are revoked, counted from when all are held.
+            ttl: Seconds after which the block is told to stop, counted from when all are held. The
+                locks are released only when the block ends.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
 

@@ -56,8 +56,8 @@ class ReadWriteLock(Shared):
 
         Args:
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
-                default it lasts as long as the session.
+            ttl: Seconds after which the block is told to stop, unless `extend()` is called. The
+                grant is released only when the block ends. By default there is no limit.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
@@ -90,8 +90,8 @@ class ReadWriteLock(Shared):
 
         Args:
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
-                default it lasts as long as the session.
+            ttl: Seconds after which the block is told to stop, unless `extend()` is called. The
+                grant is released only when the block ends. By default there is no limit.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
 
@@ -124,8 +124,8 @@ class ReadWriteLock(Shared):
 
         Args:
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
-                default it lasts as long as the session.
+            ttl: Seconds after which the grant is released, unless `extend()` is called. If it
+                guards a block, that must end first. By default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
@@ -165,8 +165,8 @@ class ReadWriteLock(Shared):
 
         Args:
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
-                default it lasts as long as the session.
+            ttl: Seconds after which the grant is released, unless `extend()` is called. If it
+                guards a block, that must end first. By default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             keep_place: With `lease`, stay in the queue after a timeout, for the next call.

@@ -77,8 +77,8 @@ class Semaphore(Entered, Shared):
         Args:
             permits: Number of permits, at least 1.
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
-                default it lasts as long as the session.
+            ttl: Seconds after which the block is told to stop, unless `extend()` is called. The
+                grant is released only when the block ends. By default there is no limit.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
@@ -116,8 +116,8 @@ class Semaphore(Entered, Shared):
         Args:
             permits: Number of permits, at least 1.
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
-            ttl: Seconds after which the grant is revoked, unless renewed with `extend()`. By
-                default it lasts as long as the session.
+            ttl: Seconds after which the grant is released, unless `extend()` is called. If it
+                guards a block, that must end first. By default it lasts as long as the session.
             label: Text shown with this request in `describe()`.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
