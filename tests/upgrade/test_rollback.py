@@ -158,6 +158,7 @@ async def test_finishing_a_closed_directory(old, new, tmp_path):
     await old.run(f"{url} set m key 1")
     refusal = await new.run(f"{url} upgrade finish", fails=True)
     assert "snapshot save" in refusal
+    assert "every worker" in refusal
     assert "--yes" in refusal
     assert await old.run(f"{url} get m key") == "1\n"
     assert "needs 0.6.0 or later" in await new.run(f"{url} upgrade finish --yes")

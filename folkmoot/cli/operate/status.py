@@ -102,8 +102,10 @@ async def show_members(options: Options) -> int:
 
     server = None
     if (root := shared_path(options.url)) is not None:
-        from folkmoot.cli.common.shared_directory import describe_server
+        from folkmoot.cli.common.shared_directory import describe_server, keep_serving
 
+        await describe_server(root, options.timeout)  # raises if the directory is closed
+        await keep_serving(root)  # may replace the server of an older release
         server = await describe_server(root, options.timeout)
     view = await _look(options)
     out = options.out

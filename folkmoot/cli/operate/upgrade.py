@@ -49,6 +49,8 @@ def finish(options: Options, yes: bool) -> int:
 
 
 def _confirm(options: Options, state: Mapping[str, Any], *, is_confirmed: bool) -> None:
+    from folkmoot.api.url import shared_path
+
     oldest = state["oldest_release"]
     options.notice(f"finishing brings: {'; '.join(state['finishing_brings'])}")
     options.notice(
@@ -57,6 +59,8 @@ def _confirm(options: Options, state: Mapping[str, Any], *, is_confirmed: bool) 
             "`folkmoot snapshot save FILE`"
         )
     )
+    if shared_path(options.url):
+        options.notice(f"upgrade every worker first: one on {oldest} could not restart the server")
     if not is_confirmed:
         if not sys.stdin.isatty():
             raise click.UsageError("cannot prompt for confirmation here: pass --yes")
