@@ -10,90 +10,112 @@ final fenced write succeeds, and no successor starts early.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import wraps
+from typing import Any, TypeVar, cast
 
-import anyio
-
+from folkmoot.core.client.blocks import ENCLOSING
 from folkmoot.core.client.client import Client
+from folkmoot.core.diagnostics.usage_hints import mark_as_async
+from folkmoot.core.errors import UsageError
 from folkmoot.core.runtime import real_time
-from folkmoot.core.session.claim_states import GRANTED, Input
-from folkmoot.core.session.requests import CLOSED, Ending
+from folkmoot.core.session.claim_states import GRANTED
+from folkmoot.core.session.requests import Request
 from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.grants.drain import CLOSE, Pause, claims_among, drain, wait_while
+from folkmoot.primitives.grants.guard import is_running
 from folkmoot.transport import shelter
 from folkmoot.transport.backend import caller
 
-_POLL_S = 0.01
-_ENDING = Ending(CLOSED, 0, "closed by the client")
+F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, None]])
 
 
 class Closing:
-    """Waits for the holders of one client's grants."""
+    """Ends the holders among some requests, and pauses the clients that close with them."""
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
+    def __init__(
+        self, requests: Callable[[], Iterable[Request]], clients: Sequence[Client]
+    ) -> None:
+        self._requests, self._clients = requests, clients
+        self._pause: Pause | None = None
         self._excluded: set[object] = set()
         """The tasks and threads that wait in `close()`, and the grants around those calls."""
 
     def exclude_caller(self) -> None:
         """Do not wait for the running code, which is about to wait for the close."""
-        self._excluded.update((caller(), *self._client.guarding.enclosing()))
+        self._excluded.update((caller(), *ENCLOSING.get()))
 
     async def end_holders(self) -> None:
         """End the code under the grants. Shielded. The caller must close the session at once."""
-        client = self._client
-        if client.state is ConnectionState.CLOSED or not self._held():
-            return
-        with real_time.move_on_after(shelter.CLEANUP_TIMEOUT_S, shield=True) as waiting:
-            await _until(lambda: not any(_is_cancelled(_holder(one)) for one in self._held()))
-            if client.leaving is None and self._blocks():  # otherwise a hand-over ends them
-                await self._stop_blocks()
-        if waiting.cancelled_caught and (late := self._blocks() or self._held()):
-            client.warn(
+        async with self.holders_ended():
+            pass
+
+    @asynccontextmanager
+    async def holders_ended(self) -> AsyncIterator[None]:
+        """End the code under the grants, and keep waiters asleep while the block closes clients."""
+        try:
+            if self._held():
+                with real_time.move_on_after(shelter.CLEANUP_TIMEOUT_S, shield=True) as waiting:
+                    await self._stop_holders()
+                if waiting.cancelled_caught:
+                    self._give_up()
+            yield
+        finally:
+            if self._pause is not None and not self._pause.has_ended:
+                for claim in self._pause.withdrawn:
+                    claim.on_closing()
+                self._pause.end()
+
+    async def _stop_holders(self) -> None:
+        await wait_while(lambda: any(_is_cancelled(_holder(one)) for one in self._held()), None)
+        is_handing_over = any(client.leaving is not None for client in self._clients)
+        if not is_handing_over and any(one.owner is not None for one in self._held()):
+            if self._clients:
+                self._pause = Pause(self._clients, CLOSE)
+            await drain(self._held, CLOSE, None)
+
+    def _give_up(self) -> None:
+        late = sorted(self._held(), key=lambda one: one.owner is None)
+        if late:
+            late[0].client.warn(
                 f"the code under {late[0].title} did not end within "
                 f"{shelter.CLEANUP_TIMEOUT_S:g} s of closing the cluster, and may overlap with the "
                 "next holder: wait for that code before closing"
             )
-
-    async def _stop_blocks(self) -> None:
-        leaving = self._client.leaving = anyio.Event()
-        waiting = [one for one in self._claims() if not one.decided.done]
-        for claim in waiting:
-            claim.apply(Input.GIVE_UP)
-        try:
-            await self._revoke_blocks()
-        finally:
-            for claim in waiting:
-                claim.on_closing()
-            leaving.set()
-
-    async def _revoke_blocks(self) -> None:
-        while blocks := self._blocks():  # a thread may still enter a grant that it has acquired
-            for claim in blocks:
-                if claim.ending is None:
-                    claim.revoke(_ENDING)
-            await real_time.sleep(_POLL_S)
-
-    def _claims(self) -> list[Claim]:
-        return [one for one in self._client.requests.all() if isinstance(one, Claim)]
+        for claim in late:
+            for guard in claim.guards:
+                guard.mark_overdue()
 
     def _held(self) -> list[Claim]:
-        """Return the grants whose holders are running, other than those that are closing."""
+        """Return the grants whose holders are running, other than those that a cleanup acquired."""
         return [
             claim
-            for claim in self._claims()
+            for claim in (self._pause.held if self._pause else claims_among(self._requests()))
             if claim.state in GRANTED
+            and claim.client.state is not ConnectionState.CLOSED
             and self._excluded.isdisjoint((claim, _holder(claim)))
-            and _is_running(_holder(claim))
+            and is_running(_holder(claim))
+            and not any(guard.is_overdue for guard in claim.guards)
         ]
 
-    def _blocks(self) -> list[Claim]:
-        return [one for one in self._held() if one.owner is not None]
 
+def closes(method: F) -> F:
+    """Decorate a cluster's method, so that it does not wait for a cancelled task that calls it.
 
-async def _until(condition: Callable[[], bool]) -> None:
-    while not condition():
-        await real_time.sleep(_POLL_S)
+    `asyncio.shield`, `gather` and `wait_for` run the coroutine in another task, where the caller
+    cannot be seen. A caller that is not cancelled may not await it, and is stopped like any holder.
+    """
+
+    @wraps(method)
+    def create(self: Any, *args: object, **options: object) -> Coroutine[Any, Any, None]:
+        with suppress(UsageError):  # no event loop runs here
+            if _is_cancelled(caller()):
+                self._closing.exclude_caller()
+        return method(self, *args, **options)
+
+    return cast("F", mark_as_async(create))
 
 
 def _holder(claim: Claim) -> object:
@@ -103,11 +125,3 @@ def _holder(claim: Claim) -> object:
 
 def _is_cancelled(holder: object) -> bool:
     return isinstance(holder, asyncio.Task) and holder.cancelling() > 0
-
-
-def _is_running(holder: object) -> bool:
-    if isinstance(holder, asyncio.Task):
-        return not holder.done()
-    if (coroutine := getattr(holder, "coro", None)) is not None:  # a task of trio
-        return getattr(coroutine, "cr_frame", True) is not None
-    return bool(getattr(holder, "is_alive", False))  # a thread of `folkmoot.sync`

@@ -35,7 +35,7 @@ from typing import (
 import attrs
 
 from folkmoot.api.background_task import BackgroundTask
-from folkmoot.api.closing import Closing
+from folkmoot.api.closing import Closing, closes
 from folkmoot.api.lock_names import lock_chooser
 from folkmoot.api.relative_path import as_given, data_directory, with_certificates
 from folkmoot.api.surroundings import REDIRECTION, SURROUNDINGS
@@ -179,7 +179,7 @@ class Cluster:
             self._client.telemetry = OpenTelemetry()
         self._background: BackgroundTask | None = None
         """Where it runs, once it was started."""
-        self._closing = Closing(self._client)
+        self._closing = Closing(self._client.requests.all, [self._client])
         self._leaving: Waiter[bool]
         """Done when it is to end: whether in a hurry."""
 
@@ -203,6 +203,7 @@ class Cluster:
         await self._background.start()
         return self
 
+    @closes
     async def close(self) -> None:
         """Close the session, release its grants and stop any embedded server. Idempotent.
 
@@ -226,6 +227,7 @@ class Cluster:
         """Start it. Does not wait for the network."""
         return await self.start()
 
+    @closes
     async def __aexit__(
         self,
         exc_type: type[BaseException] | None,

@@ -274,7 +274,7 @@ def detach(
     """Make the client forget a lease's grant, which stays held. With `ttl`, it owns the lease."""
     claim = claim_of(grant)
     assert isinstance(claim, LeaseClaim), f"{grant!r} does not belong to a lease"
-    claim.apply(Input.RETURN_APPLIED)  # ends it here, and sends nothing
+    claim.apply(Input.DETACH)
     record = _Record(
         *(claim.resource.type_name, claim.resource.name, lease.id, _milliseconds(ttl)),
         *(claim.fence[0], claim.token, claim.key),

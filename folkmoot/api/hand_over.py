@@ -1,13 +1,12 @@
-"""Handing what a process holds to the one that takes its place: `Cluster.hand_over`, `take_over`.
+"""Passing a process's grants to its replacement: `Cluster.hand_over` and `take_over`.
 
-    1. the old process ends the code that its locks guard, and offers them under a secret
-    2. it writes the offer down, and ends; its session lives on, so nobody else is granted anything
-    3. the new process names the offer: in one entry the locks are its own, under new tokens
-    4. its tasks ask for them as always, and have them at once
+    1. the old process stops the code under its grants, and offers them under a secret
+    2. it saves the offer and exits; its session lives on, so no waiter gets the grants
+    3. the new process presents the offer, and one entry transfers the grants with new tokens
+    4. its tasks acquire them as usual, without waiting
 
-While a client hands over, its tasks stand still where they leave a guarded body, or ask for another
-lock: nothing is raised there that could end the program before the offer is written down. They hear
-what has become of it when that is decided.
+An offer has the form SESSION-SECRET. If it includes the session that a blocking cluster has for its
+mutexes, a second such part follows a dot.
 """
 
 from __future__ import annotations
@@ -15,11 +14,11 @@ from __future__ import annotations
 import hashlib
 import re
 import secrets
+from collections.abc import Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING
 
-import anyio
-
+from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     ClosedError,
@@ -28,18 +27,17 @@ from folkmoot.core.errors import (
     Unavailable,
     UsageError,
 )
-from folkmoot.core.runtime import real_time
-from folkmoot.core.session.claim_states import GRANTED, Input, State
+from folkmoot.core.session.claim_states import Input, State
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.resource_directory import OFFERED_MAX, Directory
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.grants.drain import HAND_OVER, Pause, drain
+from folkmoot.primitives.grants.guard import HAND_OVER_FAILED, HANDED_OVER
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import Client
 
-HANDED_OVER = "handed over"
-FAILED = "hand-over failed"
 _OFFER = re.compile(r"(\d{1,18})-([0-9a-f]{32})")
 
 
@@ -52,30 +50,39 @@ _OFFER = re.compile(r"(\d{1,18})-([0-9a-f]{32})")
 class HandOver:
     """The context manager of `Cluster.hand_over()`. Save the offer that it yields in the block."""
 
-    def __init__(self, client: Client, within: Duration, timeout: Duration | None) -> None:
-        self._client = client
+    def __init__(
+        self,
+        client: Client,
+        within: Duration,
+        timeout: Duration | None,
+        _others: Sequence[Client] = (),
+    ) -> None:
+        self._clients = [client, *_others]
         self._within_ms = round(seconds(within, "within") * 1000)
         self._timeout_s = None if timeout is None else seconds(timeout)
-        self._kept: list[Claim] = []
-        self._waiting: list[Claim] = []
-        """Those of tasks that wait for what they have not got."""
+        self._offering: list[Client] = []
+        self._pause: Pause
 
     async def __aenter__(self) -> str:
-        """End the code that is guarded, and offer what it held; return the offer."""
-        client = self._client
-        if client.enclosing_grants():
+        """Stop the code under the grants, offer them, and return the offer."""
+        if any(client.enclosing_grants() for client in self._clients):
             raise UsageError("hand_over() waits for all lock blocks to end: call it outside them")
-        if client.leaving is not None:
-            raise UsageError("another hand_over() is in progress: wait for it to end")
-        await client.wait_ready(self._timeout_s)
-        client.leaving, session_id = anyio.Event(), client.session_id
+        for client in self._clients:
+            if client.leaving is not None:
+                raise UsageError("another hand_over() is in progress: wait for it to end")
+            await client.wait_ready(self._timeout_s)
+        sessions = {client: client.session_id for client in self._clients}
+        self._pause = Pause(self._clients, HAND_OVER)
         try:
-            await self._end_code()
+            await self._stop_holders()
         except BaseException:
             self._stay()
             raise
+        first, *others = self._clients
+        holding = {one.client for one in self._stopped() if one.kind.outlives_its_client}
+        self._offering = [first, *(one for one in others if one in holding or one.has_taken_over)]
         try:
-            return await self._offer(session_id)
+            return ".".join([await self._offer(one, sessions[one]) for one in self._offering])
         except BaseException:
             await self._give_up()
             raise
@@ -86,47 +93,32 @@ class HandOver:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Close the client. Where the body has failed, all is given back."""
+        """Close the cluster. If the block has raised, the grants are released."""
         if error is None:
-            self._end("its locks were handed over to another process")
+            await self._end("its locks were handed over to another process")
         else:
             await self._give_up()
 
-    async def _end_code(self) -> None:
-        """Cancel what is guarded, and wait until it has ended."""
-        claims = [one for one in self._client.requests.all() if isinstance(one, Claim)]
-        claims = [one for one in claims if one.scope is None]  # leases outlive the client anyway
-        self._waiting = [one for one in claims if not one.decided.done]
-        for claim in self._waiting:  # their tasks keep waiting until the hand-over is decided
-            claim.apply(Input.GIVE_UP)
-        held = [one for one in claims if one.state in GRANTED]
-        kept = [one for one in held if one.kind.outlives_its_client]
-        if len({one.resource for one in kept}) > OFFERED_MAX:
+    async def _stop_holders(self) -> None:
+        held = self._pause.held
+        if len({one.resource for one in held if one.kind.outlives_its_client}) > OFFERED_MAX:
             raise UsageError(f"at most {OFFERED_MAX} locks can be handed over: release some first")
-        self._kept = kept
-        for claim in held:
-            if claim.kind.outlives_its_client:
-                claim.apply(Input.KEEP, Ending(HANDED_OVER))
-            elif claim.owner is not None:
-                claim.revoke(Ending(HANDED_OVER))
-            else:  # lost rather than released, so that acknowledging a job raises
-                self._client.requests.cancel(claim)
-                claim.apply(Input.END, Ending(HANDED_OVER))
-        with real_time.move_on_after(self._timeout_s):
-            for claim in held:
-                await claim.wait_left()
-        late = next((one for one in held if one.owner is not None), None)
-        if late is not None:
+        if late := await drain(lambda: held, HAND_OVER, self._timeout_s):
             raise OperationTimeout(
-                f"nothing is handed over: the code under {late.title} has not ended in time. Its "
-                "lock is released when it ends; the other locks were released"
+                f"nothing is handed over: the code under {late[0].title} has not ended in time. "
+                "Its lock is released when it ends; the other locks were released"
             )
 
-    async def _offer(self, session_id: int) -> str:
-        """Have the cluster keep it for whoever knows a secret."""
-        client, secret = self._client, secrets.token_bytes(16)
-        kept = [one for one in self._kept if one.state is State.KEPT]
-        ids = sorted({one.resource.resource_id for one in kept})
+    def _stopped(self) -> list[Claim]:
+        """Return the claims that were reserved for the heir, or for their lease."""
+        stopped = [one for one in self._pause.held if one.ending is not None]
+        return [one for one in stopped if one.kind.outlives_its_client or one.scope is not None]
+
+    async def _offer(self, client: Client, session_id: int) -> str:
+        """Have the cluster reserve one session's grants under a new secret."""
+        secret = secrets.token_bytes(16)
+        kept = [one for one in self._stopped() if one.client is client and one.state is State.KEPT]
+        ids = sorted({one.resource.resource_id for one in kept if one.scope is None})
         digest = hashlib.sha256(secret).digest()
         client.leave_all_but(set(ids))  # as the offer does
         client.core.reads.repeat()  # those under way may be answered behind it
@@ -137,43 +129,59 @@ class HandOver:
         return f"{session_id}-{secret.hex()}"
 
     def _stay(self) -> None:
-        """Go on as before: nothing was offered. What was cancelled is given back."""
-        leaving, self._client.leaving = self._client.leaving, None
-        for claim in self._kept:
-            claim.apply(Input.KEEP_FAILED, Ending(FAILED))
-        for claim in self._waiting:
+        """Continue without an offer, and release the grants whose holders were stopped."""
+        for client in self._clients:
+            client.leaving = None
+        for claim in self._stopped():
+            claim.apply(Input.KEEP_FAILED, Ending(HAND_OVER_FAILED))
+        for claim in self._pause.withdrawn:
             text = f"{claim.title} was withdrawn for a hand-over that failed: request it again"
             claim.decided.set_exception(Unavailable(text))
-        assert leaving is not None, "it was set when this began"
-        leaving.set()
+        self._pause.end()
 
     async def _give_up(self) -> None:
-        """Close the session, so that all is free: nobody has the offer."""
-        for claim in self._kept:
+        """Close the sessions and so release their grants, because the offer was not saved."""
+        for claim in self._stopped():
             claim.apply(Input.END_SESSION)
-            claim.apply(Input.KEEP_FAILED, Ending(FAILED))
-        with anyio.CancelScope(shield=True):
-            await self._client.leave()
-        self._end("its locks could not be handed over, and were released")
+            claim.apply(Input.KEEP_FAILED, Ending(HAND_OVER_FAILED))
+        self._offering = []
+        await self._end("its locks could not be handed over, and were released")
 
-    def _end(self, why: str) -> None:
-        client = self._client
-        for claim in self._kept:
+    async def _end(self, why: str) -> None:
+        """Stop the clients. Only the sessions in the offer live on."""
+        for client in self._clients:
+            if client not in self._offering:
+                await client.leave()
+        for claim in self._stopped():
             claim.apply(Input.END_SESSION, Ending(HANDED_OVER))
-        for claim in self._waiting:
+        for claim in self._pause.withdrawn:
             claim.decided.set_exception(ClosedError(f"this client has ended: {why}"))
-        client.end(why)
-        assert client.leaving is not None, "it is set while this is entered"
-        client.leaving.set()
+        for client in self._clients:
+            client.end(why)
+        self._pause.end()
+
+
+def parse_offer(offer: str) -> list[tuple[int, bytes]]:
+    """Return the ID and secret of each session in an offer."""
+    parts = [_OFFER.fullmatch(part) for part in str(offer).strip().split(".", 1)]
+    if not all(parts):
+        raise UsageError(f"take_over({offer!r:.80}): pass the offer string from hand_over()")
+    return [(int(part[1]), bytes.fromhex(part[2])) for part in parts if part]
 
 
 async def take_over(
-    client: Client, offer: str, within: Duration, timeout: Duration | None
+    client: Client,
+    offer: str,
+    within: Duration,
+    timeout: Duration | None,
+    mutex_client: Client | None = None,
 ) -> list[str]:
-    """Take what `hand_over` has offered; return the names of the resources."""
-    found = _OFFER.fullmatch(str(offer).strip())
-    if found is None:
-        raise UsageError(f"take_over({offer!r:.80}): pass the offer string from hand_over()")
-    named = int(found[1]), bytes.fromhex(found[2])
-    within_ms = round(seconds(within, "within") * 1000)
-    return await client.directory.command(Directory.take_over, *named, within_ms, timeout=timeout)
+    """Take what `hand_over` has offered, and return the names of the resources."""
+    within_ms, left = round(seconds(within, "within") * 1000), Deadline(timeout)
+    names: list[str] = []
+    for heir, part in zip((client, mutex_client or client), parse_offer(offer), strict=False):
+        heir.has_taken_over = True
+        names += await heir.directory.command(
+            Directory.take_over, *part, within_ms, timeout=left.seconds()
+        )
+    return names

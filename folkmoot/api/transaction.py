@@ -31,8 +31,9 @@ from folkmoot.core.errors import FolkmootError, NotDone, ResourceBroken, UsageEr
 from folkmoot.core.protocol.client_frames import REQUIRE
 from folkmoot.core.protocol.codec_record import CodecMismatch
 from folkmoot.core.runtime.wakeup import Waiter
-from folkmoot.primitives.base.guarded_grant import Grant, release_together
+from folkmoot.primitives.base.guarded_grant import Grant, claim_of
 from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.grants.transaction_release import release_in_transaction
 from folkmoot.primitives.messaging.topic import Consumer, Delivery
 from folkmoot.primitives.values.comparisons import Comparisons
 
@@ -150,14 +151,15 @@ class Transaction:
         # Of any other function only the first command would be a part of the transaction.
         if not isinstance(owner, _OWNERS):
             raise self._not_a_method(operation)
-        if getattr(owner, "_client", self._client) is not self._client:
+        if not self._owns(owner):
             raise UsageError(f"do({operation!r}): this belongs to another cluster object")
         if options and options.get("timeout") is not None:
             raise UsageError(
                 "do(..., timeout=): set it on the transaction: cluster.transaction(timeout=...)"
             )
         if isinstance(owner, Grant) and operation == owner.release:
-            return self._add((Outcome(method, args), release_together, (owner,), {}))
+            release = partial(release_in_transaction, self._client, claim_of(owner))
+            return self._add((Outcome(method, args), release, (), {}))
         given = tuple(map(_as_it_is_now, args))
         how = {
             name: one if name == "fence" else _as_it_is_now(one) for name, one in options.items()
@@ -176,6 +178,11 @@ class Transaction:
                 raise UsageError(f"require({one!r}): give the grant itself: t.require(held)")
             check = self._client.directory.command
             self._add((Outcome(Transaction.require, (one,)), check, (REQUIRE,), {"fence": one}))
+
+    def _owns(self, owner: object) -> bool:
+        if isinstance(owner, Grant):
+            return claim_of(owner).client.siblings is self._client.siblings
+        return getattr(owner, "_client", self._client) is self._client
 
     def _not_a_method(self, given: object) -> UsageError:
         text = f"do({given!r}): give the method itself: do(counter.add, 1)"

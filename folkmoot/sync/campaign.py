@@ -21,7 +21,7 @@ from folkmoot.primitives.coordination import election
 from folkmoot.primitives.coordination._candidacy import Candidacy, Nomination, warn_unstarted
 from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.sync import background, thread
-from folkmoot.sync.grant import Term, finished_answer
+from folkmoot.sync.grant import Term, finished_answer, run_under
 from folkmoot.sync.lease import Lease, async_lease
 from folkmoot.sync.lost import Lost
 from folkmoot.sync.proxy import ClusterBase, Proxy
@@ -81,22 +81,16 @@ class _Candidate(Generic[V]):
     async def _lead(self, counterpart: election.Term[V]) -> None:
         term = self.term = Term(self._cluster, counterpart)
         call, holder = thread.present_call(), term._body  # noqa: SLF001 - it guards the term
-
-        def work(function: Function) -> None:
-            try:
-                term._entered = holder.enter()  # noqa: SLF001
-                finished_answer(function, function(term))
-            finally:
-                holder.leave()
-
+        if self._on_lost is not None:
+            holder.expect_epilogue()
         try:
             if self._on_elected is not None and not thread.is_left_behind(call.caller):
-                await call.call_back(partial(work, self._on_elected), holder.cancel)
-            holder.detach()
+                await run_under(term, self._on_elected)
+            holder.rest()
             await anyio.sleep_forever()
         finally:
-            holder.detach()
-            holder.lost.set()
+            holder.rest()
+            holder.ask_to_stop()
 
     async def _lost(self, _: object) -> None:
         term, function = self.term, self._on_lost

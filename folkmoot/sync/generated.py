@@ -87,7 +87,7 @@ from folkmoot.sync.grant import (
     obtain_any,
     release_through,
 )
-from folkmoot.sync.hand_over import HandOver
+from folkmoot.sync.hand_over import HandOver, take_over
 from folkmoot.sync.kept import Membership, Registration
 from folkmoot.sync.lease import Lease, async_lease
 from folkmoot.sync.map_dict import MapDict
@@ -5220,9 +5220,7 @@ class Cluster(ClusterWithMutexes):
         Returns:
             The names of the resources. Empty if the offer has expired or was already used.
         """
-        return self.run(
-            lambda: self.session().cluster.take_over(offer, within=within, timeout=timeout)
-        )
+        return take_over(self, offer, within, timeout)
 
     def lease(self, ttl: Duration, *, label: str = "", timeout: Duration | None = None) -> Lease:
         """Create a lease: an owner of grants and keys that outlives this client.

@@ -41,6 +41,7 @@ from folkmoot.primitives.locking import locks
 from folkmoot.primitives.locking.lock import Lock
 from folkmoot.primitives.messaging import queue, schedule
 from folkmoot.primitives.watching.callbacks import check_callback
+from folkmoot.sync import shutdown  # noqa: F401 - it stops the holders at exit
 from folkmoot.sync.blocks import Block, statement_frame, update_request
 from folkmoot.sync.direct.calls import borrow
 from folkmoot.sync.direct.locks import DirectAcquire, DirectRelease
@@ -166,10 +167,7 @@ class Grant:
         if self._body.block is None:  # otherwise `enter` raises, and the open block continues
             undo.append(self._abandon)
         self._entered = self._body.enter()
-        self._body.claim.enter(self._body.thread)
-        if (
-            not self._body.claim.is_held
-        ):  # revoked just before it had a body, it may have passed on already
+        if not self._body.claim.is_held:  # revoked just before it had a block
             self.__exit__(None, None, None)
             self.check()  # one of the two raises
         return self
@@ -182,12 +180,11 @@ class Grant:
         trace: TracebackType | None,
     ) -> None:
         try:
-            self._body.leave()
+            self._body.close_block()
             if self._process is this_process():
                 body_ended = partial(self._body_ended, self._process.host.local.caller, error)
                 if self._release_directly(body_ended):
-                    claim = self._body.claim
-                    claim.owner = claim.on_lost = None
+                    self._body.leave()
                 else:
                     self._cluster.clean_up(body_ended)
             elif error is None:
@@ -229,7 +226,7 @@ class Grant:
 
     def _abandon(self, *, was_received: bool = True) -> None:
         """Release it without waiting, unless it is released already."""
-        self._body.leave()
+        self._body.close_block()
         _end_as_cancelled(self._async, self._process, was_received=was_received)
 
     def __reduce__(self) -> NoReturn:
@@ -499,7 +496,6 @@ def _obtain_directly(loan: Loan, ask: Callable[[], Any], request: LockRequest) -
         if counterpart is not None:
             grant = Grant(cluster, counterpart, caller)
             grant._loan = loan  # noqa: SLF001 - of this module
-            counterpart.guard(grant._body)  # noqa: SLF001
             if direct.commit():
                 return grant
         if direct.is_published:
@@ -527,8 +523,7 @@ def obtain_all(
         if found and is_left_behind(caller) and (is_job or not present_call().blocks):
             await _stay_behind(found.values())
         for name, counterpart in found.items():
-            obtained[name] = grant = kind(cluster, counterpart)
-            counterpart.guard(grant._body)  # noqa: SLF001 - of this module
+            obtained[name] = kind(cluster, counterpart)
 
     async def give_back(_: None) -> None:
         for grant in obtained.values():
@@ -631,7 +626,7 @@ def release_through(proxy: Proxy[Any], grant: object) -> None:
     if grant is None and is_in_loop():
         resource = proxy._async._resource  # noqa: SLF001 - its counterpart
         claims = [one for one in resource.client.requests.of(resource) if one.is_granted]
-        bare = [one for one in claims if one.is_held and one.owner is None]
+        bare = [one for one in claims if one.is_held and not one.has_block]
         if len(bare) != 1:
             raise NotHeld(
                 f"a finalizer called release() on {proxy!r}, of which this client has {len(bare)} "
@@ -672,6 +667,12 @@ def finished_answer(function: Callable[..., Any], answer: R) -> R:
     return answer
 
 
+async def run_under(grant: G, function: Callable[[G], R]) -> R:
+    """Call `function(grant)` as the grant's block, in the thread that waits for this task."""
+    holder = grant._body  # noqa: SLF001 - of this module
+    return await holder.run(lambda: finished_answer(function, function(grant)))
+
+
 def call_under(
     cluster: ClusterBase, function: Callable[[Any], R], kind: Callable[[ClusterBase, Any], Grant]
 ) -> Callable[[Any], Awaitable[R]]:
@@ -682,19 +683,10 @@ def call_under(
         if is_left_behind(call.caller):
             await _stay_behind([counterpart])
 
-        def body() -> R:
-            try:
-                term._entered = term._body.enter()  # noqa: SLF001
-                answer = function(term)
-            finally:
-                term._body.leave()  # noqa: SLF001
-            return finished_answer(function, answer)
-
         try:
-            result: R = await call.call_back(body, term._body.cancel)  # noqa: SLF001
+            return await run_under(term, function)
         finally:
             await term._before_release(call.caller)  # noqa: SLF001
-        return result
 
     return lead
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import TracebackType
 
+from folkmoot.api import hand_over
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Duration
 from folkmoot.sync.proxy import ClusterBase
@@ -15,13 +16,18 @@ class HandOver:
 
     def __init__(self, cluster: ClusterBase, within: Duration, timeout: Duration | None) -> None:
         self._cluster = cluster
-        self._async = cluster.session().cluster.hand_over(within=within, timeout=timeout)
+        cluster._client_for_mutexes()  # noqa: SLF001 - a later mutex() must not open a new one
+        self._sessions = cluster._sessions()  # noqa: SLF001
+        first, *others = (session.cluster.client for session in self._sessions)
+        self._async = hand_over.HandOver(first, within, timeout, others)
 
     def __enter__(self) -> str:
         """End the code that is guarded, and offer what it held; return the offer."""
 
         async def enter() -> str:
-            self._cluster.session().monopolize()
+            for session in self._sessions:
+                await session.start()
+                session.monopolize()
             return await self._async.__aenter__()
 
         return self._cluster.run(enter)
@@ -34,3 +40,17 @@ class HandOver:
     ) -> None:
         """Close the cluster. Where the body has failed, all is given back."""
         self._cluster.clean_up(lambda: self._async.__aexit__(kind, error, trace))
+
+
+def take_over(
+    cluster: ClusterBase, offer: str, within: Duration, timeout: Duration | None
+) -> list[str]:
+    """Take what was offered, and give any mutexes to the client that will acquire them."""
+    has_mutexes = len(hand_over.parse_offer(offer)) > 1
+    heir = cluster._client_for_mutexes().start() if has_mutexes else cluster  # noqa: SLF001
+
+    async def take() -> list[str]:
+        client, mutex_client = (one.session().cluster.client for one in (cluster, heir))
+        return await hand_over.take_over(client, offer, within, timeout, mutex_client)
+
+    return cluster.run(take)

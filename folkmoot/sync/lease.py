@@ -164,7 +164,7 @@ class Lease:
         try:
             grant = self._grant = block.obtain()
             undo.append(grant._abandon)  # noqa: SLF001
-            self._loss()
+            grant._body.report_to(self._loss())  # noqa: SLF001
             grant.__enter__()
         except BaseException:  # such as Ctrl-C: `__exit__` will not be called
             if grant is not None:
@@ -205,7 +205,7 @@ def _stop_watching(watch: ref[Claim], process: object) -> None:
 
     async def drop() -> None:
         if (claim := watch()) is not None:
-            claim.apply(Input.RETURN_APPLIED)
+            claim.apply(Input.DETACH)
 
     if process is this_process():
         run_later(drop)

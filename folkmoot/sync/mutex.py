@@ -8,79 +8,34 @@ the grant of another thread.
 from __future__ import annotations
 
 import threading
-from _thread import RLock
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
-from weakref import WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary
 
 from folkmoot.api.cluster import Cluster as AsyncCluster
 from folkmoot.core.diagnostics.usage_hints import explained, instead, warn
-from folkmoot.core.errors import GrantLost, LockTimeout, NotHeld, SessionExpired
+from folkmoot.core.errors import (
+    ClosedError,
+    GrantLost,
+    LockTimeout,
+    NotHeld,
+    SessionClosed,
+    SessionExpired,
+)
 from folkmoot.core.runtime import real_time
 from folkmoot.core.types import DURATION_MAX_S, Duration
 from folkmoot.primitives.locking.lock import Lock
 from folkmoot.sync.custom import blocking_proxy
 from folkmoot.sync.grant import Grant, LockRequest, obtain
+from folkmoot.sync.mutex_hold import Gate, Hold
 from folkmoot.sync.process import Process
 from folkmoot.sync.proxy import ClusterBase, Proxy, Session
 from folkmoot.sync.statement import unless_left, watched
-from folkmoot.sync.thread import is_in_loop, this_caller, this_process
-from folkmoot.sync.workers.sharing import copy_of
-
-
-class _Hold:
-    """One caller's ownership of a mutex, from its outermost acquisition to the matching release."""
-
-    def __init__(self, gate: threading.Lock) -> None:
-        self.gate = gate
-        self.owner: object = None
-        self.is_block = False
-        """Whether a `with` statement began it. Only then does a loss interrupt other calls."""
-        self.depth = 0
-        self.grant: Grant | None = None
-        self.loss: GrantLost | None = None
-        """A loss that `Condition.wait()` found, to be raised by the last release."""
-        self._has_gate: list[bool] = []
-        self._counting = RLock()
-        """Protects `depth` from a finalizer that releases in the event loop's thread."""
-
-    def count(self, change: int) -> int:
-        """Add to the depth unless it is 0, and return the new depth."""
-        with self._counting:
-            if self.depth:
-                self.depth += change
-            return self.depth
-
-    def reenter(self) -> bool:
-        """Acquire it once more, unless it has ended. Raises LockLost."""
-        try:
-            if (grant := self.grant) is not None:
-                grant.check()
-        except NotHeld:
-            if self.depth:  # otherwise a finalizer has just released it
-                raise
-        return self.count(1) > 0
-
-    def take_gate(self, timeout_s: float | None) -> bool:
-        # One call into C, so that a signal handler cannot raise before the result is recorded.
-        self._has_gate.extend(
-            map(self.gate.acquire, [True], [-1 if timeout_s is None else timeout_s])
-        )
-        return any(self._has_gate)
-
-    def open_gate(self) -> None:
-        if self._has_gate and self._has_gate.pop():
-            self.gate.release()
-
-
-class _Local:
-    """The state of a mutex in one process."""
-
-    def __init__(self) -> None:
-        self.gate = threading.Lock()  # created at first use, after any gevent patch
-        self.hold: _Hold | None = None
+from folkmoot.sync.thread import evaluate, is_in_loop, this_caller, this_process
+from folkmoot.sync.workers.sharing import Member, copy_of
 
 
 @instead(
@@ -104,7 +59,11 @@ class Mutex:
         self._cluster = cluster
         self._lock = lock
         self._is_reentrant = is_reentrant
-        self._locals: dict[Process, _Local] = {}
+        self._locals: dict[Process, Gate] = {}
+        self._copies: WeakSet[ClusterWithMutexes] = WeakSet()
+        """The open copies of the cluster that it was unpickled with."""
+        self._copy_count = 0
+        """Also counts those that were garbage collected, whose jobs may still use the mutex."""
 
     @property
     def name(self) -> str:
@@ -139,7 +98,7 @@ class Mutex:
         timeout_s = _timeout_s(timeout, is_blocking=bool(blocking))
         if self._is_reentrant and (hold := self._own_hold()) and hold.reenter():
             return True
-        return self._acquire(_Hold(self._local().gate), timeout_s)
+        return self._acquire(Hold(self._local()), timeout_s)
 
     def release(self) -> None:
         """Release the lock. Any thread of the process may do so, unless the lock is reentrant.
@@ -148,7 +107,15 @@ class Mutex:
             RuntimeError: This process does not hold the lock, or this thread the reentrant lock.
             LockLost: The lock was lost while it was held. The release still counts.
         """
-        self._release(self._hold_to_release(), None)
+        intent = None
+        try:
+            intent = self._intent()  # changes nothing, so it can be repeated below
+            self._release(intent[0], None)
+        except BaseException:  # from a signal handler, perhaps: the event loop then releases
+            hold, depth = intent or self._intent()
+            if hold is not None:
+                self._unwind(hold, depth)
+            raise
 
     def locked(self) -> bool:
         """Return whether any thread or process holds the lock. Queries the cluster if necessary."""
@@ -163,7 +130,7 @@ class Mutex:
             undo.append(partial(self._unwind, hold, hold.depth))
             if hold.reenter():
                 return self.grant
-        hold = _Hold(self._local().gate)
+        hold = Hold(self._local())
         undo.append(partial(self._unwind, hold, 0))
         hold.is_block = True
         self._acquire(hold, None)
@@ -176,7 +143,9 @@ class Mutex:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._release(self._hold_to_release(ends_block=True), error)
+        hold = self._hold_to_release(ends_block=True)
+        if hold is not None or error is None or not self._is_held_by_parent():
+            self._release(hold, error)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return _unpickled, (self._cluster, self.name, self._is_reentrant)
@@ -190,8 +159,9 @@ class Mutex:
     def _is_owned(self) -> bool:
         return self._own_hold() is not None
 
-    def _release_save(self) -> tuple[_Hold, int]:
-        hold = self._hold_to_release()
+    def _release_save(self) -> tuple[Hold, int]:
+        if (hold := self._hold_to_release()) is None:
+            raise self._unmatched_release()
         depth = hold.depth
         try:
             self._leave(hold, None)
@@ -199,46 +169,58 @@ class Mutex:
             hold.loss = loss
         return hold, depth
 
-    def _acquire_restore(self, saved: tuple[_Hold, int]) -> None:
+    def _acquire_restore(self, saved: tuple[Hold, int]) -> None:
         hold, depth = saved
         self._acquire(hold, None)
         hold.depth = depth
 
     # Internals
 
-    def _local(self) -> _Local:
+    def _local(self) -> Gate:
         process = this_process()
-        return self._locals.get(process) or self._locals.setdefault(process, _Local())
+        return self._locals.get(process) or self._locals.setdefault(process, Gate())
 
-    def _own_hold(self) -> _Hold | None:
+    def _own_hold(self) -> Hold | None:
         """Return the caller's hold, if any."""
         hold = self._local().hold
         is_foreign = hold is not None and self._is_reentrant and hold.owner is not this_caller()
         return None if is_foreign else hold
 
-    def _hold_to_release(self, *, ends_block: bool = False) -> _Hold:
+    def _hold_to_release(self, *, ends_block: bool = False) -> Hold | None:
         hold = self._own_hold()
         # A finalizer acts for the owner, but leaves a running `with` block its own acquisition.
         if hold is None and is_in_loop() and (other := self._local().hold):
             hold = other if ends_block or other.depth > other.is_block else None
-        if hold is None:
-            raise RuntimeError(f"{self._not_held()}: release it once for each acquisition")
         return hold
+
+    def _intent(self) -> tuple[Hold | None, int]:
+        """Return the hold that `release()` acts on, and its depth afterwards."""
+        hold = self._hold_to_release()
+        return hold, 0 if hold is None else max(hold.depth - 1, 0)
+
+    def _is_held_by_parent(self) -> bool:
+        """Return whether it was held when this process was forked."""
+        return any(gate.hold for gate in self._locals.values() if gate is not self._local())
+
+    def _unmatched_release(self) -> RuntimeError:
+        return RuntimeError(f"{self._not_held()}: release it once for each acquisition")
 
     def _not_held(self) -> str:
         holder = "thread" if self._is_reentrant else "process"
         return f"this {holder} does not hold the mutex {self.name!r}"
 
-    def _acquire(self, hold: _Hold, timeout_s: float | None) -> bool:
+    def _acquire(self, hold: Hold, timeout_s: float | None) -> bool:
         deadline = None if timeout_s is None else real_time.monotonic() + timeout_s
         try:
-            if hold.take_gate(timeout_s):
+            if hold.take_gate(0) or hold.wait_at_gate(self.name, deadline, self._check_leaving):
                 hold.grant = self._obtain(deadline)
             if hold.grant is None:
                 hold.open_gate()
                 return False
             if hold.is_block:
                 hold.grant.__enter__()
+            else:
+                hold.grant._body.enter_mutex()  # noqa: SLF001
             hold.owner, hold.depth, self._local().hold = this_caller(), 1, hold
             _HELD.add(self)
         except BaseException:
@@ -246,9 +228,14 @@ class Mutex:
             raise
         return True
 
-    def _obtain(self, deadline: float | None) -> Grant | None:
-        lock = self._lock
+    def _check_leaving(self) -> None:
+        """Treat a thread at the gate like any waiter during a close or hand-over."""
+        cluster = self._lock.cluster
+        client = cluster.session().cluster.client
+        if (leaving := client.leaving) is not None and not leaving.has_ended:
+            cluster.run(client.stay)
 
+    def _obtain(self, deadline: float | None) -> Grant | None:
         def left_s() -> float | None:
             return None if deadline is None else max(deadline - real_time.monotonic(), 0)
 
@@ -256,14 +243,20 @@ class Mutex:
             return lock._async.acquire(timeout=left_s())  # noqa: SLF001
 
         while True:
+            lock = self._lock
             try:
                 return obtain(lock.cluster, Grant, request, LockRequest(lock, left_s()))
             except LockTimeout:
                 return None
             except SessionExpired:
                 continue  # nothing is held, so the next session can ask again
+            except (ClosedError, SessionClosed):
+                if lock is self._lock:  # otherwise it has moved to another copy of the cluster
+                    raise
 
-    def _release(self, hold: _Hold, error: BaseException | None) -> None:
+    def _release(self, hold: Hold | None, error: BaseException | None) -> None:
+        if hold is None:
+            raise self._unmatched_release()
         if (grant := hold.grant) is not None and hold.count(-1):
             if error is None:
                 grant.check()
@@ -272,7 +265,7 @@ class Mutex:
         if hold.loss is not None and error is None:
             raise hold.loss
 
-    def _leave(self, hold: _Hold, error: BaseException | None) -> None:
+    def _leave(self, hold: Hold, error: BaseException | None) -> None:
         """Release the grant and then the gate. Raises LockLost if the grant was lost."""
         grant = hold.grant
         try:
@@ -283,20 +276,43 @@ class Mutex:
         finally:
             self._unwind(hold, 0)
 
-    def _unwind(self, hold: _Hold, depth: int) -> None:
+    def _unwind(self, hold: Hold, depth: int) -> None:
         """Undo the acquisitions beyond `depth`, without waiting. Idempotent."""
         hold.depth = min(hold.depth, depth)
         if not depth:
             self._forget(hold)
-            grant, hold.grant = hold.grant, None
-            if grant is not None:
+            if (grant := hold.grant) is not None:
                 grant._abandon()  # noqa: SLF001
+                hold.grant = None
             hold.open_gate()
 
-    def _forget(self, hold: _Hold) -> None:
+    def _forget(self, hold: Hold) -> None:
         if (local := self._local()).hold is hold:
             _HELD.discard(self)
             local.hold = None
+
+    # One object stands for all unpickled copies, so it lasts until their last cluster is closed.
+
+    def _add_copy(self, cluster: ClusterWithMutexes) -> None:
+        if cluster not in self._copies:
+            self._copies.add(cluster)
+            self._copy_count += 1
+
+    def _remove_copy(self, cluster: ClusterWithMutexes) -> None:
+        """Move it and its grant to another copy, if the one that is about to close has them."""
+        with this_process().lock:
+            self._copy_count -= cluster in self._copies
+            self._copies.discard(cluster)
+            others = list(self._copies)
+        if cluster is not self._cluster or not self._copy_count:
+            return
+        member = self._lock.cluster.session()
+        heirs = (one for one in others if member.shares_with(one._sessions()[-1]))  # noqa: SLF001
+        heir = next(heirs, None) or type(cluster)(cluster.session().cluster, Member)
+        self._cluster, self._lock = heir, heir._mutex_lock(self.name)  # noqa: SLF001
+        if (hold := self._local().hold) is not None and (grant := hold.grant) is not None:
+            claim = grant._body.claim  # noqa: SLF001
+            evaluate(partial(member.pass_on, claim, self._lock.cluster.session()))
 
 
 _HELD: set[Mutex] = set()
@@ -309,8 +325,6 @@ class ClusterWithMutexes(ClusterBase):
     def __init__(self, cluster: AsyncCluster, _session_type: type[Session] = Session) -> None:
         super().__init__(cluster, _session_type)
         self._mutexes: WeakValueDictionary[tuple[str, bool], Mutex] = WeakValueDictionary()
-        self._mutex_client: ClusterBase | None = None
-        """On `shared://`, a second client whose session has the process lifetime."""
 
     def mutex(self, name: str, reentrant: bool = False) -> Mutex:
         """Return the named lock, with the interface of `threading.Lock`.
@@ -324,7 +338,7 @@ class ClusterWithMutexes(ClusterBase):
             reentrant: Behave like `threading.RLock`: the holding thread may acquire it again, and
                 only that thread may release it.
         """
-        lock = Proxy(self._client_for_mutexes(), lambda cluster: cluster.lock(name))
+        lock = self._mutex_lock(name)
         mutex = Mutex(self, lock, is_reentrant=bool(reentrant))
         with this_process().lock:
             mutex = self._mutexes.setdefault((lock.name, bool(reentrant)), mutex)
@@ -346,8 +360,12 @@ class ClusterWithMutexes(ClusterBase):
         This also happens at exit, and when the object is garbage collected.
         """
         try:
-            if self._mutex_client is not None:  # first, so that its holders can finish their writes
-                self._mutex_client.close()
+            if self._session_type is Member:
+                with this_process().lock:
+                    mutexes = list(_BY_DESCRIPTION.values())
+                with suppress(ClosedError):  # the program has ended
+                    for mutex in mutexes:
+                        mutex._remove_copy(self)  # noqa: SLF001 - of this module
         finally:
             super().close()
 
@@ -357,20 +375,16 @@ class ClusterWithMutexes(ClusterBase):
     def _blocking_proxy(self, kind: type, args: tuple[Any, ...], options: dict[str, Any]) -> Any:
         return blocking_proxy(self, kind, args, options)
 
-    def _client_for_mutexes(self) -> ClusterBase:
-        session = self.session()
-        with this_process().lock:
-            if self._mutex_client is None and not session.is_closed:
-                second = session.cluster._with_process_lifetime()  # noqa: SLF001
-                if second is not None:  # copies of a cluster share this session too
-                    self._mutex_client = ClusterBase(second, self._session_type)
-            return self._mutex_client or self
+    def _mutex_lock(self, name: str) -> Proxy[Lock]:
+        return Proxy(self._client_for_mutexes(), lambda cluster: cluster.lock(name))
 
 
 def _unpickled(cluster: ClusterWithMutexes, name: str, reentrant: bool) -> Mutex:
     mutex = cluster.mutex(name, reentrant)
     with this_process().lock:
-        return _representative(mutex)
+        mutex = _representative(mutex)
+        mutex._add_copy(cluster)  # noqa: SLF001 - of this module
+        return mutex
 
 
 _BY_DESCRIPTION: WeakValueDictionary[object, Mutex] = WeakValueDictionary()

@@ -11,7 +11,7 @@ import contextvars
 import os
 import weakref
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
@@ -19,7 +19,9 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 import anyio
 import anyio.lowlevel
 
+from folkmoot.api.closing import Closing
 from folkmoot.api.surroundings import SURROUNDINGS
+from folkmoot.core.client.client import Client
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ClosedError, FolkmootError, OperationTimeout, UsageError
@@ -82,6 +84,15 @@ class Session:
         """The state of the connection and session."""
         return self.cluster.state
 
+    @property
+    def own_clients(self) -> list[Client]:
+        """The clients that certainly end when it is closed."""
+        return [self.cluster.client]
+
+    def join(self, siblings: weakref.WeakSet[Any]) -> None:
+        """Make its client one of a cluster's clients, from the time that it starts."""
+        self.cluster.client.siblings = siblings
+
     def note_proxy(self, proxy: object) -> None:
         """Note an async proxy that was created. Only a shared session needs to (`sharing.py`)."""
 
@@ -107,6 +118,7 @@ class Session:
             if self.is_closed:
                 raise ClosedError(f"{self.cluster!r} was closed before its first use: open another")
             _OPEN.add(self)
+            self.cluster.client.siblings.add(self.cluster.client)
             # In a context of its own: that of this call would live for as long as the cluster.
             loop, context = asyncio.get_running_loop(), contextvars.Context()
             self._start = loop.create_task(self.cluster.start(), context=context)
@@ -159,6 +171,17 @@ def open_sessions() -> list[Session]:
     return [session for session in _OPEN if session.process is thread.this_process()]
 
 
+async def _close_together(sessions: list[Session]) -> None:
+    """Close the sessions of one cluster, after the holders of all have ended."""
+    clients = [client for session in sessions for client in session.own_clients]
+    closing = Closing(lambda: [one for session in sessions for one in session.requests()], clients)
+    closing.exclude_caller()
+    async with closing.holders_ended(), AsyncExitStack() as stack:
+        for session in sessions:
+            session.is_closed = True
+            stack.push_async_callback(session.close)
+
+
 def _let_go(session: Session) -> None:
     """Nobody has the cluster any more."""
     if session.process is thread.this_process():
@@ -188,8 +211,16 @@ class ClusterBase:
     In a fork it goes on with a session of its own, and leaves its parent's alone.
     """
 
-    def __init__(self, cluster: AsyncCluster, _session_type: type[Session] = Session) -> None:
+    def __init__(
+        self,
+        cluster: AsyncCluster,
+        _session_type: type[Session] = Session,
+        _siblings: weakref.WeakSet[Any] | None = None,
+    ) -> None:
         _refuse_in_simulation()
+        self._siblings = weakref.WeakSet[Any]() if _siblings is None else _siblings
+        self._mutex_client: ClusterBase | None = None
+        """On `shared://`, a second client whose session has the process lifetime."""
         self._session_type = _session_type
         self._adopt(cluster)
         _CLUSTERS.add(self)
@@ -198,6 +229,20 @@ class ClusterBase:
         self._session = session = self._session_type(cluster)
         self._finalizer = weakref.finalize(self, _let_go, session)
         self._finalizer.atexit = False
+        session.join(self._siblings)
+
+    def _client_for_mutexes(self) -> ClusterBase:
+        session = self.session()
+        with thread.this_process().lock:
+            if self._mutex_client is None and not session.is_closed:
+                second = session.cluster._with_process_lifetime()  # noqa: SLF001
+                if second is not None:  # copies of a cluster share this session too
+                    self._mutex_client = ClusterBase(second, self._session_type, self._siblings)
+            return self._mutex_client or self
+
+    def _sessions(self) -> list[Session]:
+        """Return the sessions of all its clients, the main one first."""
+        return [one.session() for one in (self, self._mutex_client) if one is not None]
 
     def session(self) -> Session:
         """Return the session of this process.
@@ -287,13 +332,16 @@ class ClusterBase:
         if self._session.process is not process and self._session.cluster.is_embedded:
             return  # it is the parent's
         with process.lock:
-            session = self.session()
-            session.is_closed = True
+            sessions = self._sessions()
+            is_in_use = any(session.is_started for session in sessions)
+            for session in sessions:  # a holder may yet start the other one, for its final write
+                session.is_closed |= not is_in_use or len(sessions) == 1
+        close = partial(_close_together, sessions) if sessions[1:] else sessions[0].close
         if thread.is_in_loop():  # the garbage collector has called this
-            thread.run_later(session.close)
+            thread.run_later(close)
         elif process.thread is not None:
             with suppress(ClosedError):  # the program has ended
-                thread.run(session.close, is_interruptible=False)
+                thread.run(close, is_interruptible=False)
 
     def __enter__(self) -> Self:
         return self.start()

@@ -2,57 +2,39 @@
 
 from __future__ import annotations
 
+import asyncio
 import atexit
 import sys
 import threading
 import time
 from functools import partial
 from importlib import import_module
-from typing import Any, Protocol
+from typing import Any
 
 import anyio
 
 from folkmoot.core.diagnostics import loggers
-from folkmoot.core.runtime import native
-from folkmoot.sync.host import Caller
+from folkmoot.core.runtime import native, real_time
+from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.grants.drain import (
+    CLOSE,
+    EXIT,
+    LEAVE_WITHIN_S,
+    claims_among,
+    drain,
+    wait_while,
+)
 from folkmoot.sync.log_thread import LOG_WITHIN_S
-from folkmoot.sync.process import ON_START, Process, this_caller, this_process
+from folkmoot.sync.process import ON_START, Process, this_process
+from folkmoot.sync.proxy import open_sessions
 from folkmoot.sync.thread import run
 from folkmoot.transport import shelter
 
 END_WITHIN_S = 2.0
 """The end of the program waits so long for sessions to be closed; else they expire by themselves.
 """
-LEAVE_WITHIN_S = 0.5
-"""The end of the program waits so long for daemon threads to leave what a lock guards. Those
-that have noticed the request get CLEANUP_TIMEOUT_S.
-"""
 _OWN_THREADS = ("folkmoot.", "folkmoot-")
 """Name prefixes of the threads that end when the sessions are closed."""
-
-
-class AtTheEnd(Protocol):
-    """What is done about the sessions when the program ends. In the event loop."""
-
-    def ask_holders(self, me: Caller) -> bool:
-        """Ask the other threads to give back what they hold; tell whether there are any."""
-
-    def is_cleaning_up(self, me: Caller) -> bool:
-        """Whether another thread has noticed that request, and is still in its block."""
-
-    def end_waits(self, me: Caller) -> bool:
-        """Revoke the grants of other threads that wait in a call; tell whether there are any."""
-
-    async def close(self) -> None:
-        """Close all."""
-
-
-_AT_THE_END: list[AtTheEnd] = []
-
-
-def before_the_end(sessions: AtTheEnd) -> None:
-    """Have these closed when the program ends, in a bounded time."""
-    _AT_THE_END.append(sessions)
 
 
 def _end_with_multiprocessing() -> None:
@@ -127,7 +109,7 @@ def _end_with_last_thread() -> None:
 
 
 def _end() -> None:
-    thread, me = this_process().thread, this_caller()
+    thread = this_process().thread
     if thread is None or thread.is_closing:
         return
 
@@ -135,14 +117,11 @@ def _end() -> None:
         thread.is_ending = True
         # Daemon threads work until the process is gone: closed now, the sessions would hand their
         # locks to others too early. Left open, they expire after that.
-        thread.is_closing = await _have_left(me) or await _have_cleaned_up(me)
-        # Who waits in a call cannot look at `lost`. Not earlier: the call may be its cleaning up.
-        if not thread.is_closing and [one for one in _AT_THE_END if one.end_waits(me)]:
-            thread.is_closing = await _have_left(me)
+        thread.is_closing = await _stop_holders()
         if thread.is_closing:
             with anyio.move_on_after(END_WITHIN_S):
-                for sessions in _AT_THE_END:
-                    await sessions.close()
+                closes = [session.close() for session in open_sessions()]
+                await asyncio.gather(*closes, return_exceptions=True)
 
     run(finish, is_interruptible=False)
     if thread.is_closing:
@@ -152,38 +131,40 @@ def _end() -> None:
         thread.logs.flush(LOG_WITHIN_S)
 
 
-async def _have_left(me: Caller) -> bool:
-    """Wait a while for other threads to leave what grants guard; tell whether all have."""
-    with anyio.move_on_after(LEAVE_WITHIN_S):
-        while _ask_to_leave(me):  # noqa: ASYNC110 - threads tell nobody
-            await anyio.sleep(0.01)
-        return True
-    return False
-
-
-async def _have_cleaned_up(me: Caller) -> bool:
-    """Wait for the threads that are cleaning up; return whether all holders have left then."""
-    with anyio.move_on_after(shelter.CLEANUP_TIMEOUT_S) as waiting:
-        if not _is_cleaning_up(me):
-            return False
-        while _is_cleaning_up(me):  # noqa: ASYNC110 - threads tell nobody
-            await anyio.sleep(0.01)
-    if waiting.cancelled_caught:
+async def _stop_holders() -> bool:
+    """Stop the other threads that hold grants, and return whether all have left."""
+    deadline = real_time.monotonic() + shelter.CLEANUP_TIMEOUT_S
+    late = await drain(_claims, EXIT, shelter.CLEANUP_TIMEOUT_S)
+    # A thread in a call cannot see `lost`. It is interrupted only now: the call may be a cleanup.
+    blocked = [one for one in late if any(guard.is_in_call for guard in one.guards)]
+    if await drain(lambda: blocked, CLOSE, 0):
+        await wait_while(_still_held, LEAVE_WITHIN_S)
+    # Campaigns end last, because the other threads may use their terms as fences.
+    terms = [one for one in _claims() if any(guard.has_epilogue for guard in one.guards)]
+    late = await drain(lambda: terms, CLOSE, max(deadline - real_time.monotonic(), END_WITHIN_S))
+    late += _still_held()
+    if late and real_time.monotonic() >= deadline:
         loggers.client.warning(
             "a thread did not finish its cleanup within %g s of the program's exit: its grants "
             "expire with the session",
             shelter.CLEANUP_TIMEOUT_S,
         )
-    return await _have_left(me)
+    return not late
 
 
-def _is_cleaning_up(me: Caller) -> bool:
-    return any(one.is_cleaning_up(me) for one in _AT_THE_END)
+def _still_held() -> list[Claim]:
+    return [one for one in _claims() if any(EXIT.awaits(one, guard) for guard in one.guards)]
 
 
-def _ask_to_leave(me: Caller) -> bool:
-    """Ask the code of other threads that holds grants to leave; tell whether some still runs."""
-    return bool([one for one in _AT_THE_END if one.ask_holders(me)])
+def _claims() -> list[Claim]:
+    """Return the claims that threads may rely on, and keep their clients from starting new jobs."""
+    found = []
+    for session in open_sessions():
+        if session.is_started:
+            client = session.cluster.client
+            client.is_ending = True
+            found += claims_among((*client.requests.all(), *client.stopped_blocks))
+    return found
 
 
 atexit.register(_end)

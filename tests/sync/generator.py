@@ -137,6 +137,9 @@ BY_HAND = {
     "Cluster.hand_over": """
         return HandOver(self, within, timeout)
     """,
+    "Cluster.take_over": """
+        return take_over(self, offer, within, timeout)
+    """,
     "Cluster.transaction": """
         return Transaction(self, timeout)
     """,
@@ -262,6 +265,7 @@ class Writer:
             "tzinfo": "datetime",
             "Proxy": "folkmoot.sync.proxy",
             "ClusterWithMutexes": "folkmoot.sync.mutex",
+            "take_over": "folkmoot.sync.hand_over",
             "async_lease": "folkmoot.sync.lease",
             "instead": "folkmoot.core.diagnostics.usage_hints",
         }

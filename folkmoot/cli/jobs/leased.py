@@ -136,24 +136,28 @@ class LeasedJob:
 
         from folkmoot.cli.jobs import child
         from folkmoot.primitives.base.guarded_grant import claim_of
+        from folkmoot.primitives.grants.guard import TaskGuard
         from folkmoot.transport.backend import running_task
 
         claim, code, is_late = claim_of(grant), None, self._time_left_s(lease) <= 0
+
+        def stop() -> None:
+            tasks.cancel_scope.cancel()
 
         async def stop_before_deadline() -> None:
             nonlocal is_late
             while (left_s := self._time_left_s(lease)) > 0:  # noqa: ASYNC110 - renewals move it
                 await anyio.sleep(min(left_s, 1.0))  # timers do not count a host's sleep
             is_late = True
-            tasks.cancel_scope.cancel()
+            stop()
 
         variables = {**variables, "FOLKMOOT_TOKEN": str(grant.token)}
         grant.check()
-        claim.enter(running_task())  # a leader that is asked to yield first ends its command
+        guard = TaskGuard(claim, stop)
+        guard.enter(running_task())  # a leader that is asked to yield first ends its command
         try:
             if not is_late:
                 async with anyio.create_task_group() as tasks:
-                    grant.guard(tasks.cancel_scope)
                     tasks.start_soon(stop_before_deadline)
                     code = await child.run_guarded(
                         self.command,
@@ -166,7 +170,7 @@ class LeasedJob:
             if not (grant.held or is_late):
                 await grant.body_ended(None)  # raises the loss
         finally:
-            claim.owner = claim.on_lost = None
+            guard.leave()
         if code is None or is_late:
             raise LeaseLost(
                 f"lease {lease.number} expires too soon to run the command any longer: create it "

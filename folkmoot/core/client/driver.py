@@ -18,8 +18,8 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager, suppress
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
-from weakref import WeakValueDictionary
+from typing import Any, Generic, Protocol, Self, TypeVar
+from weakref import WeakSet, WeakValueDictionary
 
 import anyio
 from anyio.abc import TaskGroup
@@ -74,6 +74,20 @@ _NAME_CHARACTERS_MAX = 256
 
 
 Handle = TypeVar("Handle")
+
+
+class Leaving(Protocol):
+    """A close or hand-over that has begun (`Pause` in `primitives/grants/drain.py`)."""
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether its outcome is known."""
+
+    async def wait_to_report(self) -> None:
+        """Wait before a loss is raised."""
+
+    async def wait_to_acquire(self) -> bool:
+        """Wait for its end. Return True instead if the caller may acquire meanwhile."""
 
 
 class SessionDriver(ABC, Generic[Handle]):
@@ -138,10 +152,11 @@ class SessionDriver(ABC, Generic[Handle]):
         """Once running, the backend's own class, which does not detect the backend on each call."""
         self.is_ending = False
         """The program ends around its threads: they begin no new job (folkmoot/sync/grant.py)."""
-        self.leaving: anyio.Event | None = None
-        """Set once it is decided whether it has handed over what it held
-        (folkmoot/api/hand_over.py). Until then its tasks ask for nothing.
-        """
+        self.leaving: Leaving | None = None
+        self.siblings: WeakSet[SessionDriver[Handle]] = WeakSet()
+        """The clients of its blocking cluster, which has a second one for mutexes on shared://."""
+        self.has_taken_over = False
+        """Whether its session may have grants from a hand-over that it has not acquired yet."""
         self._tasks: TaskGroup | None = None
         self._due = NEVER
         self._turned_at = NEVER
@@ -326,16 +341,13 @@ class SessionDriver(ABC, Generic[Handle]):
         return [one for one in found if self.requests.find(one.resource, one.key) is one]
 
     async def decided(self) -> None:
-        """Wait until it is decided whether it hands over what it holds. Not under a grant: the
-        decision waits for that code.
-        """
-        if self.leaving is not None and not self.enclosing_grants():
-            await self.leaving.wait()
+        """Wait for the outcome of a close or hand-over, unless that waits for the caller."""
+        if self.leaving is not None:
+            await self.leaving.wait_to_report()
 
     async def stay(self) -> None:
-        """Wait while it is about to hand over what it holds. Raises ClosedError once it has."""
-        while self.leaving is not None:
-            await self.leaving.wait()
+        """Wait until the caller may acquire. Raises ClosedError after a close or hand-over."""
+        while self.leaving is not None and not await self.leaving.wait_to_acquire():
             self._check()
 
     @property

@@ -40,6 +40,8 @@ class Input(StrEnum):
     END = auto()
     """The cluster ended it: timeout, eviction or deletion."""
     END_SESSION = auto()
+    DETACH = auto()
+    """The client forgets a grant that stays with its lease."""
     KEEP = auto()
     KEEP_FAILED = auto()
     RETURN = auto()
@@ -76,6 +78,7 @@ _WHILE_GRANTED: dict[Input, Transition] = {
     Input.RELEASE: (State.RELEASING, (Effect.RELEASE,)),
     Input.LEAVE: (State.RELEASING, (Effect.RELEASE,)),
     Input.REVOKE: (State.REVOKED, (Effect.STOP,)),
+    Input.DETACH: (State.RELEASED, ()),
     Input.KEEP: (State.KEPT, (Effect.STOP,)),
     Input.RETURN_APPLIED: (State.RELEASED, ()),
     Input.RETURN_UNKNOWN: (State.RELEASED, (Effect.STOP, Effect.WITHDRAW)),
@@ -115,7 +118,7 @@ IGNORED: dict[State, frozenset[Input]] = {
     State.KEPT: _STALE | {Input.RETURN, Input.RETURN_REFUSED},
     State.RETURNING: _STALE | {Input.KEEP_FAILED, Input.RETURN},
     State.RELEASING: frozenset({Input.GRANT, Input.RELEASE, Input.LEAVE, Input.REVOKE, Input.KEEP})
-    | {Input.RETURN, Input.RETURN_REFUSED, Input.RETURN_UNKNOWN},
+    | {Input.DETACH, Input.RETURN, Input.RETURN_REFUSED, Input.RETURN_UNKNOWN},
     State.RELEASED: frozenset(Input) - {Input.RETURN_UNKNOWN, Input.KEEP_FAILED},
     State.LOST: frozenset(Input) - {Input.KEEP_FAILED},
 }

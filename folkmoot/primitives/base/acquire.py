@@ -19,9 +19,8 @@ from typing import Any
 from weakref import ref
 
 from folkmoot.core.client.deadline import GRACE_S
-from folkmoot.core.client.resource import NO_TIMEOUT, Call, ResourceHandle, Undo
+from folkmoot.core.client.resource import NO_TIMEOUT, Call, ResourceHandle
 from folkmoot.core.errors import (
-    Deadlock,
     FolkmootError,
     GrantLost,
     OperationTimeout,
@@ -31,15 +30,13 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.protocol.choice import CHOICE
-from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.claim_states import GRANTED, Input
 from folkmoot.core.session.requests import Ending
-from folkmoot.core.state.deadlock import NAMED_MAX
-from folkmoot.core.state.resource_directory import Directory
-from folkmoot.core.types import Duration, seconds
+from folkmoot.core.types import ConnectionState, Duration, seconds
 from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.base.confirmation import WaitDropped
 from folkmoot.primitives.base.timeouts import TimedWait
+from folkmoot.primitives.grants.deadlock import held_by_sibling, wait_reported
 from folkmoot.transport.backend import caller
 
 UNANSWERED = SessionEnded, OutcomeUnknown, OperationTimeout
@@ -205,14 +202,35 @@ def _check_reentry(claim: Claim) -> None:
             continue  # the grant of a lease is meant to be released elsewhere
         if not other.token and not client.is_overdue():  # a signal handler interrupted the wait
             raise reentry_error(claim.title)
-        if other.owner is None and other.is_held:
-            client.warn(
-                f"waiting for {claim.title}, which this task or thread acquired earlier (token "
-                f"{other.token}). The wait ends only if another task or thread releases that grant"
-            )
-            if claim.timed is not None:
-                claim.timed.earlier = other
+        if not other.has_block and other.is_held:
+            _warn_of_own_grant(claim, other)
             return
+
+
+def _check_siblings(claim: Claim) -> None:
+    """Check a claim that has to wait for re-entry through the cluster's other client."""
+    if claim.token or not claim.kind.is_exclusive:
+        return
+    resource_id, me = claim.resource.resource_id, claim.requester[1]
+    if any(one.resource.resource_id == resource_id for one in held_by_sibling(claim)):
+        raise reentry_error(claim.title)
+    for sibling in claim.client.siblings:
+        if sibling is claim.client or sibling.state is ConnectionState.CLOSED:
+            continue
+        for other in sibling.requests.all():
+            if not isinstance(other, Claim) or other.scope is not None or other.has_block:
+                continue
+            if other.fence[0] == resource_id and other.requester[1] == me and other.is_held:
+                _warn_of_own_grant(claim, other)
+
+
+def _warn_of_own_grant(claim: Claim, earlier: Claim) -> None:
+    claim.client.warn(
+        f"waiting for {claim.title}, which this task or thread acquired earlier (token "
+        f"{earlier.token}). The wait ends only if another task or thread releases that grant"
+    )
+    if claim.timed is not None:
+        claim.timed.earlier = earlier
 
 
 def held_by_client(resource: ResourceHandle) -> Claim | None:
@@ -232,7 +250,8 @@ def held_by_caller(resource: ResourceHandle) -> Claim | None:
     for one in (*client.requested.get((resource, ref(me)), ()), *enclosing):
         if not isinstance(one, Claim) or one.resource is not resource:
             continue
-        if one.state in GRANTED and (one.owner is not me or one in enclosing):
+        is_other_request = one.has_block and one.owner is me and one not in enclosing
+        if one.state in GRANTED and not is_other_request:
             return one
     for one in client.requests.of(resource):
         if isinstance(one, Claim) and one.state in GRANTED and one.creator and one.creator() is me:
@@ -245,37 +264,10 @@ async def until_granted(claims: Sequence[Claim]) -> None:
 
     If the caller holds other grants meanwhile, the cluster is told, and may report a Deadlock.
     """
-    waiter, client = claims[0].decided, claims[0].client
-    waits = [one for one in claims if not one.token]
-    holds = [one for one in claims if one.token]
-    holds += [one for one in client.enclosing_grants() if isinstance(one, Claim)]
-    if len(waits) + len(holds) < 2 or CHOICE.get():  # `wait_any` needs only one of them
-        await waiter.wait()
+    if CHOICE.get():  # `wait_any` needs only one of them
+        await claims[0].decided.wait()
         return
-    number = next(client.numbers)
-    named = [
-        [[one.resource.resource_id, one.key] for one in some[-NAMED_MAX:]]
-        for some in (waits, holds)
-    ]
-    call = Undo(client.directory, Directory.blocked.__name__, (number, *named), None)
-    call.waiter = _Verdict(waiter)
-    call.issue()
-    try:
-        await waiter.wait()
-    finally:
-        client.directory.undo(Directory.unblocked, number)
-
-
-class _Verdict(Waiter[None]):
-    """Receives the result of deadlock detection, and fails the waiting task on a deadlock."""
-
-    __slots__ = ("_task",)
-
-    def __init__(self, task: Waiter[None]) -> None:
-        super().__init__()
-        self._task = task
-
-    def set_exception(self, error: BaseException) -> None:
-        """Forward a Deadlock."""
-        if isinstance(error, Deadlock):
-            self._task.set_exception(error)
+    if len(claims[0].client.siblings) > 1:
+        for claim in claims:
+            _check_siblings(claim)
+    await wait_reported(claims)

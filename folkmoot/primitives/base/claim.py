@@ -45,6 +45,7 @@ from folkmoot.core.session.requests import CLOSED, EXPIRED, Ending, Request
 from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.base.confirmation import Confirmation, WaitDropped
 from folkmoot.primitives.base.timeouts import TimedWait
+from folkmoot.primitives.grants.guard import Guard, Role
 from folkmoot.transport.backend import caller
 
 
@@ -104,8 +105,8 @@ class Claim(Request):
     """While it is acquired together with others: all claims of that call."""
     confirmation: Confirmation | None = None
     """Set while it waits only for the confirmation of its grant to commit."""
-    on_final: Callable[[], None] | None = None
-    """Called in the event loop when it has ended for any reason, including its release."""
+    guards: tuple[Guard, ...] = ()
+    """The code that relies on it."""
     creator: ref[Any] | None = None
     """The task that created the acquiring call, which another may have run (`call_origin.py`)."""
     scope: LeaseScope | None = None
@@ -139,15 +140,10 @@ class Claim(Request):
         """The answer to the opening command."""
         self.note: Any = None
         """The data that came with a grant event."""
-        self.owner: object = None
-        """The task or thread that entered its block, while that is open."""
-        self.on_lost: Callable[[], None] | None = None
-        """Tells the block to stop. Called in the event loop; must not block or raise."""
         self.release_call: Call[Any] | None = None
         self._lifetime: Lifetime = client
         self._period = 0
         """The session that received the grant, or the period of its lease."""
-        self._left: Waiter[None] | None = None
 
     # Safe from any thread
 
@@ -170,6 +166,16 @@ class Claim(Request):
     def is_held(self) -> bool:
         """Whether `check` would pass."""
         return self.loss() is None and self.status[0] is State.HELD
+
+    @property
+    def has_block(self) -> bool:
+        """Whether code runs in a block whose end releases it."""
+        return any(guard.role is Role.BLOCK for guard in self.guards)
+
+    @property
+    def owner(self) -> object:
+        """The task or thread in its critical section, if any."""
+        return next((guard.runner for guard in self.guards if guard.is_inside), None)
 
     @property
     def title(self) -> str:
@@ -215,10 +221,6 @@ class Claim(Request):
         text = f"{self.title} was not granted in time, and the request was withdrawn{why}"
         return self.kind.timeout(text)
 
-    def enter(self, owner: object) -> None:
-        """Begin its block. A thread must `check` afterwards, as a revocation may have raced."""
-        self.owner = owner
-
     # In the event loop
 
     def open(self) -> None:
@@ -252,9 +254,9 @@ class Claim(Request):
         if state in FINAL:
             if before not in FINAL:
                 self._unregister()
-                if self.on_final is not None:
-                    self.on_final()
-        elif state is State.REVOKED and self.owner is None:
+                for guard in self.guards:
+                    guard.on_final()
+        elif state is State.REVOKED and not self._is_release_delayed():
             self.apply(Input.GIVE_UP)  # there is no block to wait for
 
     def grant(self, token: int) -> None:
@@ -269,6 +271,10 @@ class Claim(Request):
             if self.client.telemetry is not None:
                 self.client.telemetry.granted(self)
             self.decided.set_result(None)
+
+    def withdraw_wait(self) -> None:
+        """Take back a request whose caller is still waiting, and leave that caller asleep."""
+        self.apply(Input.GIVE_UP)
 
     def revoke(self, cause: Ending) -> None:
         """Tell its block to stop, and release it once that has ended."""
@@ -289,24 +295,14 @@ class Claim(Request):
 
     async def leave(self, outcome: Outcome | None = None) -> None:
         """End its block and release it, unless it is kept for a hand-over. Idempotent."""
-        client = self.client
         if self.status[1] is None and (ending := self.loss()) is not None:
             self.apply(Input.END_SESSION, ending)
-        client.guarding.discard(self.owner, self)
-        client.stopped_blocks.discard(self)
-        self.owner = self.on_lost = None
-        if self._left is not None:
-            self._left.set_result(None)
+        for guard in self.guards:
+            guard.leave()
         if self.status[0] in GRANTED:
             self.apply(Input.LEAVE, None, outcome)
             if self.status[0] is State.RELEASING:
                 await self._settle()
-
-    async def wait_left(self) -> None:
-        """Wait until its block has ended. For one task at a time."""
-        if self.owner is not None:
-            self._left = Waiter()
-            await self._left.wait()
 
     def release_command(
         self, outcome: Outcome | None = None
@@ -374,7 +370,7 @@ class Claim(Request):
 
     def on_end(self, ending: Ending) -> None:
         """Fail the waiter, or tell the holder."""
-        is_bare = self.state is State.HELD and self.owner is None and not self.cursor
+        is_bare = self.state is State.HELD and not self.has_block and not self.cursor
         if ending.cause == EXPIRED and is_bare and not self.is_loss_reported:
             self.client.unreported.add(self._acquirer, self)
         if ending.cause in (EXPIRED, CLOSED):
@@ -411,10 +407,13 @@ class Claim(Request):
             self.apply(Input.SETTLE)
 
     def _stop_block(self) -> None:
-        if self.owner is not None:
+        if self.has_block:
             self.client.stopped_blocks.add(self)
-        if self.on_lost is not None:
-            self.on_lost()
+        for guard in self.guards:
+            guard.stop()
+
+    def _is_release_delayed(self) -> bool:
+        return any(guard.delays_release(self.ending) for guard in self.guards)
 
     def _unregister(self) -> None:
         client = self.client
@@ -422,33 +421,3 @@ class Claim(Request):
         client.requested.discard(self.requester, self)
         if client.telemetry is not None:
             client.telemetry.ended(self)
-
-
-class TransactionRelease(Call[Any]):
-    """The release of a grant within a transaction, which may be refused as a whole."""
-
-    __slots__ = ("_claim",)
-
-    def __init__(self, claim: Claim) -> None:
-        operation, args = claim.release_command()
-        super().__init__(claim.resource, operation.__name__, args, claim.scope)
-        self._claim = claim
-
-    async def run(self) -> None:
-        """Send it and wait for the answer. The claim's block continues."""
-        claim = self._claim
-        claim.check()
-        claim.apply(Input.RETURN)
-        try:
-            claim.client.issue(self)
-            await self.wait()
-        except BaseException:
-            if self.error is None:  # otherwise `finished` has reported the refusal
-                happened = Input.RETURN_UNKNOWN if self.sequence else Input.RETURN_REFUSED
-                claim.apply(happened, Ending("released"))
-            raise
-
-    def finished(self) -> None:
-        """Update the claim before any task runs."""
-        self._claim.apply(Input.RETURN_APPLIED if self.error is None else Input.RETURN_REFUSED)
-        super().finished()

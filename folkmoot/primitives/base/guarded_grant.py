@@ -31,7 +31,8 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.session.claim_states import State
 from folkmoot.primitives.base.call_origin import acquires
-from folkmoot.primitives.base.claim import Claim, Outcome, TransactionRelease
+from folkmoot.primitives.base.claim import Claim, Outcome
+from folkmoot.primitives.grants.guard import Guard, TaskGuard
 from folkmoot.transport.backend import is_stray_cancellation, running_task
 
 
@@ -53,7 +54,7 @@ class Grant:
         self._claim = holding
         self._scope: BlockScope | None = None
         self._raised: GrantLost | None = None
-        if holding.scope is not None and holding.handle is None and holding.on_lost is None:
+        if holding.scope is not None and holding.handle is None and not holding.guards:
             holding.handle = ref(self)
 
     @property
@@ -141,11 +142,10 @@ class Grant:
         if claim.client.leaving is not None:
             await claim.client.decided()
         claim.check()
-        scope = BlockScope(claim.client.scope_type())
-        self.guard(scope)
-        self._scope = scope
-        claim.enter(scope.task)
-        claim.client.guarding.add(scope.task, claim)
+        if claim.guards:
+            raise self._already_guarding()
+        scope = self._scope = BlockScope(claim.client.scope_type())
+        TaskGuard(claim, scope.cancel).enter(scope.task)
         scope.enter()
         return self
 
@@ -166,10 +166,13 @@ class Grant:
         return rest is None
 
     def guard(self, body: Body) -> None:
-        """Cancel this body when the grant ends, from now on: what `async with` does first."""
-        if self._claim.on_lost is not None:
-            raise UsageError(f"{self._claim.title}: this grant guards a body already")
-        self._claim.on_lost = body.cancel
+        """Call `body.cancel()` when the grant is lost."""
+        if self._claim.guards:
+            raise self._already_guarding()
+        Guard(self._claim, body.cancel)
+
+    def _already_guarding(self) -> UsageError:
+        return UsageError(f"{self._claim.title}: this grant guards a body already")
 
     async def body_ended(self, error: BaseException | None) -> None:
         """Give the grant back, as the body has ended, with this error or without one.
@@ -206,11 +209,6 @@ class Grant:
 def claim_of(grant: Grant) -> Claim:
     """Return the claim behind a grant."""
     return grant._claim  # noqa: SLF001 - of this module
-
-
-async def release_together(grant: Grant) -> None:
-    """Give a grant back by a single command, as a part of a transaction; a guarded body goes on."""
-    await TransactionRelease(claim_of(grant)).run()
 
 
 def cannot_be_sent(grant: object) -> UsageError:

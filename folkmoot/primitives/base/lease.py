@@ -28,7 +28,7 @@ from folkmoot.core.protocol.lease_scope import (
     NEEDS_UPGRADE,
     LeaseScope,
 )
-from folkmoot.core.session.claim_states import Input, State
+from folkmoot.core.session.claim_states import Input
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.leases.commands import LISTED_MAX
 from folkmoot.core.state.resource_directory import Directory
@@ -38,6 +38,7 @@ from folkmoot.primitives.base.guarded_grant import Grant, Guarded
 from folkmoot.primitives.base.lease_claim import LeaseClaim, LeaseRequest, request_for
 from folkmoot.primitives.base.lease_state import RETRY_MAX_S, REVOKED, Client, LeaseState
 from folkmoot.primitives.base.options import WriteOptions
+from folkmoot.primitives.grants.guard import Guard
 
 _ID = re.compile(rf"lease-([1-9][0-9]{{0,17}})-([0-9a-f]{{{2 * LEASE_SECRET_BYTES}}})")
 
@@ -163,6 +164,7 @@ class Lease:
 
         async def obtain() -> Grant:
             await self._state.ensure_live(self._deadline(None))
+            await self._state.client.stay()
             return Grant(_Keeper(self._state, renews=True))
 
         return Guarded(obtain, repr(self))
@@ -170,7 +172,7 @@ class Lease:
     def _watch(self, on_lost: Callable[[], None]) -> Claim:
         """Return a claim that is lost with the lease, and does not renew it."""
         claim = _Keeper(self._state, renews=False)
-        claim.on_lost = on_lost
+        Guard(claim, on_lost)
         if claim.ending is not None:
             on_lost()
         return claim
@@ -238,8 +240,7 @@ class _Keeper(LeaseClaim):
 
     def on_revoking(self) -> None:
         """Let the rest of the block run unguarded, as after `grant.release()`."""
-        if self.state is not State.RELEASING:  # the end of the block waits for the answer
-            self.apply(Input.RETURN_APPLIED)
+        self.apply(Input.DETACH)
 
     def on_new_session(self) -> None:
         """Do nothing: the lease's own renewal shows whether it lives."""

@@ -129,18 +129,24 @@ class LeaseClaim(Claim):
                 who = other.requester[1]()
                 callers = getattr(who, "is_alive", True) and who, other.creator and other.creator()
                 if kept.setdefault(callers, other) is not other:
-                    other.apply(Input.RETURN_APPLIED)
+                    other.apply(Input.DETACH)
 
     @property
     def is_unobserved(self) -> bool:
         """Whether it is held outside a block, and its grant object was garbage collected."""
         is_collected = self.handle is not None and self.handle() is None
-        return is_collected and self.state is State.HELD and self.owner is None
+        return is_collected and self.state is State.HELD and not self.has_block
 
     async def leave(self, outcome: Outcome | None = None) -> None:
         """End its block and release it."""
         self.lease.notice_lapse()
         await super().leave(outcome)
+
+    def withdraw_wait(self) -> None:
+        """Take back the request now: its caller may wake only after the client has closed."""
+        if not self.request.keeps_place:
+            self.withdraw_attempt()
+        super().withdraw_wait()
 
     def withdraw_attempt(self) -> None:
         """Take back this call's request, but not a grant that another call has requested too."""
@@ -151,7 +157,7 @@ class LeaseClaim(Claim):
 
     def on_lapse(self) -> None:
         """Stop its block or its wait. The lease may live on, and a grant stays with it."""
-        if self.owner is not None:
+        if self.has_block:
             self.revoke(Ending(EXPIRED))
         elif self.state is not State.RELEASING:
             self.on_lease_ended(Ending(EXPIRED))

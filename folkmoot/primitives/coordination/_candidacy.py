@@ -43,6 +43,7 @@ from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.base.grant_machine import HeldMachine
 from folkmoot.primitives.base.guarded_grant import Grant, claim_of
 from folkmoot.primitives.base.lease import Lease, wait_until_renewed
+from folkmoot.primitives.grants.guard import TaskGuard
 from folkmoot.primitives.watching.callbacks import Calls
 from folkmoot.transport.backend import caller, is_stray_cancellation, running_task
 
@@ -57,6 +58,19 @@ class Nomination(Generic[T]):
     resource: ResourceHandle
     acquire: Callable[[], Awaitable[T]]
     lease: Lease | None
+
+
+class _TermGuard(TaskGuard):
+    """The block of one term, from `lead` to the end of `lost`."""
+
+    def enter(self, task: object) -> None:
+        if caller() is task:
+            super().enter(task)
+        else:  # a thread runs the functions, and `lost` may close the cluster there
+            self.runner = caller()
+
+    def on_final(self) -> None:
+        self.stop()  # the application may release the term itself
 
 
 def warn_unstarted(title: str) -> None:
@@ -198,11 +212,7 @@ class Candidacy(Generic[T]):
 
     async def _hold(self, term: T, lead: Function[T], lost: Function[T]) -> None:
         claim, block = claim_of(term), anyio.CancelScope()
-        term.guard(block)
-        claim.on_final = block.cancel  # the application may release the term itself
-        claim.enter(caller())
-        if claim.owner is running_task():
-            self.client.guarding.add(claim.owner, claim)
+        _TermGuard(claim, block.cancel).enter(running_task())
         self._leading = term
         try:
             if term.held and not self.is_closed:
@@ -234,11 +244,11 @@ class Candidacy(Generic[T]):
         ending = claim.ending
         is_client_closing = ending is not None and ending.cause == CLOSED
         if self._lease is not None and is_client_closing and not self.is_closed:
-            claim.apply(Input.END_SESSION, ending)  # the lease keeps the leadership
+            claim.apply(Input.DETACH)  # the lease keeps the leadership
         try:
             await claim.leave()
         finally:
-            self._leading = claim.on_final = None
+            self._leading = None
             self._notify()
 
     async def _call(self, function: Function[T], term: T) -> bool:

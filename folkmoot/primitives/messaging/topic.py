@@ -50,6 +50,7 @@ from folkmoot.primitives.base.claim import Claim, ClaimKind
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.base.settings import read_settings, requires_upgrade, write_settings
+from folkmoot.primitives.grants.guard import Guard
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values
 from folkmoot.primitives.watching.callbacks import Callback
@@ -558,14 +559,15 @@ class Consumer(Generic[V]):
                 await self._claim_unless_left()
                 continue
             with anyio.CancelScope() as scope:
-                claim.on_lost = scope.cancel
-                item = await self._reader.__anext__()
-                claim.on_lost = None
+                guard = Guard(claim, scope.cancel)
+                try:
+                    item = await self._reader.__anext__()
+                finally:
+                    guard.leave()
                 self._read = self._reader.position
                 if isinstance(item, Gap):
                     return Resync(item, item.upto)
                 return Delivery(item.value, item.revision, item.time, self, claim.token)
-            claim.on_lost = None
         raise StopAsyncIteration
 
     async def acknowledge(self, revision: int, token: int | None = None) -> None:

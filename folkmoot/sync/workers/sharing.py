@@ -18,10 +18,13 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context, ContextVar
 from typing import Any, TypeVar
-from weakref import WeakKeyDictionary, WeakValueDictionary
+from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
+
+import attrs
 
 from folkmoot.api.closing import Closing
 from folkmoot.api.cluster import Cluster as AsyncCluster
+from folkmoot.core.client.client import Client
 from folkmoot.core.client.driver import CLOSE_TIMEOUT_S
 from folkmoot.core.client.resource import ResourceHandle
 from folkmoot.core.errors import ClosedError, FolkmootError, SessionClosed, UsageError
@@ -44,6 +47,8 @@ LINGER_S = 10.0
 _MEMBER: ContextVar[Member | None] = ContextVar("folkmoot_member", default=None)
 """The copy whose call the running task performs."""
 _SHARES: WeakValueDictionary[object, _Share] = WeakValueDictionary()
+_SIBLINGS: WeakValueDictionary[object, WeakSet[Any]] = WeakValueDictionary()
+"""The shared clients that differ only in their session lifetime."""
 
 
 class _Share:
@@ -57,6 +62,9 @@ class _Share:
         self.is_retired = False
         self._linger: asyncio.TimerHandle | None = None
         cluster.client.requests.on_add = self._record
+        addresses, _, machines = cluster._description()  # noqa: SLF001 - its counterpart
+        config = attrs.evolve(cluster.client.config, session_lifetime="heartbeat")
+        self.session.join(_SIBLINGS.setdefault((addresses, config, machines), WeakSet()))
 
     @property
     def accepts_members(self) -> bool:
@@ -135,6 +143,25 @@ class Member(Session):
         """Whether it has a call in flight, or anything in the session."""
         return bool(self._calls or self._has_session_state or self.requests())
 
+    @property
+    def own_clients(self) -> list[Client]:
+        """None: other copies may continue with the shared client."""
+        return []
+
+    def join(self, siblings: WeakSet[Any]) -> None:
+        """Do nothing: all copies have the same clients."""
+
+    def shares_with(self, other: Session) -> bool:
+        """Return whether another copy uses the same session."""
+        return other in self._share.members
+
+    def pass_on(self, request: Request, heir: Member) -> None:
+        """Let a request last as long as another copy, which is new or uses the same session."""
+        heir._share.members.discard(heir)
+        heir._share, heir.cluster, heir._is_used = self._share, self.cluster, True
+        self._share.members.add(heir)
+        self._share.owners[request] = heir
+
     def requests(self) -> list[Request]:
         """Return the open requests that its calls have made."""
         owners = self._share.owners
@@ -212,7 +239,9 @@ class Member(Session):
                 share.tidy()
 
     async def _end_requests(self) -> None:
-        await _MemberClosing(self).end_holders()
+        closing = Closing(self.requests, ())  # the other copies continue to acquire
+        closing.exclude_caller()
+        await closing.end_holders()
         self._has_ended = True
         requests = self.requests()
         for request in requests:
@@ -235,21 +264,6 @@ class Member(Session):
             await self.cluster.client.directory.command(
                 Directory.choice_over, 0, timeout=CLOSE_TIMEOUT_S
             )
-
-
-class _MemberClosing(Closing):
-    """Waits for the holders of one copy's grants, while the other copies continue."""
-
-    def __init__(self, member: Member) -> None:
-        super().__init__(member.cluster.client)
-        self._member = member
-        self.exclude_caller()
-
-    def _claims(self) -> list[Claim]:
-        return [one for one in self._member.requests() if isinstance(one, Claim)]
-
-    async def _stop_blocks(self) -> None:
-        await self._revoke_blocks()
 
 
 def copy_of(kind: type[ClusterBase], cluster: AsyncCluster) -> ClusterBase:

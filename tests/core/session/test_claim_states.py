@@ -39,7 +39,7 @@ def test_a_grant_is_dropped_only_if_it_is_released_or_the_cluster_ended_it():
         if before in GRANTED and after not in GRANTED:
             if happened in (Input.END, Input.END_SESSION):
                 assert Effect.STOP in effects
-            elif happened is not Input.RETURN_APPLIED:
+            elif happened not in (Input.RETURN_APPLIED, Input.DETACH):
                 assert {Effect.RELEASE, Effect.WITHDRAW} & set(effects)
 
 

@@ -1,0 +1,130 @@
+"""Tells the cluster what a waiting caller holds, so that it can detect deadlocks.
+
+A report names the claims of one session (`core/state/deadlock.py`). On shared://, a thread can hold
+in one session of its cluster and wait in the other. A private lock, the *link*, then joins two
+reports into one chain:
+
+    the holding session reports     holds the thread's grants, waits for the link
+    the waiting session reports     holds the link, waits for what the thread wants
+
+This needs no feature level. The link is removed like any unused lock.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack, suppress
+from typing import Any
+
+import anyio
+
+from folkmoot.core.client.resource import Undo
+from folkmoot.core.errors import Deadlock, FolkmootError
+from folkmoot.core.runtime import real_time
+from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.core.session.claim_states import GRANTED
+from folkmoot.core.state.deadlock import NAMED_MAX
+from folkmoot.core.state.resource_directory import Directory
+from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.base.grant_machine import HeldMachine
+from folkmoot.transport.backend import ON_BEHALF_OF
+
+LINK_AFTER_S = 0.5
+"""A link costs several commands, so only a wait of this length gets one."""
+_LINK_PREFIX = "folkmoot-wait/"
+_LINK_IN_MESSAGE = re.compile(rf"held by [^,]*, who waits for '{_LINK_PREFIX}[\d-]+', ")
+
+Places = list[list[int]]
+"""Claims as the cluster names them: [resource ID, request number]."""
+
+
+async def wait_reported(claims: Sequence[Claim]) -> None:
+    """Wait for claims that were made together. Raises Deadlock if they could never be granted."""
+    waiter, client = claims[0].decided, claims[0].client
+    waits = [one for one in claims if not one.token]
+    holds = [one for one in claims if one.token]
+    holds += [one for one in client.enclosing_grants() if isinstance(one, Claim)]
+    elsewhere = held_by_sibling(claims[0])
+    if len(waits) + len(holds) < 2 and not elsewhere:
+        await waiter.wait()
+        return
+    with _Reports(waiter) as reports:
+        if len(waits) + len(holds) > 1:
+            reports.send(client, _places(waits), _places(holds))
+        if elsewhere and client.is_running:
+            reports.link_later(waits, holds, elsewhere)
+        await waiter.wait()
+
+
+def held_by_sibling(claim: Claim) -> list[Claim]:
+    """Return the grants around the caller that belong to the other client of its cluster."""
+    client = claim.client
+    around = (one for one in client.guarding.enclosing() if isinstance(one, Claim))
+    foreign = (one for one in around if one.client is not client and one.state in GRANTED)
+    return [one for one in foreign if one.client in client.siblings]
+
+
+class _Reports(ExitStack):
+    """The reports of one wait. Leaving withdraws them."""
+
+    def __init__(self, waiter: Waiter[None]) -> None:
+        super().__init__()
+        self._waiter = waiter
+
+    def send(self, client: Any, waits: Places, holds: Places) -> None:
+        """Report a wait. This replaces an earlier report of the same claims."""
+        number = next(client.numbers)
+        args = number, waits[-NAMED_MAX:], holds[-NAMED_MAX:]
+        call = Undo(client.directory, Directory.blocked.__name__, args, None)
+        call.waiter = _Verdict(self._waiter)
+        call.issue()
+        self.callback(client.directory.undo, Directory.unblocked, number)
+
+    def link_later(self, waits: list[Claim], holds: list[Claim], elsewhere: list[Claim]) -> None:
+        """Report the grants of the other session too, if the wait lasts."""
+        waiting, holding, scope = waits[0].client, elsewhere[0].client, anyio.CancelScope()
+
+        async def link() -> None:
+            ON_BEHALF_OF.set(None)  # these are not the thread's own writes
+            with scope, suppress(FolkmootError), _Reports(self._waiter) as reports:
+                await real_time.sleep(LINK_AFTER_S)
+                name = f"{_LINK_PREFIX}{waiting.session_id}-{next(waiting.numbers)}"
+                held = await reports.request(waiting, name)
+                awaited = await reports.request(holding, name)
+                reports.send(holding, [awaited], _places(elsewhere))
+                # This changes nothing. Its answer shows that the first report has been applied.
+                await holding.directory.undo(Directory.unblocked, next(holding.numbers)).wait()
+                reports.send(waiting, _places(waits), [*_places(holds), held])
+                await anyio.sleep_forever()
+
+        self.callback(scope.cancel)
+        waiting.start_task(link)
+
+    async def request(self, client: Any, name: str) -> list[int]:
+        """Request the link for a session, and return that claim's place."""
+        resource, number = client.resource(name, "lock"), next(client.numbers)
+        call = resource.send("acquire", number, None)
+        self.callback(resource.undo, HeldMachine.withdraw, number)
+        await call.wait()
+        return [resource.resource_id, number]
+
+
+class _Verdict(Waiter[None]):
+    """Receives the result of deadlock detection, and fails the waiting task on a deadlock."""
+
+    __slots__ = ("_task",)
+
+    def __init__(self, task: Waiter[None]) -> None:
+        super().__init__()
+        self._task = task
+
+    def set_exception(self, error: BaseException) -> None:
+        """Forward a Deadlock, without the links in its description of the cycle."""
+        if isinstance(error, Deadlock):
+            text, links = _LINK_IN_MESSAGE.subn("", str(error))
+            self._task.set_exception(Deadlock(text) if links else error)
+
+
+def _places(claims: Iterable[Claim]) -> Places:
+    return [[one.resource.resource_id, one.key] for one in claims]

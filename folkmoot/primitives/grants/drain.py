@@ -1,0 +1,195 @@
+"""Stops the code that runs under grants, and waits for it while the grants are still held.
+
+Close, exit and hand-over all call `drain`. They see holders only as guards, so a new form of
+holding needs no change here. They differ in a `Policy`, and in what they do with late holders:
+
+                              close             exit                     hand-over
+    check() during cleanup    raises            passes                   raises
+    time limit                10 s              0.5 s; 10 s if aware     `timeout`
+    a bare acquire()          not awaited       0.5 s                    not awaited
+    a late holder's grant     released          expires                  kept; OperationTimeout
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+import anyio
+import attrs
+
+from folkmoot.core.client.client import Client
+from folkmoot.core.errors import ClosedError
+from folkmoot.core.runtime import real_time
+from folkmoot.core.session.claim_states import GRANTED, Input, State
+from folkmoot.core.session.requests import CLOSED, Ending, Request
+from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.grants.guard import HANDED_OVER, Guard, Role, is_running
+from folkmoot.transport.backend import caller
+
+POLL_S = 0.01
+"""Holders are polled, because a thread enters a block or ends without telling the event loop."""
+LEAVE_WITHIN_S = 0.5
+"""At exit, the time for a thread that has not noticed the request to stop."""
+
+Claims = Callable[[], Iterable[Claim]]
+
+
+@attrs.frozen
+class Policy:
+    """How one ending treats holders."""
+
+    awaits: Callable[[Claim, Guard], bool]
+    tell: Callable[[Claim, list[Guard]], None]
+    """Is called repeatedly for each claim, with those of its guards that are awaited."""
+    grace_s: float | None = None
+    """If set, only guards that deserve more time than this get the time limit."""
+
+
+def _close_awaits(_: Claim, guard: Guard) -> bool:
+    return guard.is_inside and is_running(guard.runner) and not guard.is_overdue
+
+
+def _exit_awaits(claim: Claim, guard: Guard) -> bool:
+    is_holding = guard.is_inside or (guard.role is Role.ACQUIRER and claim.is_relied_on)
+    return guard.is_thread and is_holding and _runs_elsewhere(guard)
+
+
+def _hand_over_awaits(_: Claim, guard: Guard) -> bool:
+    return guard.role is Role.BLOCK or (guard.role is Role.MUTEX and _runs_elsewhere(guard))
+
+
+def _runs_elsewhere(guard: Guard) -> bool:
+    return guard.runner is not caller() and is_running(guard.runner)
+
+
+def _revoke(claim: Claim, awaited: list[Guard]) -> None:
+    if awaited and claim.ending is None:
+        claim.revoke(Ending(CLOSED, 0, "closed by the client"))
+
+
+def _ask(_: Claim, awaited: list[Guard]) -> None:
+    for guard in awaited:
+        guard.ask_to_stop()
+
+
+def _reserve(claim: Claim, awaited: list[Guard]) -> None:
+    """Keep a grant for the heir or for its lease, or else end it."""
+    if claim.state not in GRANTED or claim.state is State.KEPT:
+        return
+    ending, is_leased = Ending(HANDED_OVER), claim.scope is not None
+    if claim.kind.outlives_its_client:
+        claim.apply(Input.KEEP, ending)
+    elif awaited:
+        if claim.ending is None:
+            claim.apply(Input.KEEP if is_leased else Input.REVOKE, ending)
+    elif not is_leased:  # lost rather than released, so that acknowledging a job raises
+        claim.client.requests.cancel(claim)
+        claim.apply(Input.END, ending)
+
+
+CLOSE = Policy(_close_awaits, _revoke)
+EXIT = Policy(_exit_awaits, _ask, grace_s=LEAVE_WITHIN_S)
+HAND_OVER = Policy(_hand_over_awaits, _reserve)
+
+
+async def drain(claims: Claims, policy: Policy, limit_s: float | None) -> list[Claim]:
+    """Tell the holders to stop, wait for them, and return the claims of those that are late."""
+
+    def tell() -> dict[Guard, Claim]:
+        running: dict[Guard, Claim] = {}
+        for claim in claims():
+            awaited = [guard for guard in claim.guards if policy.awaits(claim, guard)]
+            policy.tell(claim, awaited)
+            running |= dict.fromkeys(awaited, claim)
+        return running
+
+    def is_cleaning_up() -> bool:
+        return any(guard.deserves_time for guard in tell())
+
+    await wait_while(tell, policy.grace_s or limit_s)
+    if policy.grace_s and is_cleaning_up():
+        await wait_while(is_cleaning_up, limit_s)
+        await wait_while(tell, policy.grace_s)  # for the blocks around those that have ended
+    return list(dict.fromkeys(tell().values()))
+
+
+async def wait_while(condition: Callable[[], object], limit_s: float | None) -> None:
+    """Poll until the condition is false, or the time is up."""
+    with real_time.move_on_after(limit_s):
+        while condition():
+            await real_time.sleep(POLL_S)
+
+
+def claims_among(requests: Iterable[Request]) -> list[Claim]:
+    """Return the requests that are claims."""
+    return [one for one in requests if isinstance(one, Claim)]
+
+
+class Pause:
+    """Keeps the clients of a cluster from acquiring while their holders are drained.
+
+    Waits are withdrawn. Their callers, new callers and holders that have left all wait for `end`,
+    because an error could end the program too early. Code that the drain waits for must not wait.
+    """
+
+    def __init__(self, clients: Sequence[Client], policy: Policy) -> None:
+        self._clients, self._policy = clients, policy
+        self._initiator = caller()
+        self._ended = anyio.Event()
+        claims = claims_among(one for client in clients for one in client.requests.all())
+        self.withdrawn = [one for one in claims if _is_pending(one)]
+        self.held = [one for one in claims if one.state in GRANTED and not _is_pending(one)]
+        self._by_runner: dict[object, list[tuple[Claim, Guard]]] = {}
+        for claim in self.held:
+            for guard in claim.guards:
+                self._by_runner.setdefault(guard.runner, []).append((claim, guard))
+        for client in clients:
+            client.leaving = self
+        for claim in self.withdrawn:
+            claim.withdraw_wait()
+            if self._holds_mutex(claim.requester[1]()):
+                claim.decided.set_exception(_refusal())
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the clients have been closed, or continue."""
+        return self._ended.is_set()
+
+    def end(self) -> None:
+        """Wake the callers. The withdrawn claims must have been given their errors."""
+        self._ended.set()
+
+    async def wait_to_report(self) -> None:
+        """Wait before a loss is raised."""
+        is_enclosed = any(client.enclosing_grants() for client in self._clients)
+        if not (is_enclosed or caller() is self._initiator or self._holds_mutex(caller())):
+            await self._ended.wait()
+
+    async def wait_to_acquire(self) -> bool:
+        """Wait for the end. Return True instead if the caller may acquire during the pause."""
+        if not self.has_ended:
+            is_cleanup = any(one.is_aware and one.is_inside for one in self._guards_of(caller()))
+            if caller() is self._initiator or (is_cleanup and self._policy is CLOSE):
+                return True
+            if self._holds_mutex(caller()):
+                raise _refusal()
+        await self._ended.wait()
+        return False
+
+    def _guards_of(self, runner: object) -> list[Guard]:
+        found = self._by_runner.get(runner, ())
+        return [guard for claim, guard in found if guard in claim.guards]
+
+    def _holds_mutex(self, runner: object) -> bool:
+        return any(guard.role is Role.MUTEX for guard in self._guards_of(runner))
+
+
+def _is_pending(claim: Claim) -> bool:
+    """Return whether its caller waits for it, or for another claim of the same call."""
+    return any(one.state is State.WAITING for one in (claim, *claim.group))
+
+
+def _refusal() -> ClosedError:
+    return ClosedError(
+        "the cluster is closing or handing over, and waits for a mutex of this thread: release it"
+    )

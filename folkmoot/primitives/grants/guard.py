@@ -1,0 +1,135 @@
+"""Guards: the record of the code that relies on a claim, and of how to tell it to stop.
+
+Every form of holding attaches a guard to its claim, and every ending finds holders through
+`Claim.guards` (`drain.py`). A claim has two guards while a task of `folkmoot.sync` holds it for a
+function that runs in a thread. `sync/holder.py` has the thread's guard.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from enum import StrEnum, auto
+from typing import Any, Protocol
+
+from folkmoot.core.client.driver import SessionDriver
+from folkmoot.core.session.requests import CLOSED, Ending
+
+HANDED_OVER = "handed over"
+HAND_OVER_FAILED = "hand-over failed"
+ORDERLY = frozenset({CLOSED, HANDED_OVER, HAND_OVER_FAILED})
+"""The causes with which a program stops its own holders, whose grants last until they leave."""
+
+
+class Role(StrEnum):
+    """How the code behind a guard relies on the grant."""
+
+    LISTENER = auto()
+    """It only wants to be notified of the loss."""
+    ACQUIRER = auto()
+    """A thread has received the grant from `acquire()`, and may never release it."""
+    MUTEX = auto()
+    """A thread is between `mutex.acquire()` and `release()`. A loss interrupts no other call."""
+    BLOCK = auto()
+    """It runs in a block or function, whose end releases the grant."""
+
+
+class Guardable(Protocol):
+    """The part of a claim that its guards use."""
+
+    guards: tuple[Guard, ...]
+    client: SessionDriver[Any]
+
+
+class Guard:
+    """The code that relies on one claim. Creating it attaches it to the claim, as a listener.
+
+    Only this class and its subclasses assign its fields, and `Claim.guards`.
+    """
+
+    role = Role.LISTENER
+    runner: object = None
+    """The task or thread that runs the code."""
+    is_thread = False
+    has_epilogue = False
+    """Whether a function of the application has to run when the grant ends."""
+    is_overdue = False
+    """Whether a close has already waited for it in vain."""
+
+    def __init__(self, claim: Guardable, notify: Callable[[], object]) -> None:
+        self._claim: Any = claim
+        self._notify = notify
+        claim.guards += (self,)
+
+    @property
+    def is_inside(self) -> bool:
+        """Whether the code is in a critical section, whose end can be awaited."""
+        return self.role in (Role.BLOCK, Role.MUTEX)
+
+    @property
+    def is_aware(self) -> bool:
+        """Whether a thread has noticed that it has to stop, so that it is now cleaning up."""
+        return False
+
+    @property
+    def deserves_time(self) -> bool:
+        """Whether the program's exit can expect it to leave soon without being interrupted."""
+        return self.is_aware and self.is_inside
+
+    @property
+    def is_in_call(self) -> bool:
+        """Whether a thread waits in a call that `stop` would interrupt."""
+        return False
+
+    def delays_release(self, ending: Ending | None) -> bool:
+        """Whether a grant that was revoked for this reason stays held until the code leaves."""
+        is_orderly = ending is not None and ending.cause in ORDERLY
+        return self.role is Role.BLOCK or (self.role is Role.MUTEX and is_orderly)
+
+    def ask_to_stop(self) -> None:
+        """Notify the code, although the grant is still valid."""
+        self._notify()
+
+    def stop(self) -> None:
+        """Tell the code that the grant is lost. In the event loop; never blocks or raises."""
+        self._notify()
+
+    def on_final(self) -> None:
+        """Handle the end of the claim for any reason, including its release."""
+
+    def mark_overdue(self) -> None:
+        """Record that it has used up its time."""
+        self.is_overdue = True
+
+    def leave(self) -> None:
+        """Detach it from the claim, which stays as it is. Idempotent."""
+        claim = self._claim
+        guards = claim.guards
+        claim.guards = () if guards == (self,) else tuple(one for one in guards if one is not self)
+        if not claim.guards:
+            claim.client.stopped_blocks.discard(claim)
+
+
+class TaskGuard(Guard):
+    """A task's block, which is stopped by cancelling a scope."""
+
+    role = Role.BLOCK
+
+    def enter(self, task: object) -> None:
+        """Begin the block. The task's calls count as inside it from now on."""
+        self.runner = task
+        self._claim.client.guarding.add(task, self._claim)
+
+    def leave(self) -> None:
+        """End the block."""
+        self._claim.client.guarding.discard(self.runner, self._claim)
+        Guard.leave(self)
+
+
+def is_running(runner: object) -> bool:
+    """Return whether a task or thread has yet to end."""
+    if isinstance(runner, asyncio.Task):
+        return not runner.done()
+    if (coroutine := getattr(runner, "coro", None)) is not None:  # a task of trio
+        return getattr(coroutine, "cr_frame", True) is not None
+    return bool(getattr(runner, "is_alive", False))  # a thread of `folkmoot.sync`

@@ -1,0 +1,74 @@
+"""Releasing a grant as one operation of a transaction: `t.do(grant.release)`."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+from folkmoot.core.client.client import Client
+from folkmoot.core.client.resource import Call
+from folkmoot.core.errors import FolkmootError
+from folkmoot.core.protocol.client_frames import REQUIRE
+from folkmoot.core.session.claim_states import Input
+from folkmoot.core.session.requests import Ending
+from folkmoot.primitives.base.claim import Claim
+
+
+async def release_in_transaction(client: Client, claim: Claim) -> None:
+    """Release a claim if the transaction that this client is collecting commits."""
+    if claim.client is client:
+        operation, args = claim.release_command()
+        await TransactionRelease(claim, claim.resource, operation.__name__, args, claim.scope).run()
+    else:
+        await _SiblingRelease(claim, client.directory, REQUIRE, (), claim.fence).run()
+        if claim.release_call is not None:
+            with suppress(FolkmootError), claim.client.release_scope():
+                await claim.release_call.waiter.wait()
+
+
+class TransactionRelease(Call[Any]):
+    """The release of a grant within a transaction, which may be refused as a whole."""
+
+    __slots__ = ("_claim",)
+
+    def __init__(self, claim: Claim, *command: Any) -> None:
+        super().__init__(*command)
+        self._claim = claim
+
+    async def run(self) -> None:
+        """Send it and wait for the answer. The claim's block continues."""
+        claim = self._claim
+        claim.check()
+        claim.apply(Input.RETURN)
+        try:
+            self.resource.client.issue(self)
+            await self.wait()
+        except BaseException:
+            if self.error is None:  # otherwise `finished` has reported the refusal
+                happened = Input.RETURN_UNKNOWN if self.sequence else Input.RETURN_REFUSED
+                claim.apply(happened, Ending("released"))
+            raise
+
+    def finished(self) -> None:
+        """Update the claim before any task runs."""
+        if self.error is None:
+            self._committed()
+        else:
+            self._claim.apply(Input.RETURN_REFUSED)
+        super().finished()
+
+    def _committed(self) -> None:
+        self._claim.apply(Input.RETURN_APPLIED)
+
+
+class _SiblingRelease(TransactionRelease):
+    """Stands for a mutex of the cluster's other session, which alone can release it.
+
+    The transaction requires the grant, and the release follows the commit. The next holder
+    therefore sees all of the transaction's writes.
+    """
+
+    __slots__ = ()
+
+    def _committed(self) -> None:
+        self._claim.release_nowait()

@@ -1,0 +1,97 @@
+"""The local half of a mutex: the gate between the threads of a process, and its ownership.
+
+A signal handler can raise between any two lines here. Each change is therefore one call into C, or
+can be repeated.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+from _thread import RLock
+from collections.abc import Callable, Iterator
+from operator import call
+
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.errors import GrantLost, NotHeld
+from folkmoot.core.runtime import real_time
+from folkmoot.sync.grant import Grant
+from folkmoot.sync.host import Caller
+
+LONG_WAIT_S = 30.0
+"""A wait at the gate is logged after this time, because the cluster cannot list it."""
+_SLICE_S = 0.5
+
+
+class Hold:
+    """One caller's ownership of a mutex, from its outermost acquisition to the matching release."""
+
+    def __init__(self, gate: Gate) -> None:
+        self._gate = gate
+        self.owner: Caller | None = None
+        self.is_block = False
+        """Whether a `with` statement began it. Only then does a loss interrupt other calls."""
+        self.depth = 0
+        self.grant: Grant | None = None
+        self.loss: GrantLost | None = None
+        """A loss that `Condition.wait()` found, to be raised by the last release."""
+        self._has_gate: list[bool] = []
+        self._opener: Iterator[None] = iter(())
+        """Opens the gate at most once."""
+        self._counting = RLock()
+        """Protects `depth` from a finalizer that releases in the event loop's thread."""
+
+    def count(self, change: int) -> int:
+        """Add to the depth unless it is 0, and return the new depth."""
+        with self._counting:
+            if self.depth:
+                self.depth += change
+            return self.depth
+
+    def reenter(self) -> bool:
+        """Acquire it once more, unless it has ended. Raises LockLost."""
+        try:
+            if (grant := self.grant) is not None:
+                grant.check()
+        except NotHeld:
+            if self.depth:  # otherwise a finalizer has just released it
+                raise
+        return self.count(1) > 0
+
+    def take_gate(self, timeout_s: float) -> bool:
+        """Try to take the gate within this time."""
+        lock = self._gate.lock
+        self._has_gate = []
+        self._opener = map(call, [lock.release])
+        self._has_gate.extend(map(lock.acquire, [True], [timeout_s]))
+        return self._has_gate[0]
+
+    def wait_at_gate(self, name: str, deadline: float | None, check: Callable[[], None]) -> bool:
+        """Wait for the gate until the deadline, and call `check` at intervals."""
+        log_at = real_time.monotonic() + LONG_WAIT_S
+        while (left_s := (deadline or math.inf) - real_time.monotonic()) > 0:
+            if self.take_gate(min(left_s, _SLICE_S)):
+                return True
+            check()
+            if real_time.monotonic() >= log_at and (hold := self._gate.hold) and hold.owner:
+                log_at = math.inf
+                loggers.general.warning(
+                    "thread %r has waited over %g s for the mutex %r, which thread %r of this "
+                    "process acquired. Only release() or a restart ends the wait; breaking the "
+                    "lock does not",
+                    *(threading.current_thread().name, LONG_WAIT_S, name, hold.owner.thread.name),
+                )
+        return False
+
+    def open_gate(self) -> None:
+        """Let the next thread in, if this hold has the gate. Idempotent."""
+        if any(self._has_gate):
+            next(self._opener, None)
+
+
+class Gate:
+    """The state of a mutex in one process."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()  # created at first use, after any gevent patch
+        self.hold: Hold | None = None
