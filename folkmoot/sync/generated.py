@@ -1647,8 +1647,7 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
         "with": "with election.lead() as term:",
         "async with": "with election.lead() as term:",
         "await": "with election.lead() as term:",
-        "is_leader": "candidate.is_leader` inside `with election.campaign() as "
-        "candidate:`, or with a term `term.held",
+        "is_leader": "term.held  # or is_leader on the result of election.campaign()",
         "release": "term.resign()",
     }
 )

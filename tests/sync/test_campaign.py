@@ -65,7 +65,7 @@ def test_it_shows_its_state_and_warns_if_it_is_never_started(election):
     assert repr(campaign).endswith(", leader>")
     campaign.close()
     assert repr(campaign).endswith(", closed>")
-    with pytest.raises(AttributeError, match=r"`with election.campaign\(\)"):
+    with pytest.raises(AttributeError, match=r"election.campaign\(\)"):
         _ = election.is_leader
 
 

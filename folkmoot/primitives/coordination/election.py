@@ -343,8 +343,7 @@ def _awaiting(function: Callable[[Any], object] | None) -> Callable[[Any], Await
         "with": "async with election.lead() as term:",
         "async with": "async with election.lead() as term:",
         "await": "async with election.lead() as term:",
-        "is_leader": "candidate.is_leader` inside `async with election.campaign() as candidate:`, "
-        "or with a term `term.held",
+        "is_leader": "term.held  # or is_leader on the result of election.campaign()",
         "release": "await term.resign()",
     }
 )
