@@ -53,6 +53,21 @@ def test_check_and_doctor_agree(facts, state):
     assert diagnosis.of_quorum(found).state <= state
 
 
+@pytest.mark.parametrize(
+    ("facts", "health"),
+    [
+        ({"uptime_s": 0.2}, "healthy"),
+        ({"uptime_s": 0.05}, "degraded"),  # only its previous process has replied
+        ({"leader": None}, "degraded"),
+        ({"leader": 3}, "degraded"),
+    ],
+)
+def test_a_healthy_member_has_answered_the_current_leader_since_it_started(facts, health):
+    found = view(**facts)
+    assert found.health == health
+    assert bool(problems_of(found, MEASURES)) is (health != "healthy")
+
+
 def test_a_full_member_does_not_count_even_if_it_has_every_entry():
     found = view(storage={"low": True, "full": True})
     assert not any(one.is_storing for one in found.members)

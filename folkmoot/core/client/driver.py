@@ -566,7 +566,8 @@ class SessionDriver(ABC, Generic[Handle]):
         now = self._now()
         if now >= self._holding_check_at and self.core.connector.addresses.keep_alive_s < NEVER:
             self._holding_check_at = now + self._look_s / 4
-            self.core.set_holding(any(one.is_relied_on for one in self.requests.all()))
+            requests = self.requests.all()
+            self.core.set_holding(any(one.is_granted or one.is_relied_on for one in requests))
 
     def _next_due(self) -> float:
         return min(self.core.due_at, self._timeouts.due, self._turned_at + self._look_s)

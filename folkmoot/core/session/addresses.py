@@ -83,6 +83,8 @@ _RETURNS_PER_S = 4096
 """Of more, so many a second: the servers that are left have to elect a leader meanwhile."""
 _RETURN_SHARE = 0.2
 """But none waits for more than this part of its session's timeout."""
+_RETURN_JITTER = 0.25
+"""The random share of that wait. The rest orders the clients by their deadlines."""
 _FAILOVER_S = 3.0
 """Maximum duration of failover. Afterwards, patience grows to suit a slow network or server."""
 _FAILOVER_GROWTH_MAX = 10.0
@@ -392,7 +394,8 @@ class Addresses:
         self._new_round(peer.address, now)
         crowd_s = max(self._crowd - _FEW, 0) / _RETURNS_PER_S
         most_s = min(crowd_s, _RETURN_SHARE * self._config.session_timeout_s)
-        self.next_at = now + most_s * (self._rng.random() + leisure) / 2
+        rank = (1 - _RETURN_JITTER) * leisure + _RETURN_JITTER * self._rng.random()
+        self.next_at = now + most_s * rank
 
     def refused(self, peer: Peer, error: FolkmootError) -> None:
         """A server does not take the client."""

@@ -132,7 +132,7 @@ class SignsOfLife:
         """How fresh the last acknowledged sign is: from 1 to 0, when the next was due."""
         if not self.timeout_s:
             return 0.0
-        return min(max(1.0 - 3 * (now - self.alive_at) / self.timeout_s, 0.0), 1.0)
+        return min(max(1.0 - (now - self.alive_at) / self._interval_s, 0.0), 1.0)
 
     def is_overdue(self, now: float) -> bool:
         """Whether the acknowledgement of a sign is later than a server that serves would be."""

@@ -242,6 +242,24 @@ def test_4_2_3_a_vote_within_the_minimum_election_timeout_of_a_leader_is_refused
     assert server.ask(3, vote(9, pre=pre), VoteReply).granted
 
 
+@pytest.mark.parametrize("pre", [True, False])
+def test_delayed_heartbeats_do_not_block_their_senders_next_campaign(pre):
+    server = Single()
+    server.step(2, append(1))
+    assert not server.ask(2, vote(1, pre=pre), VoteReply).granted
+    assert server.ask(2, vote(2, pre=pre), VoteReply).granted
+
+
+def test_only_a_pre_candidate_asks_again_on_a_new_link():
+    server = Single()
+    server.raft.peer_connected(2)
+    assert not server.turn()
+    asked = server.time_out()
+    server.raft.peer_connected(2)
+    server.raft.peer_connected(9)
+    assert server.turn() == asked[:1]
+
+
 def test_4_2_3_a_leader_refuses_as_well() -> None:
     server = Single()
     server.lead()

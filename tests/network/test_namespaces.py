@@ -1,0 +1,20 @@
+"""A short case of `benchmarks/network`: separate hosts, with TLS, DNS names and default ports."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from benchmarks.network.hosts import missing
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(200)
+def test_locks_and_leases_survive_a_firewall_that_forgets_all_connections():
+    if reason := missing():
+        pytest.skip(reason)
+    options = "--systems=folkmoot", "--faults=forgotten", "--holders=6", "--settle=1", "--verbose"
+    command = [sys.executable, "-m", "benchmarks.network", *options]
+    table = subprocess.check_output(command, cwd=Path(__file__).parents[2], text=True)
+    assert table.endswith("| 0 of 6 | 0 of 20 |\n")
