@@ -1,5 +1,6 @@
 """The Celery tasks of the Django shop. The broker is SQLite, which survives killed processes."""
 
+import kombu.transport.sqlalchemy  # noqa: F401 - or the first task counts as memory growth
 from celery import Celery
 from celery.signals import after_task_publish
 
