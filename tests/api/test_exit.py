@@ -2,9 +2,8 @@
 
 import asyncio
 import sys
-import threading
 import time
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 
 import anyio
 import pytest
@@ -197,9 +196,8 @@ def test_the_wait_for_a_cleanup_is_bounded(monkeypatch, caplog):
 
 
 @pytest.mark.anyio
-@pytest.mark.parametrize("grant", ["lock", "election", "job"])
-async def test_close_stops_the_blocks_of_other_tasks_and_waits_for_them(grant):
-    worker, errors = Worker(grant, shield=True), {}
+async def test_close_fails_a_waiter_of_the_same_client():
+    worker, errors = Worker("lock", shield=True), {}
 
     async def record(name, function):
         try:
@@ -210,13 +208,12 @@ async def test_close_stops_the_blocks_of_other_tasks_and_waits_for_them(grant):
     async with anyio.create_task_group() as tasks, folkmoot.open("memory://") as cluster:
         tasks.start_soon(record, "holder", lambda: worker.run(cluster))
         await worker.holding()
-        if grant == "lock":
-            tasks.start_soon(record, "waiter", cluster.lock("l").acquire)
-            await anyio.wait_all_tasks_blocked()
+        tasks.start_soon(record, "waiter", cluster.lock("l").acquire)
+        await anyio.wait_all_tasks_blocked()
         await cluster.close()
         assert worker.has_saved
     assert errors["holder"].cause == "closed"
-    assert grant != "lock" or isinstance(errors["waiter"], folkmoot.SessionClosed)
+    assert isinstance(errors["waiter"], folkmoot.SessionClosed)
 
 
 @pytest.mark.anyio
@@ -228,26 +225,23 @@ async def test_close_does_not_wait_for_the_block_around_it(caplog):
     assert "did not end" not in caplog.text
 
 
-@pytest.mark.parametrize("how", ["with", "run"])
-def test_leaving_a_sync_cluster_waits_for_other_threads(how):
-    order, holding = [], threading.Event()
+@pytest.mark.parametrize("in_block", [False, True])
+@pytest.mark.parametrize("wrapper", ["shield", "gather", "wait_for"])
+def test_close_does_not_wait_for_the_cancelled_task_that_awaits_it(
+    monkeypatch, caplog, wrapper, in_block
+):
+    monkeypatch.setattr("folkmoot.transport.shelter.CLEANUP_TIMEOUT_S", 0.5)
 
-    def work(term):
-        holding.set()
-        term.lost.wait(30)
-        time.sleep(CLEANUP_S)
-        order.append("cleaned up")
+    async def main():
+        cluster = await folkmoot.open("memory://").start()
+        grant = await cluster.lock("l").acquire()
+        async with grant if in_block else nullcontext():
+            asyncio.current_task().cancel()
+            try:
+                await asyncio.sleep(60)
+            finally:
+                await getattr(asyncio, wrapper)(cluster.close(), *[30] * (wrapper == "wait_for"))
 
-    def lead():
-        with suppress(folkmoot.LeadershipLost, folkmoot.ClosedError):
-            if how == "run":
-                cluster.election("e").run(work)
-            with cluster.election("e").lead() as term:
-                work(term)
-
-    with folkmoot.sync.open("memory://") as cluster:
-        (thread := threading.Thread(target=lead)).start()
-        assert holding.wait(30)
-    order.append("closed")
-    thread.join(30)
-    assert order == ["cleaned up", "closed"]
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(main())
+    assert "did not end" not in caplog.text

@@ -80,7 +80,7 @@ DAEMON = """
     def work():
         with cluster.lock("daemon") as held:
             entered.set()
-            while {goes_on}:
+            while True:
                 held.check()
 
     threading.Thread(target=work, daemon=True).start()
@@ -91,16 +91,7 @@ DAEMON = """
 def test_a_daemon_thread_holds_its_lock_while_it_runs(url: str) -> None:
     """Reproduces a lock that passed on while its holder worked, as other code ended slowly."""
     later = "print(cluster.lock('daemon').describe().holder is not None)"
-    assert output_of(DAEMON.format(later=later, goes_on="True"), url) == "True\n"
-
-
-def test_a_daemon_thread_that_hears_of_the_end_gives_its_lock_back(
-    cluster: folkmoot.sync.Cluster, url: str
-) -> None:
-    with cluster.lock("daemon"):  # once the session of the test before has expired
-        pass
-    assert output_of(DAEMON.format(later="None", goes_on="not held.lost.wait(0.01)"), url) == ""
-    cluster.lock("daemon").acquire_nowait().release()
+    assert output_of(DAEMON.format(later=later), url) == "True\n"
 
 
 def test_a_daemon_thread_that_leads_and_waits_in_a_call_gives_its_leadership_back(
@@ -477,7 +468,7 @@ def test_a_daemon_thread_holds_what_it_has_acquired_while_it_runs(url: str) -> N
     text = DAEMON.replace('with cluster.lock("daemon") as held', "if held := lock.acquire()")
     text = '\n    lock = cluster.lock("acquired")' + text
     later = "print(lock.describe().holder is not None)"
-    assert output_of(text.format(later=later, goes_on="True"), url) == "True\n"
+    assert output_of(text.format(later=later), url) == "True\n"
 
 
 def test_a_daemon_thread_that_has_acquired_hears_of_the_end(

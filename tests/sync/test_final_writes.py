@@ -61,19 +61,27 @@ def test_an_evicted_holder_still_cannot_write():
 
 EXITING = """
 import sys, threading, time, folkmoot.sync
-cluster, started = folkmoot.sync.open(sys.argv[1]), threading.Event()
+cluster, started = folkmoot.sync.open("memory://"), threading.Event()
 def job(term):
     started.set()
-    term.lost.wait()
+    if sys.argv[1] == "blocked":
+        cluster.queue("empty").get()
     time.sleep(1.3)
+    term.check()
+    print("step")
+def demote(term):
+    time.sleep(2.2 if sys.argv[1] == "blocked" else 0)
     cluster.map("m").set("k", "final", fence=term)
-threading.Thread(target=cluster.election("e").run, args=(job,), daemon=True).start()
+    print("demoted")
+cluster.election("e").campaign(on_elected=job, on_lost=demote).start()
 started.wait()
+while sys.argv[1] == "blocked" and not cluster.queue("empty").describe().waiting:
+    pass
 """
 
 
 @pytest.mark.slow
-def test_the_exit_waits_for_a_daemon_thread_that_is_cleaning_up(tmp_path):
-    subprocess.run([sys.executable, "-c", EXITING, str(tmp_path)], check=True, timeout=50)
-    with folkmoot.sync.open(tmp_path) as cluster:
-        assert cluster.map("m").get("k") == "final"
+@pytest.mark.parametrize(("job", "output"), [("busy", "step demoted"), ("blocked", "demoted")])
+def test_the_exit_gives_a_campaign_with_on_lost_time_although_its_job_is_unaware(job, output):
+    found = subprocess.check_output([sys.executable, "-c", EXITING, job], text=True, timeout=50)
+    assert found.split() == output.split()

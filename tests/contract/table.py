@@ -1,0 +1,100 @@
+"""The contract: what each ending does to each form of holding."""
+
+from typing import NamedTuple
+
+
+class Outcome(NamedTuple):
+    told: bool
+    """Whether the holder was cancelled or interrupted, or saw that its grant is lost."""
+    awaited: bool
+    """Whether the ending waited for the holder's cleanup."""
+    write: str | None
+    """The fate of the cleanup's fenced write. None: the process ended first."""
+    error: str | None
+    """What the form raised."""
+    next: str | None
+    """When the next waiter proceeds."""
+
+
+AFTER = "after the cleanup"
+AT_ONCE = "before the cleanup"
+HEIR = "after the heir"
+LEASE = "when the lease ends"
+BLOCKED = "not yet"
+
+RELEASED = Outcome(False, False, "applied", None, AFTER)
+RULES = {
+    "release": RELEASED,
+    "close": Outcome(True, True, "applied", "lost: closed", AFTER),
+    "exit": Outcome(True, True, "applied", None, AFTER),
+    "hand-over": Outcome(True, True, "applied", "lost: handed over", HEIR),
+    "expiry": Outcome(True, False, "refused", "lost: expired", AT_ONCE),
+    "eviction": Outcome(True, False, "refused", "lost: evicted", AT_ONCE),
+    "deletion": Outcome(True, False, "refused", "lost: deleted", "ResourceDeleted"),
+    "fork": RELEASED,
+    "interrupt": Outcome(True, False, "applied", "interrupt", AFTER),
+    "collection": RELEASED,
+}
+
+_NORMAL = "release fork collection"
+_LOSS = "expiry eviction deletion"
+_STOP = "close hand-over"
+_EMBEDDED = "memory directory"
+
+# Each row selects cells by the values of some axes. Later rows override earlier ones.
+BY_FORM = [
+    # No ending waits for a bare acquire(), except that a thread gets half a second at exit.
+    ({"form": "acquire discarded", "ending": _STOP}, {"awaited": False, "write": "refused"}),
+    ({"form": "acquire discarded", "ending": "close"}, {"next": AT_ONCE}),
+    ({"form": "acquire", "ending": f"{_STOP} {_LOSS}"}, {"error": "NotHeld"}),
+    (
+        {"form": "acquire discarded", "ending": "exit", "runtime": "threads"},
+        {"awaited": False, "write": None, "next": BLOCKED},
+    ),
+    # A grant that the program has dropped tells nobody, and lasts as long as the cluster.
+    ({"form": "discarded", "ending": f"{_STOP} {_LOSS}"}, {"told": False, "error": None}),
+    ({"form": "discarded", "ending": "exit", "runtime": "threads"}, {"told": False}),
+    ({"form": "discarded", "ending": f"{_NORMAL} interrupt"}, {"next": BLOCKED}),
+    (
+        {"form": "discarded", "ending": "collection", "runtime": "threads"},
+        {"write": "refused", "next": AT_ONCE},
+    ),
+    # A lease outlives its client, and the loss of one of its grants.
+    ({"form": "lease", "ending": "close"}, {"next": LEASE}),
+    ({"form": "lease leased", "ending": "hand-over"}, {"next": LEASE}),
+    ({"form": "lease", "ending": "eviction"}, {"error": "lost: revoked"}),
+    ({"form": "lease", "ending": "deletion"}, {"told": False, "error": None}),
+    # A campaign reports the end of each term to its functions. The other loops try again.
+    ({"form": "campaign", "ending": f"{_NORMAL} {_STOP} {_LOSS}"}, {"told": True, "error": None}),
+    ({"form": "run worker", "ending": _STOP}, {"error": "ClosedError"}),
+    ({"form": "run worker", "ending": "expiry eviction"}, {"error": None}),
+    ({"form": "run worker", "ending": "deletion"}, {"error": "ResourceDeleted"}),
+    # A job is done once, and is not handed over.
+    ({"kind": "queue", "ending": _NORMAL}, {"next": BLOCKED}),
+    ({"form": "job worker", "ending": "hand-over"}, {"next": AFTER}),
+]
+
+BY_URL = [
+    # On shared://, a mutex is held through any stall.
+    ({"url": "shared", "form": "mutex mutex.acquire", "ending": "expiry"}, RELEASED._asdict()),
+    # An embedded cluster ends with its only client, so there is no next waiter.
+    ({"url": _EMBEDDED, "ending": f"{_STOP} exit collection"}, {"next": None}),
+]
+
+IMPOSSIBLE = [
+    {"form": "mutex mutex.acquire", "runtime": "asyncio trio"},  # the async API has no mutex
+    {"form": "copy", "url": _EMBEDDED},  # an embedded cluster cannot be pickled
+    {"form": "job worker", "ending": "eviction"},  # there is no such operation
+]
+
+
+def matches(cell, selection):
+    return all(getattr(cell, axis) in values.split() for axis, values in selection.items())
+
+
+def expected(cell):
+    outcome = RULES[cell.ending]
+    for selection, changes in (*BY_FORM, *BY_URL):
+        if matches(cell, selection):
+            outcome = outcome._replace(**changes)
+    return outcome
