@@ -122,7 +122,7 @@ class _Verdict(Waiter[None]):
     def set_exception(self, error: BaseException) -> None:
         """Forward a Deadlock, without the links in its description of the cycle."""
         if isinstance(error, Deadlock):
-            text, links = _LINK_IN_MESSAGE.subn("", str(error))
+            text, links = _LINK_IN_MESSAGE.subn("", str(error).removesuffix(f" ({error.hint})"))
             self._task.set_exception(Deadlock(text) if links else error)
 
 
