@@ -26,7 +26,7 @@ from benchmarks.processes import busy_percent, processor_name
 from benchmarks.report import Results
 from benchmarks.systems import SYSTEMS, Folkmoot, FolkmootSingle, System, ZooKeeper, client_run
 from benchmarks.workloads import WARM_UP_S
-from folkmoot.transport.descriptors import raise_limit
+from folkmoot.system.descriptors import raise_limit
 
 TRIALS = {
     "memory": operations.memory,

@@ -21,7 +21,7 @@ import folkmoot
 from benchmarks.processes import cpu_s, rss_mib
 from benchmarks.workloads import VALUE
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
-from folkmoot.transport.descriptors import raise_limit
+from folkmoot.system.descriptors import raise_limit
 
 
 class Trial:

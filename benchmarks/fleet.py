@@ -21,7 +21,7 @@ from pathlib import Path
 from benchmarks.processes import client_process, cpu_s, rss_mib
 from benchmarks.report import NAMES, figure, line
 from benchmarks.systems import CLIENT_TIMEOUT_S, NODES, Etcd, Folkmoot, System
-from folkmoot.transport.descriptors import raise_limit
+from folkmoot.system.descriptors import raise_limit
 
 WORKERS_PER_PROCESS = {"folkmoot": 10_000, "etcd": 5_000}
 """Limited by file descriptors: etcd's client connects to every server."""

@@ -23,8 +23,8 @@ from pathlib import Path
 import folkmoot.sync
 from benchmarks.processes import busy_percent, processor_name, rss_mib
 from benchmarks.systems import NODES, Etcd, Folkmoot, missing_go, wait_for
+from folkmoot.system.descriptors import raise_limit
 from folkmoot.transport.address import parse_address
-from folkmoot.transport.descriptors import raise_limit
 
 CONNECTIONS = 64
 STREAMS = 1000

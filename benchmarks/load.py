@@ -31,7 +31,7 @@ from folkmoot.api.url import addresses_of
 from folkmoot.cli.common.members import ask, look
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.core.config import ClientConfig, TlsConfig
-from folkmoot.transport.descriptors import raise_limit
+from folkmoot.system.descriptors import raise_limit
 
 MEMORY_MIB_MAX = 256
 BUSY_LOOP = """

@@ -23,7 +23,7 @@ from benchmarks.network.systems import SYSTEMS, Cluster
 from benchmarks.network.worker import TIMEOUT_S
 from benchmarks.processes import client_process
 from benchmarks.report import NAMES, line
-from folkmoot.transport.descriptors import raise_limit
+from folkmoot.system.descriptors import raise_limit
 
 CLIENT_HOSTS = 101, 102
 RECOVERY_MAX_S = 30

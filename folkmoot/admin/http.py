@@ -21,9 +21,9 @@ from anyio.abc import ByteStream, SocketAttribute, SocketStream, TaskGroup, Task
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, TooLarge, UsageError
+from folkmoot.system.descriptors import is_one_of_the_last
 from folkmoot.transport.address import cause_of, format_address, parse_address
 from folkmoot.transport.credentials import Credentials
-from folkmoot.transport.descriptors import is_one_of_the_last
 from folkmoot.transport.secure_stream import SecureStream
 from folkmoot.transport.shelter import shelter_task
 from folkmoot.transport.tls import Tls

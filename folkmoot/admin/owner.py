@@ -1,4 +1,4 @@
-"""The web console for the owner of a shared directory, served on a Unix socket.
+"""The web console for the owner of a shared directory, served on its local socket.
 
 The socket admits only the user who runs the server. That user has full access through `shared://`
 anyway, so browsing and actions are always enabled.
@@ -9,14 +9,13 @@ from __future__ import annotations
 import socket
 from typing import Any
 
-from anyio.abc import UNIXSocketStream
-
 from folkmoot.admin.app import AdminApp, AdminNode
 from folkmoot.admin.http import HttpServer, Message
 from folkmoot.admin.page_data import Parameters
 from folkmoot.admin.questions import Caller, Conversation
 from folkmoot.core.config import AdminConfig
 from folkmoot.core.state.access.policy import LOCAL
+from folkmoot.system import endpoint
 
 
 class OwnerConsole(HttpServer):
@@ -27,7 +26,7 @@ class OwnerConsole(HttpServer):
 
     async def answer(self, sock: socket.socket) -> None:
         """Answer one request, and close the socket."""
-        await self._serve(await UNIXSocketStream.from_socket(sock))
+        await self._serve(await endpoint.stream_of(sock))
 
 
 class _OwnerApp(AdminApp):

@@ -16,7 +16,6 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import sys
 from pathlib import Path
 
 from folkmoot.core.errors import ConfigError, UsageError
@@ -85,8 +84,6 @@ def shared_path(url: str) -> str | None:
     if not url.startswith(SHARED):
         return None
     path = url.removeprefix(SHARED)
-    if sys.platform == "win32":
-        raise UsageError(f"{url!r} needs Linux or macOS: on Windows, use WSL or a cluster")
     if not path.strip() or "\0" in path:
         raise UsageError(f"{url!r} has no valid path: write {SHARED}./data or {SHARED}/srv/data")
     if path.startswith("~"):
@@ -106,7 +103,7 @@ def advice_for_share(url: object) -> str:
     path = url.removeprefix(SHARED)
     if os.path.exists(path):
         return ""
-    if _LIKE_AN_ADDRESS.match(path) or re.search(r"\?\w+=", path):
+    if _LIKE_AN_ADDRESS.match(os.path.splitdrive(path)[1]) or re.search(r"\?\w+=", path):
         return "Use folkmoot://HOST:PORT for a server, and config= for options."
     top, _, rest = path.partition("/")
     if top and rest and os.path.isdir(f"/{top}") and not os.path.exists(top):

@@ -17,6 +17,7 @@ import click
 from folkmoot.cli.common.invocation import completion_variable, program_name, typed
 from folkmoot.cli.common.options import CliGroup, Options, common_options, write_options
 from folkmoot.cli.common.report import open_missing_streams, report, wants_json
+from folkmoot.system import shell
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -193,6 +194,7 @@ def run(arguments: Sequence[str] | None = None) -> int:
     words = sys.argv[1:] if arguments is None else list(arguments)
     options = Options()
     open_missing_streams()
+    shell.use_utf8()
     for stream in (sys.stdout, sys.stderr):
         if hasattr(stream, "reconfigure"):
             stream.reconfigure(errors="backslashreplace")

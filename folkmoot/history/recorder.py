@@ -13,7 +13,6 @@ import secrets
 import socket
 import time
 from itertools import takewhile
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgpack
@@ -25,6 +24,8 @@ from folkmoot.core.protocol.lease_scope import SCOPE_FIELDS, LeaseScope
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.pipeline import Command, SentOperation
 from folkmoot.history.models import MODELS
+from folkmoot.system import disk
+from folkmoot.system.boot_id import boot_name
 
 if TYPE_CHECKING:
     from folkmoot.core.session.effects import SessionEffects
@@ -67,7 +68,7 @@ class FileRecorder:
         """The number of the last command whose call is recorded."""
         self._lines: list[str] = []
         try:
-            descriptor = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+            descriptor = disk.open_file(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         except OSError as error:
             raise ConfigError(
                 f"FOLKMOOT_HISTORY={path}: {error.strerror}; name a file that can be written"
@@ -214,7 +215,4 @@ def _scope(fields: list[Any]) -> dict[str, Any]:
 
 def _clock_name() -> str:
     """Name the monotonic clock: it starts anew with each boot; containers share their host's."""
-    try:
-        return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
-    except OSError:
-        return socket.gethostname()
+    return boot_name() or socket.gethostname()

@@ -4,19 +4,19 @@
         write(Path("/shared/report.pdf"), pdf, held)
 
 The highest token is stored next to the file, in `.report.pdf.token`. The check and the write run
-under `flock`, so every writer must use `write()` and the file system must support such locks.
+under a file lock, so every writer must use `write()` and the file system must support such locks.
 """
 
 from __future__ import annotations
 
-import fcntl
 import os
-from contextlib import suppress
 from pathlib import Path
 
 from folkmoot import Fenced
 from folkmoot.core.client.resource import Fence
 from folkmoot.integrations.fencing import token_of
+from folkmoot.system import disk, locks, ownership
+from folkmoot.system.processes import at_fork
 
 _DIGITS = 20
 _MARKS: set[int] = set()
@@ -29,7 +29,7 @@ def _close_marks() -> None:
         os.close(_MARKS.pop())
 
 
-os.register_at_fork(after_in_child=_close_marks)
+at_fork(after_in_child=_close_marks)
 
 
 def write(path: Path, data: bytes, grant: Fence | int) -> None:
@@ -45,24 +45,24 @@ def write(path: Path, data: bytes, grant: Fence | int) -> None:
         UsageError: `grant` has no valid token.
     """
     token, path = token_of(grant), path.resolve()
-    flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
-    mark = os.open(path.with_name(f".{path.name}.token"), flags, 0o666)
+    flags = os.O_RDWR | os.O_CREAT | disk.NO_FOLLOW
+    mark = disk.open_file(path.with_name(f".{path.name}.token"), flags, 0o666)
     try:
         _MARKS.add(mark)
-        fcntl.flock(mark, fcntl.LOCK_EX)
+        locks.lock(mark)
         # Always as many digits, in one write over the old ones: a crash leaves the one or the
         # other. Fewer are there only if the very first write was cut off, before any data.
-        known = os.pread(mark, _DIGITS, 0)
+        known = disk.read_at(mark, _DIGITS, 0)
         greatest = int(known) if len(known) == _DIGITS else 0
         if token < greatest:
             raise Fenced(f"{path}: token {greatest} has written it, above {token}")
-        os.pwrite(mark, f"{token:0{_DIGITS}d}".encode(), 0)
-        os.fsync(mark)  # first: from here on no smaller one may write, whatever becomes of this one
+        disk.write_at(mark, f"{token:0{_DIGITS}d}".encode(), 0)
+        disk.sync(mark)  # first: no smaller token may write, even if this write fails
         _replace(path, data)
     finally:
         _MARKS.discard(mark)
         try:
-            fcntl.flock(mark, fcntl.LOCK_UN)  # closing does not unlock while a fork has a copy
+            locks.unlock(mark)  # closing does not unlock while a fork has a copy
         finally:
             os.close(mark)
 
@@ -71,27 +71,11 @@ def _replace(path: Path, data: bytes) -> None:
     new = path.with_name(f".{path.name}.new")
     new.unlink(missing_ok=True)  # what a crash has left may be read-only, or a link
     mode = 0o600 if path.exists() else 0o666  # private until it gets the mode of the old one
-    with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as written:
+    with open(disk.open_file(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as written:
         written.write(data)
         written.flush()
         if path.exists():
-            _copy_access(path.stat(), written.fileno())
-        os.fsync(written.fileno())
-    new.replace(path)
-    directory = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
-
-
-def _copy_access(old: os.stat_result, descriptor: int) -> None:
-    """Give the new file the group, permissions and owner of the old one, as far as we may."""
-    mode = old.st_mode & 0o777
-    with suppress(OSError):
-        os.fchown(descriptor, -1, old.st_gid)
-    if os.fstat(descriptor).st_gid != old.st_gid:
-        mode &= 0o707 | mode << 3  # our group gets no more than everybody has
-    os.fchmod(descriptor, mode)
-    with suppress(OSError):  # only root may
-        os.fchown(descriptor, old.st_uid, -1)
+            ownership.approximate_access(path, new, written.fileno())
+        disk.sync(written.fileno())
+    disk.replace(new, path)
+    disk.sync_directory(path.parent)

@@ -34,6 +34,7 @@ from cryptography.hazmat.primitives.serialization import (
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from folkmoot.core.errors import ConfigError, UsageError
+from folkmoot.system import disk
 from folkmoot.transport.credentials import AUTHORITY, CERTIFICATE, KEY, Role, check_name, subject_of
 
 AUTHORITY_KEY = "ca.key"
@@ -230,9 +231,9 @@ def _write(path: Path, data: bytes, mode: int = 0o644) -> None:
     """Write a file in one step, so that a server that reads it again never finds half of it."""
     beside = path.with_name(f".{path.name}.new")
     beside.unlink(missing_ok=True)
-    descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+    descriptor = disk.open_file(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     with os.fdopen(descriptor, "wb") as file:
         file.write(data)
         file.flush()
-        os.fsync(file.fileno())
-    beside.replace(path)
+        disk.sync(file.fileno())
+    disk.replace(beside, path)

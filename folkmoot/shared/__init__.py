@@ -1,8 +1,8 @@
 """`shared://PATH`: several processes use one data directory through a background server.
 
 A client's `Attachment` keeps a server running, and starts one through `Launcher` if necessary.
-`Host` serves the directory's Unix sockets. File locks (`Layout`) allow one server per directory.
+`Host` serves the directory's sockets. File locks (`Layout`) allow one server per directory.
 docs/internals/shared.md describes the protocol and its races.
 
-May import `node`, `admin`, `api.url`, `core` and `transport`.
+May import `node`, `admin`, `api.url`, `core`, `transport` and `system`.
 """

@@ -12,13 +12,14 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import StorageError
 from folkmoot.core.runtime import real_time
 from folkmoot.core.state.machine import Machine
+from folkmoot.core.storage.directory_lock import warn_if_doubtful
 from folkmoot.shared import directory
 from folkmoot.shared.boot import Mode
 from folkmoot.shared.control import ServerInfo, check_compatible, query, restart_obstacle
+from folkmoot.shared.executable import interpreter
 from folkmoot.shared.launcher import Launcher
 from folkmoot.shared.layout import POLL_S, FileLock, Layout
 from folkmoot.shared.path_claim import PathClaim, check_not_replaced
-from folkmoot.shared.spawning import interpreter
 
 SPAWN_WAIT_S = 0.5
 """A client gives another one to two times this long to launch the server. It may be paused."""
@@ -84,6 +85,7 @@ class Attachment:
             if self._own.machines:
                 await self._launcher.launch("check")
         directory.create(layout)
+        warn_if_doubtful(layout.root)
 
     async def _find_server(self, on_silence: Callable[[], None]) -> ServerInfo:
         layout, own = self.layout, self._own

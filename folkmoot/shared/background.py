@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import logging
 import os
-import signal
 from collections.abc import Callable, Mapping, Sequence
 from importlib.util import find_spec
 from logging.handlers import RotatingFileHandler
@@ -22,7 +21,8 @@ from folkmoot.node import Node
 from folkmoot.shared.control import ServerInfo
 from folkmoot.shared.host import Host, take_over
 from folkmoot.shared.layout import Layout
-from folkmoot.transport.descriptors import raise_limit
+from folkmoot.system.descriptors import raise_limit
+from folkmoot.system.interrupts import on_termination
 
 log = loggers.server
 
@@ -60,8 +60,9 @@ def run(
     gc.freeze()
     gc.enable()
     collect_rarely()
+    handler = RotatingFileHandler(layout.log, "a", LOG_BYTES_MAX, backupCount=1, encoding="utf-8")
     logging.basicConfig(
-        handlers=[RotatingFileHandler(layout.log, maxBytes=LOG_BYTES_MAX, backupCount=1)],
+        handlers=[handler],
         level=logging.INFO,
         format="%(asctime)s %(process)d %(levelname)-7s %(message)s",
         force=True,
@@ -73,6 +74,8 @@ def run(
     except Exception:
         log.exception("the server failed")
         raise
+    finally:
+        handler.close()  # before the last client returns, and perhaps deletes the directory
 
 
 async def _serve(layout: Layout, node: Node, info: ServerInfo, ready: Callable[[], None]) -> None:
@@ -81,14 +84,8 @@ async def _serve(layout: Layout, node: Node, info: ServerInfo, ready: Callable[[
         set_aside()
         host = Host(layout, node, info)
         tasks.start_soon(keep_giving_back)
-        tasks.start_soon(_stop_on_signal, host)
+        tasks.start_soon(on_termination, host.stop)
         await tasks.start(host.run)
         ready()
         await node.wait_stopped()
         tasks.cancel_scope.cancel()
-
-
-async def _stop_on_signal(host: Host) -> None:
-    with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-        async for number in signals:
-            host.stop(signal.Signals(number).name)

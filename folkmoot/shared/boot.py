@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Any, Literal, NoReturn
 
 from folkmoot.shared.layout import Layout
+from folkmoot.system import processes
 
 Mode = Literal["start", "replace", "check"]
 """`replace` takes over from a running server. `check` only imports the machines."""
@@ -58,10 +59,11 @@ def _preload() -> dict[str, Any]:
     request: dict[str, Any] = {}
 
     def read() -> None:
-        with open(0, "rb", closefd=False) as launcher:
-            line = launcher.readline()
-        if not line.endswith(b"\n"):
-            os._exit(0)
+        line = b""
+        while not line.endswith(b"\n"):
+            if not (data := processes.read_input()):
+                os._exit(0)
+            line += data
         request.update(json.loads(line))
 
     reader = threading.Thread(target=read)
@@ -78,12 +80,7 @@ def _may_start(layout: Layout, mode: Mode) -> bool:
 
 def _detach() -> int:
     """Leave the client's process tree and close its files. Return the pipe to the launcher."""
-    for descriptor in map(int, os.listdir("/dev/fd")):
-        if descriptor > 2:
-            with suppress(OSError):
-                os.close(descriptor)
-    if os.fork():
-        os._exit(0)
+    processes.detach()
     launcher, null = os.dup(1), os.open(os.devnull, os.O_WRONLY)
     os.dup2(null, 1)
     os.dup2(null, 2)

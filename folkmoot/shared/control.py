@@ -11,16 +11,15 @@ import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-import anyio
 import attrs
 
 from folkmoot.core.errors import ConfigError
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION
 from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL
 from folkmoot.core.version import __version__
-from folkmoot.shared import sockets
+from folkmoot.shared.executable import interpreter
 from folkmoot.shared.layout import Layout
-from folkmoot.shared.spawning import interpreter
+from folkmoot.system import endpoint, event_loop
 
 if TYPE_CHECKING:
     from folkmoot.core.state.machine import Machine
@@ -118,10 +117,9 @@ async def query(layout: Layout) -> ServerInfo | None:
     """
     line = b""
     try:
-        with sockets.connect(layout.control) as sock:
+        with await endpoint.connect(layout.control) as sock:
             while not line.endswith(b"\n"):
-                await anyio.wait_readable(sock)
-                if not (data := sock.recv(1 << 16)):
+                if not (data := await event_loop.receive(sock, 1 << 16)):
                     return None
                 line += data
     except (FileNotFoundError, ConnectionError, BlockingIOError):

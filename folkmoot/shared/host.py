@@ -6,25 +6,26 @@ import asyncio
 import os
 import socket
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
-from functools import cached_property, partial
+from contextlib import ExitStack, suppress
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 import anyio
 import attrs
-from anyio.abc import TaskGroup, TaskStatus
+from anyio.abc import TaskStatus
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import DirectoryLocked
 from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.node import Node
-from folkmoot.shared import directory, sockets
+from folkmoot.shared import directory
 from folkmoot.shared.control import ServerInfo, query
 from folkmoot.shared.dead_sessions import close_dead_sessions
 from folkmoot.shared.layout import POLL_S, Layout
+from folkmoot.system import endpoint, event_loop
+from folkmoot.system.descriptors import room_for_links
 from folkmoot.transport.base import BaseTransport
-from folkmoot.transport.descriptors import room_for_links
 from folkmoot.transport.protocol_link import ProtocolLink
 
 if TYPE_CHECKING:
@@ -78,14 +79,14 @@ class Host:
         replica.table.limit = min(replica.table.limit, room_for_links())
         close_dead_sessions(replica, layout)
         with (
-            sockets.listening(layout.socket) as data,
-            sockets.listening(layout.control) as control,
-            sockets.listening(layout.console) as console,
+            endpoint.listening(layout.socket) as data,
+            endpoint.listening(layout.control) as control,
+            endpoint.listening(layout.console) as console,
         ):
             async with self._links, anyio.create_task_group() as tasks:
                 tasks.start_soon(_accept, data, self._serve_client)
                 tasks.start_soon(_accept, control, self._describe)
-                tasks.start_soon(_accept, console, partial(self._serve_console, tasks))
+                tasks.start_soon(_accept, console, self._serve_console)
                 layout.starting.release()
                 log.info("serving shared://%s", layout.root)
                 task_status.started()
@@ -121,15 +122,12 @@ class Host:
         with sock, suppress(ConnectionError):
             sock.sendall(info.encode())
 
-    async def _serve_console(self, tasks: TaskGroup, sock: socket.socket, pid: int) -> None:
-        async def answer() -> None:
-            with sock:
-                try:
-                    await self._console.answer(sock)
-                except Exception:  # the import can fail if the package was upgraded on disk
-                    log.exception("the console failed")
-
-        tasks.start_soon(answer)
+    async def _serve_console(self, sock: socket.socket, pid: int) -> None:
+        try:
+            await self._console.answer(sock)
+        except Exception:  # the import can fail if the package was upgraded on disk
+            log.exception("the console failed")
+            sock.close()
 
     @cached_property
     def _console(self) -> OwnerConsole:
@@ -160,17 +158,25 @@ class Host:
 
 
 async def _accept(
-    listener: socket.socket, serve: Callable[[socket.socket, int], Awaitable[None]]
+    listener: endpoint.Listener, serve: Callable[[socket.socket, int], Awaitable[None]]
 ) -> None:
-    while True:
-        await anyio.wait_readable(listener)
-        sock = None
+    """Pass each authenticated connection to `serve`, which takes over the socket."""
+
+    async def admit(sock: socket.socket) -> None:
         try:
-            sock, _ = listener.accept()
-            sock.setblocking(False)
-            await serve(sock, sockets.check_peer(sock))
+            with ExitStack() as on_failure:
+                on_failure.callback(sock.close)
+                pid = await listener.admit(sock)
+                on_failure.pop_all()
+            await serve(sock, pid)
         except OSError as error:
-            if sock is not None:
-                sock.close()
+            sock.close()
             log.warning("rejected a connection to the directory's socket: %s", error)
-            await anyio.sleep(POLL_S)
+
+    async with anyio.create_task_group() as tasks:
+        while True:
+            try:
+                tasks.start_soon(admit, await event_loop.accept(listener.socket))
+            except OSError as error:
+                log.warning("cannot accept a connection to the directory's socket: %s", error)
+                await anyio.sleep(POLL_S)

@@ -7,15 +7,14 @@ import os
 import sys
 from collections.abc import Sequence
 
-import anyio
-
 from folkmoot.core.errors import ConfigError, UsageError, from_wire
 from folkmoot.core.runtime import real_time
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.shared import boot
+from folkmoot.shared.executable import interpreter as interpreter
 from folkmoot.shared.layout import Layout
 from folkmoot.shared.spawning import absolute, spawn, take_preloaded
-from folkmoot.shared.spawning import interpreter as interpreter
+from folkmoot.system import processes
 
 _DETACH_TIMEOUT_S = 5.0
 _ATTEMPTS = 3
@@ -103,7 +102,7 @@ class _Output:
         self._descriptor = descriptor
 
     async def read(self) -> bool:
-        await anyio.wait_readable(self._descriptor)
+        await processes.wait_for_pipe(self._descriptor, real_time.sleep)
         data = os.read(self._descriptor, _OUTPUT_BYTES_MAX)
         self.data = self.data[-_OUTPUT_BYTES_MAX:] + data
         _, marker, line = self.data.rpartition(boot.MARKER)

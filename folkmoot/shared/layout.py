@@ -6,21 +6,21 @@ does. A starting server imports this module before it takes its first lock, so k
 
 from __future__ import annotations
 
-import errno
-import fcntl
 import os
 from contextlib import suppress
 from typing import Protocol
 
+from folkmoot.system import disk, locks
+from folkmoot.system.processes import at_fork
+
 SUBDIRECTORY = ".shared"
 POLL_S = 0.01
 
-_HELD = (errno.EAGAIN, errno.EACCES)
-_FLAGS = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
+_FLAGS = os.O_RDWR | os.O_CREAT | disk.NO_FOLLOW
 
 
 class FileLock:
-    """A non-blocking flock. A forked child drops its copy and leaves the parent's lock intact."""
+    """A non-blocking lock. A forked child drops its copy and leaves the parent's lock intact."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -32,25 +32,19 @@ class FileLock:
         if self.is_intact():
             return True
         self.release()
-        self._descriptor, self._pid = os.open(self.path, _FLAGS, 0o600), os.getpid()
+        self._descriptor, self._pid = disk.open_file(self.path, _FLAGS), os.getpid()
         HELD_LOCKS.add(self)
+        is_locked = False
         try:
-            self._apply(
-                self._descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB
-            )
-        except OSError as error:
-            self.release()
-            if error.errno not in _HELD:
-                raise
-            return False
-        return True
+            is_locked = self._try_lock(self._descriptor, shared=shared)
+        finally:
+            if not is_locked:
+                self.release()
+        return is_locked
 
     def is_intact(self) -> bool:
         """Whether this object holds the lock, and the file is still at its path."""
-        if self._descriptor is not None:
-            with suppress(FileNotFoundError):
-                return os.path.samestat(os.fstat(self._descriptor), os.stat(self.path))
-        return False
+        return self._descriptor is not None and disk.is_at(self._descriptor, self.path)
 
     def release(self) -> None:
         """Release the lock. Idempotent."""
@@ -58,31 +52,35 @@ class FileLock:
         HELD_LOCKS.discard(self)
         if descriptor is not None:
             if self._pid == os.getpid():  # a fork made by C code may still have a copy
-                self._apply(descriptor, fcntl.LOCK_UN)
+                self._unlock(descriptor)
             os.close(descriptor)
 
-    def _apply(self, descriptor: int, operation: int) -> None:
-        fcntl.flock(descriptor, operation)
+    def _try_lock(self, descriptor: int, *, shared: bool) -> bool:
+        return locks.try_lock(descriptor, shared=shared)
+
+    def _unlock(self, descriptor: int) -> None:
+        locks.unlock(descriptor)
 
 
 class ServerLock(FileLock):
-    """A POSIX lock. Clients test it without taking it, so a paused client blocks no server."""
+    """A lock that clients test without taking it, so a paused client blocks no server."""
 
     def is_held(self) -> bool:
         """Whether another process holds it. In the holding process, this would release it."""
         try:
             with open(self.path, "r+b", buffering=0) as file:
-                os.lockf(file.fileno(), os.F_TEST, 0)
+                return locks.is_locked_visibly(file.fileno())
         except FileNotFoundError:
             return False
-        except OSError as error:
-            if error.errno not in _HELD:
-                raise
+        except PermissionError:  # another user's directory: never start a server there
             return True
-        return False
 
-    def _apply(self, descriptor: int, operation: int) -> None:
-        fcntl.lockf(descriptor, operation)
+    def _try_lock(self, descriptor: int, *, shared: bool) -> bool:
+        assert not shared, f"{self.path} has one holder"
+        return locks.try_lock_visibly(descriptor)
+
+    def _unlock(self, descriptor: int) -> None:
+        locks.unlock_visibly(descriptor)
 
 
 class Layout:
@@ -121,7 +119,7 @@ class Layout:
 
         It is stored in SESSIONS, so a replacement for that file says nothing about older sessions.
         """
-        with open(os.open(self.sessions.path, _FLAGS, 0o600), "r+b") as file:
+        with open(disk.open_file(self.sessions.path, _FLAGS), "r+b") as file:
             if not (token := file.read(4)):
                 file.write(token := os.urandom(4))
         return f"unix-{token.hex()}"
@@ -148,4 +146,4 @@ def _after_fork() -> None:
         lock.release()
 
 
-os.register_at_fork(after_in_child=_after_fork)
+at_fork(after_in_child=_after_fork)

@@ -7,10 +7,7 @@ selects the byte in it. Openers only test these locks, so a paused opener blocks
 
 from __future__ import annotations
 
-import fcntl
 import os
-import struct
-import sys
 import zlib
 from contextlib import suppress
 from hashlib import sha256
@@ -18,9 +15,8 @@ from hashlib import sha256
 from folkmoot.core.errors import DirectoryLocked
 from folkmoot.shared.directory import has_data
 from folkmoot.shared.layout import HELD_LOCKS
+from folkmoot.system import locks
 
-_F_OFD_GETLK, _F_OFD_SETLK = 36, 37  # `fcntl` lacks them if Python was built for an old libc
-_FLOCK = struct.Struct("hhqqi4x")
 _RANGE = 1 << 24
 
 
@@ -34,23 +30,23 @@ class PathClaim:
 
     def acquire(self) -> None:
         """Reserve the path for the initialized directory that is there now. Idempotent."""
-        if sys.platform == "linux" and not self._descriptors:
+        if locks.HAS_BYTE_LOCKS and not self._descriptors:
             parent, start = _range_of(self._root)
             self._pid = os.getpid()
             HELD_LOCKS.add(self)
             with suppress(OSError):
                 for path in parent, self._root:  # an open inode's number is not reused
-                    self._descriptors.append(os.open(path, os.O_RDONLY | os.O_DIRECTORY))
+                    self._descriptors.append(locks.open_for_byte_locks(path))
                 byte = start + _offset_of(os.fstat(self._descriptors[1]))
-                _call(self._descriptors[0], _F_OFD_SETLK, fcntl.F_RDLCK, byte, 1)
+                locks.lock_byte(self._descriptors[0], byte)
 
     def release(self) -> None:
         """Give up the reservation. A forked child only closes its copy."""
         descriptors, self._descriptors = self._descriptors, []
         HELD_LOCKS.discard(self)
-        if sys.platform == "linux" and descriptors and self._pid == os.getpid():
+        if descriptors and self._pid == os.getpid():
             with suppress(OSError):
-                _call(descriptors[0], _F_OFD_SETLK, fcntl.F_UNLCK, 0, 0)
+                locks.unlock_bytes(descriptors[0])
         for descriptor in descriptors:
             os.close(descriptor)
 
@@ -66,17 +62,16 @@ def check_not_replaced(root: str) -> None:
 
 
 def _claimed_offset(root: str) -> int | None:
-    if sys.platform == "linux":
+    if locks.HAS_BYTE_LOCKS:
         parent, start = _range_of(root)
         with suppress(OSError):
-            descriptor = os.open(parent, os.O_RDONLY | os.O_DIRECTORY)
+            descriptor = locks.open_for_byte_locks(parent)
             try:
-                found = _call(descriptor, _F_OFD_GETLK, fcntl.F_WRLCK, start, _RANGE)
+                found = locks.locked_range(descriptor, start, _RANGE)
             finally:
                 os.close(descriptor)
-            kind, _, byte, length, _ = found
-            if kind == fcntl.F_RDLCK and length == 1:
-                return byte - start
+            if found is not None and len(found) == 1:
+                return found.start - start
     return None
 
 
@@ -87,8 +82,3 @@ def _range_of(root: str) -> tuple[str, int]:
 
 def _offset_of(directory: os.stat_result) -> int:
     return zlib.crc32(b"%d" % directory.st_ino) % _RANGE
-
-
-def _call(descriptor: int, command: int, kind: int, start: int, length: int) -> tuple[int, ...]:
-    request = _FLOCK.pack(kind, os.SEEK_SET, start, length, 0)
-    return _FLOCK.unpack(fcntl.fcntl(descriptor, command, request))

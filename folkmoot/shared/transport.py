@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 import socket
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
 import anyio
-from anyio.abc import UNIXSocketStream
 
 from folkmoot.api.url import shared_path
 from folkmoot.core.errors import ConnectionLost, FolkmootError, UsageError
 from folkmoot.core.runtime import real_time
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.state.machine import Machine
-from folkmoot.shared import sockets
 from folkmoot.shared.attachment import Attachment
+from folkmoot.system import endpoint
 from folkmoot.transport.address import cause_of
 from folkmoot.transport.backend import running_backend
 from folkmoot.transport.base import BaseLink, BaseTransport
@@ -77,7 +75,7 @@ class _SharedTransport(BaseTransport):
         if search.error is not None:
             raise ConnectionLost(str(search.error))
         try:
-            sock = sockets.connect(self._attachment.layout.socket)
+            sock = await endpoint.connect(self._attachment.layout.socket)
             with anyio.CancelScope(shield=True):  # until the link owns the socket
                 link = await self._link(sock, receiver, frame_bytes_max)
         except (OSError, ValueError) as error:
@@ -98,12 +96,12 @@ class _SharedTransport(BaseTransport):
 
     async def _link(self, sock: socket.socket, receiver: Receiver, limit: int) -> BaseLink:
         if running_backend() == "trio":
-            streamed = StreamLink(self, await UNIXSocketStream.from_socket(sock), "", limit)
+            streamed = StreamLink(self, await endpoint.stream_of(sock), "", limit)
             streamed.hand_out(receiver)
             self._running().start_soon(streamed.run)
             return streamed
         link = ProtocolLink(self, self._buffer, limit, None)
-        await asyncio.get_running_loop().create_unix_connection(lambda: link, sock=sock)
+        await endpoint.attach(sock, link)
         link.hand_out(receiver)
         link.start_reading()
         return link

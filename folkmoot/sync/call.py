@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import os
-import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Generic, TypeVar
@@ -21,19 +20,18 @@ from folkmoot.sync.blocks import Block
 from folkmoot.sync.host import Caller, Gate
 from folkmoot.sync.loop_thread import LoopThread, ended_error
 from folkmoot.sync.process import this_process
+from folkmoot.system.interrupts import LOCK_WAIT_S
 from folkmoot.transport.backend import ON_BEHALF_OF
 
 R = TypeVar("R")
 
-_INTERRUPTIBLE_S = 0.2 if sys.platform == "win32" else -1
-"""Waiting for a lock lets Ctrl-C in at once, but on Windows only between two waits."""
 _UNDO_TIMEOUT_S = 0.5
 """How long a call waits for the caller's interrupted call, which may be waiting for a server."""
 
 
 def pass_gate(gate: Gate) -> None:
     """Wait until the event loop opens the gate."""
-    while not gate.acquire(timeout=_INTERRUPTIBLE_S):
+    while not gate.acquire(timeout=LOCK_WAIT_S):
         pass
 
 

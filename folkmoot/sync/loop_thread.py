@@ -11,7 +11,6 @@ import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 from importlib import import_module
 from queue import Empty
 
@@ -21,6 +20,7 @@ from folkmoot.core.runtime import native, real_time
 from folkmoot.sync.direct.lender import Lender
 from folkmoot.sync.host import Host
 from folkmoot.sync.log_thread import forward_logs
+from folkmoot.system.event_loop import waker
 
 STOP_WITHIN_S = 2.0
 """How long `stop` waits for the thread."""
@@ -162,19 +162,8 @@ class LoopThread:
             self._ident = None  # a later thread may get the same one
 
     async def _serve(self) -> None:
-        loop = self.loop
         self._stopping = asyncio.Event()
-        if hasattr(os, "eventfd"):  # a third less than what asyncio does: one read, no exception
-            descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-
-            def woken() -> None:
-                os.eventfd_read(descriptor)
-                self._take_posted()
-
-            loop.add_reader(descriptor, woken)
-            self._wake = partial(os.eventfd_write, descriptor, 1)
-        else:
-            self._wake = partial(loop.call_soon_threadsafe, self._take_posted)
+        self._wake = waker(self.loop, self._take_posted)
         self._started.put(None)
         await self._stopping.wait()
 

@@ -17,6 +17,7 @@ from folkmoot.sync.blocks import Blocks
 from folkmoot.sync.host import Caller, Host
 from folkmoot.sync.host_detection import detect_host
 from folkmoot.sync.loop_thread import LoopThread, ended_error
+from folkmoot.system.processes import at_fork
 
 ON_START: list[Callable[[], None]] = []
 """Called in each process when its event loop has started."""
@@ -88,5 +89,4 @@ def _forked(parent: Process | None = None) -> None:
     _PROCESS = _CHILD_OF.setdefault(parent or _PROCESS, Process())  # two threads may notice it
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_forked)
+at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_forked)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import sys
 import weakref
 from collections.abc import Callable
@@ -26,6 +25,7 @@ from folkmoot.primitives.maps.view_follower import Follower
 from folkmoot.sync import thread
 from folkmoot.sync.process import Process
 from folkmoot.sync.proxy import ClusterBase
+from folkmoot.system.processes import at_fork
 
 V = TypeVar("V")
 
@@ -118,8 +118,7 @@ def _after_fork() -> None:
         connector.defer()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+at_fork(after_in_child=_after_fork)
 
 
 @instead({"async with": "with resource.cached() as view:", "await": "view = resource.cached()"})

@@ -26,6 +26,8 @@ from typing import Any, TypeVar, TypeVarTuple
 
 import anyio.to_thread
 
+from folkmoot.system.interrupts import available_signals, signal_thread
+
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
 
@@ -100,8 +102,8 @@ class _Interruption:
         self._timer: threading.Timer | None = None
 
     def __enter__(self) -> None:
-        if threading.current_thread() is threading.main_thread() and hasattr(signal, "SIGALRM"):
-            for number in (signal.SIGINT, signal.SIGALRM):
+        if threading.current_thread() is threading.main_thread():
+            for number in available_signals("SIGINT", "SIGALRM"):
                 if callable(handler := signal.getsignal(number)):
                     self._handlers[number] = handler
                     signal.signal(number, self._take)
@@ -129,9 +131,7 @@ class _Interruption:
         self._stop_repeating()
         if self._loop.is_closed():
             return
-        self._timer = threading.Timer(
-            _REPEAT_S, signal.pthread_kill, (threading.get_ident(), number)
-        )
+        self._timer = threading.Timer(_REPEAT_S, signal_thread, (threading.get_ident(), number))
         self._timer.start()
         if self.count > 1:
             self.check()

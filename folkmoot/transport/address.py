@@ -8,10 +8,10 @@ from __future__ import annotations
 import errno
 import ipaddress
 from functools import lru_cache
-from os import strerror
 from socket import gaierror
 
 from folkmoot.core.errors import ConfigError
+from folkmoot.system.error_text import error_text
 
 PORT_MAX = 65_535
 _PORT_DIGITS = 5
@@ -92,7 +92,7 @@ def cause_of(error: BaseException) -> str:
     if isinstance(found, gaierror):
         return f"the name cannot be resolved ({found.strerror})"
     if found is not None and found.errno is not None and found.errno in errno.errorcode:
-        return strerror(found.errno)
+        return error_text(found)
     if isinstance(error, UnicodeError):
         return "the name cannot be resolved (it is not a valid host name)"
     return str(found or error) or type(error).__name__

@@ -28,7 +28,6 @@ import ipaddress
 import math
 import os
 import socket
-import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
@@ -41,6 +40,8 @@ from anyio.abc import ByteStream, SocketAttribute, SocketListener, SocketStream
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, ConnectionLost
+from folkmoot.system.descriptors import is_one_of_the_last, room_for_links
+from folkmoot.system.socket_options import ARE_INHERITED, has_peer_closed, set_options
 from folkmoot.transport.address import (
     cause_of,
     os_error_of,
@@ -50,7 +51,6 @@ from folkmoot.transport.address import (
 from folkmoot.transport.backend import running_backend
 from folkmoot.transport.base import BaseLink, BaseTransport
 from folkmoot.transport.credentials import Credentials, Proof
-from folkmoot.transport.descriptors import is_one_of_the_last, room_for_links
 from folkmoot.transport.dialer import Dialer
 from folkmoot.transport.handshakes import Handshakes
 from folkmoot.transport.link import (
@@ -65,7 +65,6 @@ from folkmoot.transport.protocol_link import PlainLink, ProtocolLink
 from folkmoot.transport.resolver import Resolver
 from folkmoot.transport.secure_link import SecureLink
 from folkmoot.transport.secure_stream import SecureStream
-from folkmoot.transport.socket_options import set_options
 from folkmoot.transport.stream_link import StreamLink
 from folkmoot.transport.tls import Tls
 
@@ -87,8 +86,6 @@ ACCEPTED_TLS_MAX = 8
 """The same under TLS, where each handshake takes milliseconds."""
 REVIEW_S = 1.0
 """How often the files of certificates, and the proofs of all links, are looked at."""
-_CLOSE_WAIT = 8
-"""The state, in Linux's TCP_INFO, of a connection whose other side sends no more."""
 _RECEIVE_BYTES = 256 << 10
 SILENCE_MAX_S = 5.0
 
@@ -348,7 +345,7 @@ class _ProtocolListener(_TcpListener):
     ) -> None:
         super().__init__(owner, listener, on_link, frame_bytes_max)
         self._silence_max_s: float | None = owner.silence_max_s
-        if sys.platform == "linux":  # accepted sockets have the options of the listening one
+        if ARE_INHERITED:
             set_options(self._raw, owner.silence_max_s)
             self._silence_max_s = None
 
@@ -431,11 +428,9 @@ def _remote_of(sock: socket.socket) -> str:
 
 def _still_there(accepted: list[socket.socket]) -> list[socket.socket]:
     """Close those whose other side has closed already, where the system tells."""
-    if sys.platform != "linux":
-        return accepted
     found = []
     for sock in accepted:
-        if sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == _CLOSE_WAIT:
+        if has_peer_closed(sock):
             sock.close()
         else:
             found.append(sock)

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from folkmoot.core.budget.host import fits, is_disk_tight, is_memory_tight
 from folkmoot.core.config import ClientConfig, RaftConfig
+from folkmoot.system.volumes import DOUBTFUL
 from folkmoot.views.members import ClusterView
 from folkmoot.views.problems import (
     MEASURES,
@@ -24,7 +25,6 @@ from folkmoot.views.units import size
 
 CLOCK_OFFSET_MAX_S = 2.0
 _FORGETFUL = frozenset({"tmpfs", "ramfs", "overlay"})
-_REMOTE = frozenset({"nfs", "nfs4", "cifs", "smb3", "fuse.sshfs"})
 
 
 class Finding(NamedTuple):
@@ -182,7 +182,7 @@ def of_file_system(kind: str) -> Finding:
         else "It may lose locks"
     )
     advice = f"{why}: put data_dir on a local disk or a block volume."
-    return judged("file system", kind, advice, warns=kind in _FORGETFUL | _REMOTE)
+    return judged("file system", kind, advice, warns=kind in _FORGETFUL | DOUBTFUL)
 
 
 def of_certificate(left_s: float) -> Finding:

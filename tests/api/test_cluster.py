@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Any, ClassVar
@@ -404,7 +403,7 @@ async def test_an_embedded_server_that_stops_tells_those_who_use_it(
     cluster = await folkmoot.open(tmp_path).start()
     with pytest.raises(folkmoot.LockLost):  # noqa: PT012 - the body ends, and then it is raised
         async with cluster.lock("l"):
-            monkeypatch.setattr(os, "fdatasync", fail)
+            monkeypatch.setattr("folkmoot.system.disk.sync_data", fail)
             await cluster.counter("n").add(1)
     with pytest.raises(folkmoot.ClosedError, match=r"server has stopped.*the disk is gone"):
         await cluster.counter("n").add(1)

@@ -33,9 +33,9 @@ from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, en
 from folkmoot.core.server import incoming_links
 from folkmoot.node import Node
 from folkmoot.settings import certificates
+from folkmoot.system.descriptors import raise_limit
 from folkmoot.transport import credentials, handshakes, tcp
 from folkmoot.transport.credentials import Credentials
-from folkmoot.transport.descriptors import raise_limit
 from folkmoot.transport.tls import Tls
 from tests.transport.world import Notes, raw_connection
 

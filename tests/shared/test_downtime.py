@@ -10,7 +10,7 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.core.server import server
-from folkmoot.core.server.boot_id import boot_id
+from folkmoot.system.boot_id import boot_id
 
 pytestmark = pytest.mark.skipif(not boot_id(), reason="needs a boot ID")
 

@@ -7,7 +7,8 @@ import sys
 import pytest
 
 import folkmoot.sync
-from folkmoot.shared import directory, launcher, sockets
+from folkmoot.shared import launcher
+from folkmoot.system import unix_sockets, volumes
 from tests.shared.machines import Tally
 
 
@@ -43,7 +44,7 @@ def test_an_unsuitable_environment(shared, monkeypatch, tmp_path, problem):
     escaped = str(shared.path).replace(" ", r"\040")
     mounts.write_text(f"disk / ext4 rw 0 0\nhost:/export {escaped} nfs4 rw 0 0\n")
     patches = {
-        "network file system": (directory, "MOUNTS", mounts),
+        "network file system": (volumes, "MOUNTS", mounts),
         "read-only": (os, "access", lambda *_, **__: False),
         "belongs to uid": (os, "geteuid", lambda: uid + 1),
         "Python": (sys, "frozen", True),
@@ -87,10 +88,10 @@ def test_a_broken_interpreter_reports_its_output(shared, monkeypatch):
 def test_a_peer_of_another_user_is_rejected(monkeypatch):
     one, other = socket.socketpair()
     with one, other:
-        assert sockets.check_peer(one) == os.getpid()
+        assert unix_sockets.check_peer(one) == os.getpid()
         monkeypatch.setattr(os, "geteuid", lambda: os.getuid() + 1)
         with pytest.raises(PermissionError):
-            sockets.check_peer(one)
+            unix_sockets.check_peer(one)
 
 
 def test_the_interpreter_is_found_under_uwsgi(monkeypatch):

@@ -12,8 +12,8 @@ import time
 import pytest
 
 import folkmoot.sync
-from folkmoot.core.runtime.process_proof import PROOF_FILE
 from folkmoot.core.state.resource_directory import Directory
+from folkmoot.system.process_proof import PROOF_FILE
 from tests.shared.conftest import wait_until
 from tests.shared.test_lifecycle import can_lock
 from tests.upgrade.archives import extract

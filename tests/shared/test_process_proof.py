@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from folkmoot.core.runtime.process_proof import PROOF_FILE, ProcessProof, ProofReader
+from folkmoot.system.process_proof import PROOF_FILE, ProcessProof, ProofReader
 from tests.shared.conftest import wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 MINE, OTHER = b"a" * 32, b"b" * 32
 PROVER = """
 import ctypes, os, sys
-from folkmoot.core.runtime.process_proof import ProcessProof
+from folkmoot.system.process_proof import ProcessProof
 proof = ProcessProof(sys.argv[1], b"a" * 32)
 exec(sys.argv[2])
 print("ready", flush=True)

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from folkmoot.core.errors import ConfigError
+from folkmoot.system.socket_options import set_options
 from folkmoot.transport.address import (
     cause_of,
     format_address,
@@ -16,7 +17,6 @@ from folkmoot.transport.address import (
     parse_address,
     printable,
 )
-from folkmoot.transport.socket_options import set_options
 
 
 @pytest.mark.parametrize(

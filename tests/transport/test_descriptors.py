@@ -12,7 +12,7 @@ import pytest
 
 from folkmoot.core.errors import StorageError
 from folkmoot.core.storage.files import SPARES, DirectoryFiles
-from folkmoot.transport.descriptors import KEPT, is_one_of_the_last, raise_limit, room_for_links
+from folkmoot.system.descriptors import KEPT, is_one_of_the_last, raise_limit, room_for_links
 
 
 @contextmanager

@@ -11,12 +11,13 @@ import logging
 import os
 import queue
 import select
-import signal
 import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
 from typing import Any, TextIO, TypeGuard
+
+from folkmoot.system import interrupts
 
 WAITING_BYTES_MAX = 1 << 20
 """So much waits for each stream. More texts are dropped, and their number is told."""
@@ -158,14 +159,12 @@ def flush_log_handlers() -> None:
 
 def give_up_soon() -> None:
     """From now on, drop output that is not taken. For signal handlers, which run during a write."""
-    signal.signal(signal.SIGALRM, _give_up)
-    signal.setitimer(signal.ITIMER_REAL, PATIENCE_S, PATIENCE_S)
+    interrupts.set_alarm(_give_up, PATIENCE_S, PATIENCE_S)
 
 
 def stop_giving_up() -> None:
     """Undo `give_up_soon`, if it was called: its timer would kill a Python that is exiting."""
-    if signal.getsignal(signal.SIGALRM) is _give_up:
-        signal.setitimer(signal.ITIMER_REAL, 0)
+    interrupts.cancel_alarm(_give_up)
 
 
 def _give_up(*signalled: object) -> None:

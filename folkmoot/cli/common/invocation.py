@@ -7,9 +7,10 @@ In a virtual environment that is not activated `folkmoot up` is "command not fou
 from __future__ import annotations
 
 import os
-import shlex
 import shutil
 import sys
+
+from folkmoot.system import shell
 
 NAMES = ("folkmoot", "moot")
 
@@ -39,13 +40,13 @@ def _path_to_program() -> str:
     script = sys.argv[0]
     if os.path.basename(script) not in NAMES or not os.path.exists(script):
         # Started as `python -m folkmoot`: the script is beside the interpreter, if it is anywhere.
-        script = os.path.join(os.path.dirname(sys.executable), name)
+        script = os.path.join(os.path.dirname(sys.executable), name + shell.SCRIPT_SUFFIX)
     if not os.path.exists(script):
-        return f"{shlex.quote(_shortest(sys.executable))} -m folkmoot"
+        return f"{shell.run_command(_shortest(sys.executable))} -m folkmoot"
     found = shutil.which(name)
     if found is not None and os.path.samefile(found, script):
         return name
-    return shlex.quote(_shortest(script))
+    return shell.run_command(_shortest(script))
 
 
 def _shortest(path: str) -> str:

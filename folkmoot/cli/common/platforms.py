@@ -1,17 +1,12 @@
-"""Differences between operating systems that affect the command line."""
+"""Refusing the commands that this operating system cannot run."""
 
-import signal
-import sys
-
-
-def available_signals(*names: str) -> tuple[signal.Signals, ...]:
-    """Return those of the named signals that this system has."""
-    return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
+from folkmoot.system.interrupts import available_signals as available_signals
+from folkmoot.system.processes import CAN_SUPERVISE
 
 
 def require_posix(action: str) -> None:
     """Raise `UsageError` on Windows."""
-    if sys.platform == "win32":
+    if not CAN_SUPERVISE:
         from folkmoot.core.errors import UsageError
 
-        raise UsageError(f"{action} needs Linux or macOS: on Windows, use WSL or a container")
+        raise UsageError(f"{action} needs Linux or macOS: on Windows, use the Python API or WSL")

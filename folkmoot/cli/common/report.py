@@ -17,6 +17,7 @@ import click
 
 from folkmoot.cli.common.invocation import typed
 from folkmoot.cli.common.options import NoCommand
+from folkmoot.system import shell
 
 if TYPE_CHECKING:
     from folkmoot.cli.common.exits import Failure
@@ -47,7 +48,7 @@ def report(error: BaseException, *, as_json: bool, debug: bool, applied: Applied
     from folkmoot.cli.common import exits
 
     found = list(exits.leaves(error))
-    if any(isinstance(one, BrokenPipeError) for one in found):
+    if any(map(shell.is_closed_pipe, found)):
         # The reader of our output has gone, as in `folkmoot ls | head`: nothing to complain about.
         code = CLOSED_PIPE
     elif stops := [one for one in found if isinstance(one, KeyboardInterrupt | click.Abort)]:

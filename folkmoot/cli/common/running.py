@@ -9,7 +9,6 @@ What it held or waited for is free at once, and not when the session would have 
 from __future__ import annotations
 
 import asyncio
-import select
 import signal
 import sys
 from collections.abc import Awaitable, Callable
@@ -20,6 +19,7 @@ from anyio.abc import TaskStatus
 
 from folkmoot.cli.common import blocked_output
 from folkmoot.cli.common.signals import HANDLED, TO_STOP, handling, heeded, receiving
+from folkmoot.system import shell
 
 TO_END = (signal.SIGTERM, signal.SIGINT)
 """What ends a command that runs under a grant, too. The others it may use as it likes."""
@@ -49,8 +49,6 @@ def run(main: Callable[[Signals], Awaitable[int]], *, is_stream: bool = False) -
 
     A stream also ends when the reader of its output has gone: the next event may be hours away.
     """
-    if sys.platform == "win32":  # no signal receivers or poll(); asyncio cancels `main` on Ctrl-C
-        return anyio.run(main, Signals(lambda number: None))
 
     async def until_stopped() -> int:
         stopped: list[int] = []
@@ -109,11 +107,10 @@ async def cancel_on_signal(main: Callable[..., Awaitable[int]], *args: object) -
 
 
 async def _wait_for_reader_to_go(stop: Callable[[int], None]) -> None:
-    output = select.poll()
     try:
-        output.register(sys.stdout.fileno(), 0)  # errors alone: a pipe whose other end was closed
+        output = sys.stdout.fileno()
     except OSError:
         return  # it is kept in memory, as in a test
-    while not any(event & select.POLLERR for _, event in output.poll(0)):  # noqa: ASYNC110
+    while not shell.has_lost_reader(output):  # noqa: ASYNC110
         await anyio.sleep(READER_INTERVAL_S)
-    stop(signal.SIGPIPE)
+    stop(signal.Signals["SIGPIPE"])

@@ -7,13 +7,14 @@ from typing import Any
 
 import anyio
 import click
-from anyio.abc import UNIXSocketStream
+from anyio.abc import SocketStream
 
 from folkmoot.core.errors import ConnectionLost
-from folkmoot.shared import directory, sockets
+from folkmoot.shared import directory
 from folkmoot.shared.attachment import Attachment
 from folkmoot.shared.control import query
 from folkmoot.shared.layout import Layout
+from folkmoot.system import endpoint
 
 _ADDING = frozenset(
     {"set", "pub", "lock", "semaphore", "elect", "cron", "bench", "put", "work", "add", "down"}
@@ -48,15 +49,15 @@ async def keep_serving(root: str) -> None:
         await context.meta[key].ensure_server(on_silence=waiting.cancel)
 
 
-async def connect(root: str) -> UNIXSocketStream:
+async def connect(root: str) -> SocketStream:
     """Connect to the running server. Raises OSError."""
-    return await UNIXSocketStream.from_socket(sockets.connect(Layout(root).socket))
+    return await endpoint.stream_of(await endpoint.connect(Layout(root).socket))
 
 
-async def connect_to_console(root: str) -> UNIXSocketStream:
+async def connect_to_console(root: str) -> SocketStream:
     """Connect to the running server's web console. Raises ConnectionLost."""
     try:
-        return await UNIXSocketStream.from_socket(sockets.connect(Layout(root).console))
+        return await endpoint.stream_of(await endpoint.connect(Layout(root).console))
     except OSError as error:
         raise ConnectionLost(
             f"the server for shared://{root} offers no console ({error.strerror}): restart the "

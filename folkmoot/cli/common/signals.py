@@ -11,17 +11,21 @@ from __future__ import annotations
 
 import atexit
 import signal
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, NoReturn
 
-from folkmoot.cli.common.platforms import available_signals
+from folkmoot.system.interrupts import (
+    available_signals,
+    is_alarm_set,
+    restart_calls_after,
+    set_alarm,
+)
 
 if TYPE_CHECKING:
     import socket
 
-TO_STOP = available_signals("SIGTERM", "SIGINT", "SIGHUP")
+TO_STOP = available_signals("SIGTERM", "SIGINT", "SIGHUP", "SIGBREAK")
 HANDLED = (*TO_STOP, *available_signals("SIGQUIT", "SIGUSR1", "SIGUSR2"))
 GRACE_S = 5.0
 
@@ -44,10 +48,8 @@ def as_program() -> Iterator[None]:
     for number in TO_STOP:
         if signal.getsignal(number) is signal.SIG_DFL:
             signal.signal(number, _interrupt)
-    if sys.platform == "win32":
-        yield
-        return
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it is ignored, exit codes are lost
+    for number in available_signals("SIGCHLD"):
+        signal.signal(number, signal.SIG_DFL)  # if it is ignored, exit codes are lost
     atexit.register(_ignore_all)  # registered first, so that it runs last
     yield
     for number in heeded(TO_STOP):
@@ -81,11 +83,10 @@ class Receiver:
         return self
 
     async def __anext__(self) -> int:
-        import anyio
+        from folkmoot.system.event_loop import receive
 
         while True:
-            await anyio.wait_readable(self._wakeups)
-            if (number := self._wakeups.recv(1)[0]) in self._numbers:
+            if (number := (await receive(self._wakeups, 1))[0]) in self._numbers:
                 return number
 
 
@@ -96,12 +97,13 @@ def receiving(numbers: Sequence[signal.Signals]) -> Iterator[Receiver]:
 
     with ExitStack() as stack:
         reader, writer = map(stack.enter_context, socket.socketpair())
+        reader.setblocking(False)
         writer.setblocking(False)
         previous = signal.set_wakeup_fd(writer.fileno(), warn_on_full_buffer=False)
         stack.callback(signal.set_wakeup_fd, previous)
         stack.enter_context(handling(numbers, lambda number: None))
         for number in heeded(numbers):
-            signal.siginterrupt(number, False)
+            restart_calls_after(number)
         yield Receiver(numbers, reader)
 
 
@@ -110,12 +112,11 @@ def _interrupt(number: int, frame: object = None) -> NoReturn:
 
 
 def _interrupt_later(number: int, frame: object) -> None:
-    if not signal.getitimer(signal.ITIMER_REAL)[0]:
-        signal.signal(signal.SIGALRM, lambda *_: _interrupt(number))
-        signal.setitimer(signal.ITIMER_REAL, GRACE_S)
+    if not is_alarm_set() and not set_alarm(lambda *_: _interrupt(number), GRACE_S):
+        _interrupt(number)
 
 
 def _ignore_all() -> None:
     """Finalization resets every handler, but leaves ignored signals ignored."""
-    for number in (*HANDLED, signal.SIGALRM):
+    for number in (*HANDLED, *available_signals("SIGALRM")):
         signal.signal(number, signal.SIG_IGN)

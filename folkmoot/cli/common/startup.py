@@ -32,7 +32,7 @@ def accelerated(words: Sequence[str]) -> Iterator[None]:
         if command is not None and command not in NOT_CLIENTS:
             _postpone_first_collection()
             atexit.register(_skip_final_collection)
-            if url.startswith(_SHARED) and sys.platform != "win32":
+            if url.startswith(_SHARED):
                 from folkmoot.shared.spawning import preloading
 
                 stack.enter_context(preloading(url.removeprefix(_SHARED)))

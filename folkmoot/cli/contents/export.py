@@ -21,6 +21,7 @@ from folkmoot.cli.contents.resources import look_up
 from folkmoot.core.errors import ResourceTypeError
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.values.encoding import CodecName
+from folkmoot.system import disk
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster, ResourceInfo
@@ -128,9 +129,9 @@ def open_output(name: str) -> Iterator[IO[bytes]]:
         with open(descriptor, "wb") as file:
             yield file
             file.flush()
-            os.fsync(descriptor)
+            disk.sync(descriptor)
         with suppress(FileNotFoundError):
             shutil.copymode(path, partial)
-        os.replace(partial, path)
+        disk.replace(partial, path)
     finally:
         Path(partial).unlink(missing_ok=True)

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import atexit
 import socket
-import sys
 from contextlib import ExitStack
+
+from folkmoot.system.socket_options import CAN_RESERVE_PORTS, allow_rebinding
 
 HOST = "127.0.0.1"
 
@@ -34,7 +35,8 @@ class Reservation(ExitStack):
         """
         with ExitStack() as stack:
             sock = stack.enter_context(socket.socket())
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, not exclusive)
+            if not exclusive:
+                allow_rebinding(sock)
             try:
                 _bind(sock, port)
             except (OSError, OverflowError):
@@ -43,13 +45,13 @@ class Reservation(ExitStack):
         return True
 
     def _keep(self, sockets: ExitStack) -> None:
-        if sys.platform == "linux":
+        if CAN_RESERVE_PORTS:
             self.enter_context(sockets.pop_all())
 
 
 def _bind(sock: socket.socket, port: int) -> int:
     sock.bind((HOST, port))
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    allow_rebinding(sock)
     return int(sock.getsockname()[1])
 
 

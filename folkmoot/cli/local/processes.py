@@ -30,13 +30,15 @@ import attrs
 
 from folkmoot.api.url import SCHEME, SECURE_SCHEME
 from folkmoot.cli.common.exits import ServerDied
-from folkmoot.cli.common.platforms import require_posix
 from folkmoot.cli.local.ports import HOST, Reservation
 from folkmoot.cli.local.ports import free_ports as free_ports
 from folkmoot.core.config import Member
 from folkmoot.core.errors import ConfigError, Unavailable
 from folkmoot.core.types import NodeId
 from folkmoot.settings import config_sources
+from folkmoot.system.error_text import error_text
+from folkmoot.system.processes import ask_to_stop, start_child
+from folkmoot.system.socket_options import allow_rebinding
 from folkmoot.transport.address import parse_address
 
 TLS_VARIABLE = "FOLKMOOT_TLS_DIRECTORY"
@@ -114,13 +116,10 @@ class LocalServer:
             self._read_bytes = self.log_path.stat().st_size  # what is there was told then
         self.kill()  # collect an earlier one that ended by itself
         with open(self.log_path, "ab") as log:
-            self.process = subprocess.Popen(  # noqa: S603 - our own program
+            self.process = start_child(
                 [*_PROGRAM, *self.arguments, "--stop-with-stdin"],
-                stdin=subprocess.PIPE,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-                env={name: value for name, value in os.environ.items() if name != TLS_VARIABLE},
+                {name: value for name, value in os.environ.items() if name != TLS_VARIABLE},
+                log,
             )
 
     def signal(self, number: signal.Signals) -> None:
@@ -129,9 +128,9 @@ class LocalServer:
             self.process.send_signal(number)
 
     def kill(self) -> None:
-        """End it with SIGKILL, if it still runs, and collect it."""
+        """Kill it, if it still runs, and collect it."""
         if self.process is not None:
-            self.signal(signal.SIGKILL)
+            self.process.kill()
             self.process.wait()
             if self.process.stdin is not None:
                 self.process.stdin.close()
@@ -152,7 +151,7 @@ class LocalServer:
         status = self.process.poll() if self.process else None
         how = "is running" if status is None else ending(status)
         with contextlib.suppress(FileNotFoundError):
-            lines = self.log_path.read_text(errors="replace").splitlines()[-count:]
+            lines = self.log_path.read_text("utf-8", errors="replace").splitlines()[-count:]
             return "\n".join([f"server {self.node_id} {how}; the end of {self.log_path}:", *lines])
         return f"server {self.node_id} {how}"
 
@@ -250,8 +249,8 @@ class LocalCluster:
         """End all processes: ask, wait, and kill what is left. Cannot be cancelled half-way."""
         with anyio.CancelScope(shield=True):
             for server in self.servers:
-                server.signal(signal.SIGCONT)
-                server.signal(signal.SIGTERM)
+                if server.process is not None:
+                    ask_to_stop(server.process)
             with anyio.move_on_after(STOP_TIMEOUT_S):
                 while any(server.running for server in self.servers):  # noqa: ASYNC110 - no event
                     await anyio.sleep(0.02)
@@ -281,7 +280,6 @@ def local_cluster(
     Raises ConfigError for a port in use, before anything is written, or a layout other than the one
     in `data`.
     """
-    require_posix("a local cluster")
     directory = Path(data).absolute() if data else Path(tempfile.mkdtemp(prefix="folkmoot-"))
     cluster: LocalCluster | None = None
     ports = Reservation()
@@ -354,7 +352,8 @@ def newcomer(
     (directory / f"node-{member.node_id}.toml").write_text(
         f'data_dir = "data"\npeer_address = "{member.peer_address}"\n'
         f'client_address = "{member.client_address}"\n\n'
-        f'[join]\naddresses = "{",".join(addresses)}"\n{secure}'
+        f'[join]\naddresses = "{",".join(addresses)}"\n{secure}',
+        "utf-8",
     )
     server = LocalServer(member, directory, machines)
     try:
@@ -390,7 +389,7 @@ def check_ports(members: Sequence[Member], advice: str) -> None:
         for address in (member.client_address, member.peer_address):
             if error := why_taken(address):
                 host, port = parse_address(address)
-                cause = os.strerror(error.errno or 0)
+                cause = error_text(error)
                 raise ConfigError(f"port {port} on {host} cannot be used: {cause}; {advice}")
 
 
@@ -399,7 +398,7 @@ def why_taken(address: str) -> OSError | None:
     try:
         family, *_, place = socket.getaddrinfo(*parse_address(address), type=socket.SOCK_STREAM)[0]
         with socket.socket(family) as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            allow_rebinding(probe)
             probe.bind(place)
     except OSError as error:
         return error
@@ -442,7 +441,7 @@ def read_layout(directory: Path, nodes: int | None, port: int | None) -> list[Me
     path = directory / "node-1.toml"
     if not path.exists():
         return []
-    given = config_sources.from_document(path.read_text(), str(path))
+    given = config_sources.from_document(path.read_text("utf-8"), str(path))
     members: list[Member] = list(given["members"].value)
     there = parse_address(members[0].client_address)[1]
     if nodes not in (None, len(members)) or port not in (None, 0, there):

@@ -24,6 +24,7 @@ from folkmoot.cli.operate.gateway import (
     curl_examples,
     prepare_process,
 )
+from folkmoot.system import shell
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
@@ -247,10 +248,10 @@ class Teller:
             for one in cluster.servers
         ]
         lines += ["", f"Web console:  {_bold(page, self.out.use_colour)}"]
-        exports = [f"export FOLKMOOT_URL={cluster.url}"]
+        exports = [shell.export_command("FOLKMOOT_URL", cluster.url)]
         if cluster.certificate is not None:
             lines.append(f"It asks for a token: {typed('folkmoot token issue me')}")
-            exports.append(f"export FOLKMOOT_TLS_DIRECTORY={cluster.certificate}")
+            exports.append(shell.export_command("FOLKMOOT_TLS_DIRECTORY", str(cluster.certificate)))
         here = "" if typed(TRY[0]) == TRY[0] else " in this directory"
         lines += [
             "",
@@ -262,7 +263,7 @@ class Teller:
         lines += ["folkmoot.open() reads the same variable. Then try:", ""]
         lines += [f"  {typed(command)}" for command in TRY]
         if count > 2 and leading is not None:
-            lines += [f"  kill -9 {leading.pid}   # the leader; another takes over"]
+            lines += [f"  {shell.kill_command(leading.pid)}   # the leader; another takes over"]
         if gateway:
             needs_token = cluster.certificate is not None
             lines += ["", f"Or over HTTP{', with a token in $TOKEN' if needs_token else ''}:", ""]

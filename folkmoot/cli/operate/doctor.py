@@ -16,6 +16,7 @@ from folkmoot.cli.common.options import CliCommand, Options
 from folkmoot.cli.operate.server import server_config, server_options
 from folkmoot.core.diagnostics.printable import printable
 from folkmoot.core.errors import ConfigError, UsageError
+from folkmoot.system import disk
 
 if TYPE_CHECKING:
     from folkmoot.cli.common.output import Output
@@ -77,7 +78,7 @@ def debug(options: Options, /, file: Path | None, **given: Any) -> None:
     }
     file = file or Path(f"folkmoot-debug-{made_at}.json")
     try:
-        with open(file, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as opened:
+        with open(file, "xb", opener=disk.open_file) as opened:
             opened.write(to_json(bundle, indent=1).encode(errors="backslashreplace") + b"\n")
     except OSError as error:
         raise UsageError(f"{file}: {error.strerror}; choose another file") from None

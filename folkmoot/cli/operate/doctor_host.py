@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import ctypes
 import os
 import shutil
 import socket
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -27,17 +24,16 @@ from folkmoot.core.storage import manifest
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.keyring import Keyring
 from folkmoot.node import check_plain_text
+from folkmoot.system import clocks, disk, ownership, volumes
+from folkmoot.system.descriptors import raise_limit, room_for_links
 from folkmoot.transport.address import cause_of, check_reachable, parse_address
 from folkmoot.transport.credentials import KEY, credentials_in
-from folkmoot.transport.descriptors import raise_limit, room_for_links
 from folkmoot.views import diagnosis
 from folkmoot.views.diagnosis import Finding, judged
 from folkmoot.views.problems import State
 
 SYNCS, SYNCS_S = 200, 1.0
 """The test of the disk ends after so many, or so long."""
-_TIME_ERROR = 5
-"""What adjtimex(2) returns while the clock is not synchronized."""
 
 
 def examine(
@@ -76,12 +72,10 @@ def examine(
 
 
 def _clock() -> Iterator[Finding]:
-    if sys.platform == "linux":
-        state = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512))  # zeros: only asks
-        if state >= 0:
-            text = "not synchronized" if state == _TIME_ERROR else "synchronized"
-            advice = "Run NTP: certificates, tokens and schedules depend on the system clock."
-            yield judged("clock", text, advice, warns=state == _TIME_ERROR)
+    if (is_synchronized := clocks.is_synchronized()) is not None:
+        text = "synchronized" if is_synchronized else "not synchronized"
+        advice = "Run NTP: certificates, tokens and schedules depend on the system clock."
+        yield judged("clock", text, advice, warns=not is_synchronized)
 
 
 def _writable(wanted: Path) -> Path:
@@ -132,19 +126,14 @@ def _disk(config: NodeConfig) -> Iterator[Finding]:
     yield Finding(
         State.OK, "data directory", f"{wanted}{'' if place == wanted else ' will be made'}"
     )
-    with suppress(OSError):
-        mounts = [
-            line.split() for line in os.fsdecode(Path("/proc/mounts").read_bytes()).splitlines()
-        ]
-        kinds = {at: kind for _, at, kind, *_ in mounts if place.is_relative_to(at)}
-        yield diagnosis.of_file_system(kinds.get(max(kinds, key=len, default=""), "unknown"))
+    yield diagnosis.of_file_system(volumes.file_system(place))
     yield diagnosis.of_space(shutil.disk_usage(place).free, config.storage.reserve_bytes)
     times_ms: list[float] = []
     with tempfile.TemporaryFile(dir=place) as file:
         while len(times_ms) < SYNCS and sum(times_ms) < 1000 * SYNCS_S:
             began = time.monotonic()
-            os.pwrite(file.fileno(), os.urandom(4096), 0)
-            getattr(os, "fdatasync", os.fsync)(file.fileno())
+            disk.write_at(file.fileno(), os.urandom(4096), 0)
+            disk.sync_data(file.fileno())
             times_ms.append(1000 * (time.monotonic() - began))
     yield diagnosis.of_syncs(median(times_ms), max(times_ms), config.raft.election_timeout_s)
 
@@ -153,7 +142,7 @@ def _certificate(config: NodeConfig) -> Iterator[Finding]:
     credentials = credentials_in(config.tls, of_server=True)
     if credentials is not None:
         yield diagnosis.of_certificate(credentials.current().ends_at - time.time())  # noqa: TID251
-        if (key := Path(config.tls.directory, KEY)).stat().st_mode & 0o007:
+        if ownership.is_open_to_all((key := Path(config.tls.directory, KEY)).stat().st_mode):
             yield judged("certificate", "all users may read its key", f"chmod o= {key}", warns=True)
     elif not config.tls.insecure:
         anyio.run(check_plain_text, config)

@@ -12,7 +12,6 @@ import click
 from folkmoot.cli.common.argument_types import Number
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import CliCommand, Options
-from folkmoot.cli.common.platforms import require_posix
 
 if TYPE_CHECKING:
     from folkmoot.gateway.settings import Settings
@@ -87,13 +86,12 @@ def prepare_process() -> None:
     """Check that this process can run a gateway, and set it up for one."""
     from folkmoot.core.errors import UsageError
 
-    require_posix("the gateway")
     for package in ("fastapi", "uvicorn", "httptools"):
         if find_spec(package) is None:
             remedy = "run `pip install '.[gateway]'` in a Folkmoot checkout"
             raise UsageError(f"the gateway needs {package}: {remedy}")
 
-    from folkmoot.transport.descriptors import raise_limit
+    from folkmoot.system.descriptors import raise_limit
 
     raise_limit()
     # The gateway reports conflicting settings itself. Python would store each distinct warning.

@@ -22,9 +22,9 @@ from folkmoot.cli.common.exits import CannotStart, ExitCode, failure_of, leaves
 from folkmoot.cli.common.invocation import typed
 from folkmoot.cli.common.machines import load_machine, machine_option
 from folkmoot.cli.common.options import CliCommand, Options
-from folkmoot.cli.common.platforms import require_posix
 from folkmoot.core.budget.host import default_memory_reserve
 from folkmoot.core.server.garbage_collector import collect_rarely, keep_giving_back, set_aside
+from folkmoot.system import interrupts, processes
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -129,9 +129,8 @@ def server(
     from folkmoot.cli.common.blocked_output import STDERR, STDOUT, written_by_thread
     from folkmoot.cli.common.report import report
     from folkmoot.cli.common.running import cancel_on_signal
-    from folkmoot.transport.descriptors import raise_limit
+    from folkmoot.system.descriptors import raise_limit
 
-    require_posix("a server")
     config = server_config(options, standalone=True, **given)
     if stop_with_stdin:
         threading.Thread(target=_stop_with_stdin, daemon=True).start()
@@ -226,7 +225,7 @@ def _joining(join: str | None, replaces: int | None, *, reader: bool) -> dict[st
 
 
 def _memory_reserve() -> int:
-    from folkmoot.core.server.free_memory import FreeMemory
+    from folkmoot.system.free_memory import FreeMemory
 
     return default_memory_reserve(FreeMemory(0)())
 
@@ -278,9 +277,9 @@ def start_logging(level: str) -> None:
 
 def _stop_with_stdin() -> None:
     """Stop when standard input ends: the process that started this server is gone."""
-    while os.read(0, 4096):
+    while processes.read_input():
         pass
-    os.kill(os.getpid(), signal.SIGTERM)
+    interrupts.terminate_self()
 
 
 async def serve(

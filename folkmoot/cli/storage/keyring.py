@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -13,8 +12,8 @@ import click
 
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import CliGroup, Options
-from folkmoot.cli.common.platforms import require_posix
 from folkmoot.core.errors import UsageError
+from folkmoot.system import disk, locks, ownership
 
 if TYPE_CHECKING:
     from folkmoot.views.members import ClusterView
@@ -158,17 +157,14 @@ def unfinished(view: ClusterView, wanted: str, known: Collection[str]) -> str:
 @contextlib.contextmanager
 def _alone_with(file: Path) -> Iterator[None]:
     """Keep other commands from the keyring: of two keys added at once, one would be lost."""
-    require_posix("changing a keyring")
-    import fcntl
-
     folder = file.resolve().parent
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    handle = os.open(folder, os.O_RDONLY)
+    handle = disk.open_directory(folder)
+    if handle is None:
+        handle = disk.open_file(folder / ".keyring.lock", os.O_RDWR | os.O_CREAT)
     try:
-        try:
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise UsageError(f"{folder} is in use by another command or a server") from None
+        if not locks.try_lock(handle):
+            raise UsageError(f"{folder} is in use by another command or a server")
         yield
     finally:
         os.close(handle)
@@ -185,12 +181,12 @@ def _add_key(options: Options, file: Path, before: bytes) -> None:
         files.create(new.name)
         try:
             if path.exists():  # the server may run as another user
-                os.chown(new, path.stat().st_uid, path.stat().st_gid)
-                shutil.copymode(path, new)
+                ownership.copy_access(path, new)
             files.write(new.name, 0, before + key.line().encode())
             files.sync(new.name)
             files.rename(new.name, path.name)
         finally:
+            files.release(new.name)
             new.unlink(missing_ok=True)
         files.sync_dir()
     data = {"file": str(file), "key": key.id, "public_key": str(key.public)}

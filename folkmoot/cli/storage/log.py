@@ -7,9 +7,7 @@ cannot start, and take it; `replay` does, too.
 
 from __future__ import annotations
 
-import os
 import socket
-from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -20,6 +18,7 @@ from folkmoot.cli.common.argument_types import Whole, moment
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.machines import load_machine, machine_option
 from folkmoot.cli.common.options import CliGroup, Options
+from folkmoot.system.processes import is_running
 from folkmoot.views.units import size
 
 if TYPE_CHECKING:
@@ -303,20 +302,6 @@ def holder_of(directory: Path) -> str:
     except (OSError, ValueError):
         return ""
     return text if is_here else ""
-
-
-def is_running(pid: int) -> bool:
-    """Say whether there is such a process, of whatever user."""
-    with suppress(OSError):  # a detached server stays a zombie until init reaps it
-        if b"\nState:\tZ" in Path(f"/proc/{pid}/status").read_bytes():
-            return False
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return False
-    except PermissionError:
-        return True
-    return True
 
 
 # -- what is shown ---------------------------------------------------------------------------------

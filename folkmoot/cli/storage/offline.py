@@ -6,8 +6,7 @@ whose machine fails there; or, where no machine is at fault, that entry and all 
 
 from __future__ import annotations
 
-import os
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -26,6 +25,7 @@ from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.scratch_copy import OverlayFiles
 from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.system.ownership import keep_owner as keep_owner
 
 if TYPE_CHECKING:
     from folkmoot.cli.common.options import Options
@@ -153,11 +153,3 @@ def _trim(files: Files) -> None:
     kept = [one for one in found.segments if one.first_index > found.compaction.index]
     trimmed = attrs.evolve(found, start=found.compaction, segments=tuple(kept))
     manifest.replace_manifest(files, trimmed)
-
-
-def keep_owner(paths: Iterable[Path], like: Path) -> None:
-    """Give what root has made to the owner of a data directory: its server runs as that user."""
-    owner = like.stat()
-    if os.geteuid() == 0 and owner.st_uid != 0:
-        for path in paths:
-            os.chown(path, owner.st_uid, owner.st_gid, follow_symlinks=False)

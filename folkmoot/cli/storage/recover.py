@@ -6,6 +6,7 @@ import itertools
 import math
 import shlex
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -16,6 +17,7 @@ from folkmoot.cli.common.argument_types import Whole
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.machines import load_machine, machine_option
 from folkmoot.cli.common.options import CliCommand, Options
+from folkmoot.system import disk
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -110,13 +112,17 @@ def recover(
     backup = made.with_name(f"{made.name}.backup.partial")
     try:
         # Locked up to the exchange: a server that started meanwhile would have its writes lost.
-        with saved_offline(options, backup, old, kinds, force=True, before=None) as saved:
+        with ExitStack() as locked:
+            saving = saved_offline(options, backup, old, kinds, force=True, before=None)
+            saved = locked.enter_context(saving)
             _check_lost(options, backup, config, before, lost)
             if to is None:
                 _move_leftover_aside(options, made, old)
             restored = restore(options, backup, config, kinds, bump or RECOVERY_BUMP, before)
             keep_owner([*made.rglob("*"), made], old)  # itself last: until then nobody gets in
             options.applied = "maybe"
+            if not disk.CAN_MOVE_OPEN_FILES:  # a server that starts now makes the exchange fail
+                locked.close()
             kept = _take_its_place(made, old) if to is None else old
     finally:
         backup.unlink(missing_ok=True)
@@ -287,17 +293,11 @@ def exchange(one: Path, other: Path) -> None:
     """Let two directories change their names in one step: at no moment is there none, on which a
     server would begin an empty cluster.
     """
-    import ctypes
-
-    renameat2 = getattr(ctypes.CDLL(None, use_errno=True), "renameat2", None)
-    at_cwd, exchanging = -100, 2
-    names = bytes(one.absolute()), bytes(other.absolute())
-    if renameat2 is None or renameat2(at_cwd, names[0], at_cwd, names[1], exchanging):
-        # Not on this system, or not in this file system: then in three steps.
+    if not disk.try_exchange(one, other):
         beside = other.with_name(f"{other.name}.old")
-        other.rename(beside)
-        one.rename(other)
-        beside.rename(one)
+        disk.rename_directory(other, beside)
+        disk.rename_directory(one, other)
+        disk.rename_directory(beside, one)
 
 
 def _free_name(directory: Path, word: str) -> Path:

@@ -29,6 +29,7 @@ from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.keyring import KeyMissing, Keyring
 from folkmoot.core.storage.restored_directory import FirstContent, write_directory
 from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.system import disk
 
 if TYPE_CHECKING:
     from folkmoot.cli.common.options import Options
@@ -154,8 +155,7 @@ def _refuse_existing(directory: Path) -> None:
 def _check_room(directory: Path, backup: Backup) -> None:
     parent = directory.absolute().parent
     parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    found = os.statvfs(parent)
-    free = found.f_bavail * found.f_frsize
+    free = shutil.disk_usage(parent).free
     if not fits(backup.size_bytes, free):
         raise NoRoomToRestore(
             f"{directory} needs {backup.size_bytes} bytes, but only {free} are free"
@@ -174,8 +174,10 @@ def _build(
         _refuse_existing(directory)
         if directory.is_dir():  # prepared for a service, and about to be replaced
             keep_owner([*beside.rglob("*"), beside], directory)
+        if not disk.CAN_MOVE_OPEN_FILES:
+            files.close()
         try:
-            beside.rename(directory.absolute())
+            disk.rename_directory(beside, directory.absolute())
         except OSError as error:
             raise UsageError(
                 f"{beside} cannot be renamed to {directory}: {error.strerror}; if that is a mount "
@@ -197,6 +199,8 @@ def _built_beside(path: Path, keyring: Keyring) -> Iterator[DirectoryFiles]:
             _clear(path)
             yield files
         finally:
+            if not disk.CAN_MOVE_OPEN_FILES:
+                files.close()
             if path.exists():
                 shutil.rmtree(path)
     finally:

@@ -31,6 +31,7 @@ from weakref import WeakSet
 
 from folkmoot.core.errors import UsageError
 from folkmoot.core.runtime import native
+from folkmoot.system.processes import at_fork
 
 TURNS_WITHIN_S = 1.0
 """An event loop that has not turned for so long after a fork is taken for one that never will."""
@@ -141,8 +142,7 @@ def _after_fork() -> None:
         home.forked()
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows, which has no forks
-    os.register_at_fork(after_in_child=_after_fork)
+at_fork(after_in_child=_after_fork)
 
 
 def default_name() -> str:

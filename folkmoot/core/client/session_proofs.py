@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.protocol.client_frames import hash_secret
-from folkmoot.core.runtime.process_proof import ProcessProof
 from folkmoot.core.session.effects import ClientSession
+from folkmoot.system.process_proof import ProcessProof
 
 
 class SessionProofs:

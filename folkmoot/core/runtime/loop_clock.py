@@ -13,11 +13,10 @@ from __future__ import annotations
 
 import asyncio
 import sys
-import time
 from collections.abc import Callable
-from functools import partial
 
 from folkmoot.core.runtime import real_time
+from folkmoot.system import clocks
 from folkmoot.transport.backend import running_backend
 
 _NOTICEABLE_S = 0.05
@@ -39,11 +38,7 @@ class Suspension:
         return self._known_s
 
 
-def _boot_less_monotonic() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)
-
-
-SUSPENDED = Suspension(_boot_less_monotonic if hasattr(time, "CLOCK_BOOTTIME") else lambda: 0.0)
+SUSPENDED = Suspension(clocks.suspended_s)
 
 
 def _is_uvloop(loop: object) -> bool:
@@ -65,7 +60,5 @@ def loop_clock(suspended: Callable[[], float] = SUSPENDED) -> Callable[[], float
     else:
         clock = sys.modules["trio"].lowlevel.current_clock().current_time
     if suspended is SUSPENDED and is_real:
-        if hasattr(time, "CLOCK_BOOTTIME"):
-            return partial(time.clock_gettime, time.CLOCK_BOOTTIME)  # the same, in one call
-        return real_time.monotonic
+        return clocks.boot_clock  # the same, in one call
     return lambda: clock() + suspended()

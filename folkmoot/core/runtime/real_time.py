@@ -13,18 +13,12 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from functools import partial
 from types import BuiltinFunctionType
 
 import anyio
 
+from folkmoot.system.clocks import monotonic as monotonic
 from folkmoot.transport.backend import running_backend
-
-monotonic: Callable[[], float] = (
-    partial(time.clock_gettime, time.CLOCK_MONOTONIC)
-    if hasattr(time, "CLOCK_MONOTONIC")
-    else partial(time.monotonic)  # freezegun would find and replace a bare reference
-)
 
 
 def has_default_clock() -> bool:

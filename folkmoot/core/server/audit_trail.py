@@ -23,7 +23,7 @@ from folkmoot.core.config import AuditConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.errors import ConfigError
-from folkmoot.core.storage.ownership import open_inheriting
+from folkmoot.system.ownership import open_inheriting
 
 log = loggers.server
 

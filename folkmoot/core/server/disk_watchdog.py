@@ -16,6 +16,7 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.runtime import native
 from folkmoot.core.storage.writer_thread import StorageWriter
 from folkmoot.core.types import STALL_S
+from folkmoot.system import disk
 
 log = loggers.server
 
@@ -79,5 +80,5 @@ class DiskWatchdog:
         """Write one block, because syncing an unchanged file need not reach the device."""
         if self._scratch is None:
             self._scratch = tempfile.TemporaryFile(dir=self._directory, buffering=0)  # noqa: SIM115
-        os.pwrite(self._scratch.fileno(), os.urandom(4096), 0)
-        getattr(os, "fdatasync", os.fsync)(self._scratch.fileno())
+        disk.write_at(self._scratch.fileno(), os.urandom(4096), 0)
+        disk.sync_data(self._scratch.fileno())

@@ -14,7 +14,8 @@ Only for a process that is all ours. An embedded node leaves the collector to th
 from __future__ import annotations
 
 import gc
-import sys
+
+from folkmoot.system.host import trim_heap
 
 FULL_EVERY = 1000
 """Full collections come after so many of the middle generation: some millions of objects made and
@@ -48,11 +49,4 @@ async def keep_giving_back() -> None:
 
 def give_back() -> bool:
     """Return free pages to the system, where the C library is glibc; say whether there were any."""
-    if sys.platform != "linux":
-        return False
-    import ctypes
-    import resource
-
-    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
-    most_bytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss << 10
-    return trim is not None and most_bytes <= GIVE_BACK_BYTES_MAX and bool(trim(0))
+    return trim_heap(GIVE_BACK_BYTES_MAX)

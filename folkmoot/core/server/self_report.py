@@ -14,7 +14,6 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
-from pathlib import Path
 from traceback import walk_tb
 from typing import Any
 
@@ -22,7 +21,7 @@ import attrs
 
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.diagnostics.trace import TraceEvent
-from folkmoot.core.server.free_memory import FreeMemory
+from folkmoot.system import host
 
 EVENTS_MAX, EVENT_CHARACTERS_MAX = 500, 1000
 _PACKAGES = "anyio", "attrs", "cryptography", "msgpack", "trio", "uvloop"
@@ -70,21 +69,8 @@ def host_facts() -> dict[str, Any]:
         "openssl": ssl.OPENSSL_VERSION,
         "packages": _versions(),
         "cores": os.cpu_count(),
-        "load": os.getloadavg()[0] if hasattr(os, "getloadavg") else None,
-        "memory_free_bytes": FreeMemory(0)(),
-        "resident_bytes": _bytes_in("/proc/self/status", "VmRSS"),
-        "swapped_bytes": _bytes_in("/proc/self/status", "VmSwap"),
-        "swap_bytes": _bytes_in("/proc/meminfo", "SwapTotal"),
-        "may_swap": _may_swap(),
+        **host.usage(),
     }
-
-
-def _may_swap() -> bool:
-    """False where its control group forbids it, as systemd's MemorySwapMax=0 does."""
-    with suppress(OSError, ValueError):
-        group = Path("/proc/self/cgroup").read_text().rpartition("0::/")[2].strip()
-        return Path("/sys/fs/cgroup", group, "memory.swap.max").read_text().strip() != "0"
-    return True
 
 
 @cache
@@ -98,12 +84,6 @@ def _versions() -> dict[str, str]:
         with suppress(metadata.PackageNotFoundError):
             found[name] = metadata.version(name)
     return found
-
-
-def _bytes_in(file: str, name: str) -> int | None:
-    with suppress(OSError, ValueError, IndexError):
-        return int(Path(file).read_text().partition(f"{name}:")[2].split()[0]) << 10
-    return None
 
 
 def _encodable(text: str) -> str:

@@ -24,7 +24,6 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Generator, Mapping, Sequence
-from functools import partial
 from random import Random, SystemRandom
 from typing import Any, TypeVar
 
@@ -46,13 +45,10 @@ from folkmoot.core.replica.membership.founding import founded_alone, new_identit
 from folkmoot.core.replica.membership.handshake import Met
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay
-from folkmoot.core.runtime.process_proof import ProofReader
 from folkmoot.core.runtime.wakeup import Wakeup
 from folkmoot.core.server.audit_trail import AuditTrail
-from folkmoot.core.server.boot_id import boot_id
 from folkmoot.core.server.disk_driver import DiskDriver
 from folkmoot.core.server.downtime import Downtime
-from folkmoot.core.server.free_memory import FreeMemory
 from folkmoot.core.server.incoming_links import IncomingLinks
 from folkmoot.core.server.joining import (
     Standing,
@@ -81,6 +77,10 @@ from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.recovery import discard_log, has_no_log, is_unused
 from folkmoot.core.types import NodeId
 from folkmoot.core.version import __version__
+from folkmoot.system.boot_id import boot_id
+from folkmoot.system.clocks import boot_clock as boot_clock
+from folkmoot.system.free_memory import FreeMemory
+from folkmoot.system.process_proof import ProofReader
 from folkmoot.transport.address import check_reachable
 from folkmoot.transport.link import Listener, Transport
 from folkmoot.transport.shelter import shelter_task
@@ -98,17 +98,6 @@ STOP_TIMEOUT_S = 5.0
 """A graceful stop takes no longer: what is not finished then is cut off."""
 TRACEBACKS_MAX, TRACEBACKS_S = 20, 10.0
 """So many tracebacks of machines are logged in so long; of further faults a line each."""
-
-
-def _boot_clock() -> Callable[[], float]:
-    for name in ("CLOCK_BOOTTIME", "CLOCK_MONOTONIC"):  # Linux; macOS
-        if hasattr(time, name):
-            return partial(time.clock_gettime, getattr(time, name))
-    return time.monotonic
-
-
-boot_clock = _boot_clock()
-"""Seconds on a monotonic clock that also counts time in suspension, where the system has one."""
 
 
 class Server:

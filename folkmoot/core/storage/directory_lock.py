@@ -1,10 +1,11 @@
 """The lock of a data directory: one process at a time, also where the file LOCK is removed.
 
-Two flocks, which end with the process however it ends:
+Two locks, which end with the process however it ends:
 
 - on the DIRECTORY itself: it cannot be removed and made anew without being another one;
 - on LOCK in it, which says who holds the directory. Earlier releases look at nothing else, and some
-  file systems (NFS) cannot lock a directory.
+  file systems (NFS) cannot lock a directory. Neither can Windows, where nobody can remove LOCK
+  while it is open.
 
 What it is not: it guards against no process on another machine.
 
@@ -14,19 +15,19 @@ Who drives it: `files.DirectoryFiles`. `check` may be called from any thread.
 from __future__ import annotations
 
 import contextlib
-import errno
-import fcntl
 import os
 import socket
 import threading
 import time
+from functools import lru_cache
 from pathlib import Path
 
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import DirectoryLocked, StorageError
-from folkmoot.core.storage.ownership import open_inheriting
+from folkmoot.system import disk, locks, volumes
+from folkmoot.system.ownership import open_inheriting
 
 _NAME = "LOCK"
-_HELD = (errno.EAGAIN, errno.EACCES)
 
 
 class DirectoryLock:
@@ -38,9 +39,10 @@ class DirectoryLock:
         self._process = os.getpid()
         self._mutex = threading.Lock()
         self._file: int | None = None
-        self._directory: int | None = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        self._directory = disk.open_directory(root)
         try:
-            self._lock_directory(self._directory)
+            if self._directory is not None:
+                self._lock_directory(self._directory)
             self._lock_file()
         except BaseException:
             self.close()
@@ -53,12 +55,12 @@ class DirectoryLock:
         one; DirectoryLocked where another process has made a LOCK of its own.
         """
         with self._mutex:
-            if not _is_at(self._directory, self._root):
+            if self._directory is not None and not disk.is_at(self._directory, self._root):
                 raise StorageError(
                     f"{self._root} was moved, removed or replaced while process {os.getpid()} used "
                     "it: put the directory back, and start again"
                 )
-            if self._file is None or not _is_at(self._file, self._root / _NAME):
+            if self._file is None or not disk.is_at(self._file, self._root / _NAME):
                 self._close_file()
                 self._lock_file()
 
@@ -70,31 +72,24 @@ class DirectoryLock:
             self._directory = None
 
     def _lock_directory(self, handle: int) -> None:
-        try:
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            if error.errno in _HELD:
-                raise self._held() from None
-            # This file system locks files only.
+        with contextlib.suppress(OSError):  # this file system locks only files
+            if not locks.try_lock(handle):
+                raise self._held()
 
     def _lock_file(self) -> None:
         # The system makes a failing disk read-only, and that is when its data is to be saved.
-        is_writable = not os.statvfs(self._root).f_flag & os.ST_RDONLY
+        is_writable = not volumes.is_read_only(self._root)
         if not is_writable and not (self._root / _NAME).exists():
             return
         flags = os.O_RDWR | os.O_CREAT if is_writable else os.O_RDONLY
-        self._file = handle = open_inheriting(self._root / _NAME, flags | os.O_CLOEXEC)
-        try:
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError as error:
-            if error.errno in _HELD:
-                raise self._held() from None
-            raise
+        self._file = handle = open_inheriting(self._root / _NAME, flags)
+        if not locks.try_lock(handle):
+            raise self._held()
         if is_writable:
             since = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
             holder = f"pid {os.getpid()} on {socket.gethostname()} since {since}\n"
             os.ftruncate(handle, 0)
-            os.pwrite(handle, holder.encode(), 0)
+            disk.write_at(handle, holder.encode(), 0)
 
     def _close_file(self) -> None:
         if self._file is not None:
@@ -105,7 +100,7 @@ class DirectoryLock:
         """Closing alone leaves it locked while a fork has a copy; and a fork must not unlock."""
         if os.getpid() == self._process:
             with contextlib.suppress(OSError):
-                fcntl.flock(handle, fcntl.LOCK_UN)
+                locks.unlock(handle)
         os.close(handle)
 
     def _held(self) -> DirectoryLocked:
@@ -120,10 +115,14 @@ class DirectoryLock:
         )
 
 
-def _is_at(handle: int | None, path: Path) -> bool:
-    """Say whether an open file is the one that has this name."""
-    assert handle is not None, f"{path} is not locked"
-    try:
-        return os.path.samestat(os.fstat(handle), path.stat())
-    except FileNotFoundError:
-        return False
+@lru_cache(maxsize=64)
+def warn_if_doubtful(root: str) -> None:
+    """Warn, once in each process, if a data directory's locks or syncs may not work."""
+    if (kind := volumes.file_system(root)) in volumes.DOUBTFUL:
+        loggers.general.warning(
+            "%s is on a %s file system, where locks may not exclude other hosts or containers and "
+            "syncs may not reach the disk: use a local disk or a named volume",
+            root,
+            kind,
+            extra={"folkmoot_event": "file_system"},
+        )

@@ -14,7 +14,8 @@ from typing import TypeVar
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import StorageError
-from folkmoot.core.storage.ownership import open_inheriting
+from folkmoot.system import disk
+from folkmoot.system.ownership import open_inheriting
 
 T = TypeVar("T")
 
@@ -52,11 +53,7 @@ def _enable_counting(root: str) -> None:
         return
     try:
         os.close(open_inheriting(path, os.O_WRONLY | os.O_CREAT))
-        directory = os.open(root, os.O_RDONLY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        disk.sync_directory(root)
     except OSError as error:
         raise StorageError(
             f"count_downtime cannot create {path} ({error.strerror}): check the directory's "

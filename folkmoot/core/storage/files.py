@@ -27,19 +27,24 @@ import contextlib
 import errno
 import os
 import re
-import sys
+import shutil
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol, TypeVar, cast
+from typing import Protocol, TypeVar, cast
 from weakref import WeakSet
 
 from folkmoot.core.errors import StorageError, StorageFull
+from folkmoot.core.storage.directory_lock import DirectoryLock, warn_if_doubtful
 from folkmoot.core.storage.keyring import NO_KEYS, Keyring
-from folkmoot.core.storage.ownership import inherit_owner, open_inheriting, permission_advice
-
-if TYPE_CHECKING:
-    from folkmoot.core.storage.directory_lock import DirectoryLock
+from folkmoot.system import disk
+from folkmoot.system.ownership import (
+    inherit_owner,
+    make_private,
+    open_inheriting,
+    permission_advice,
+)
+from folkmoot.system.processes import at_fork
 
 _ZEROS = bytes(1 << 20)
 SPARES = 8
@@ -134,12 +139,10 @@ class DirectoryFiles:
     @staticmethod
     def _pwrite(handle: int, data: bytes | memoryview, offset: int) -> int:
         """Tests override this to simulate short writes."""
-        return os.pwrite(handle, data, offset)
+        return disk.write_at(handle, data, offset)
 
     def __init__(self, root: str | os.PathLike[str], keyring: Keyring = NO_KEYS) -> None:
         """Make the directory (and its parents) where it is missing. Nothing is locked yet."""
-        if sys.platform == "win32":
-            raise StorageError(f"{root}: a data directory needs Linux or macOS")
         self.keyring = keyring
         self._root = Path(root).absolute()  # the program may change its working directory
         self._process = 0
@@ -183,20 +186,19 @@ class DirectoryFiles:
 
     def lock(self) -> None:
         """Take the directory: see `DirectoryLock`."""
-        from folkmoot.core.storage.directory_lock import DirectoryLock
-
         assert self._lock is None, f"{self.root} is already locked by this object"
         # An empty directory was made for us. One that is another user's, a volume say, keeps its
         # mode: what is made in it is private all the same.
         with contextlib.suppress(OSError):
             if not os.listdir(self.root):
-                self.root.chmod(0o700)
+                make_private(self.root)
         try:
             self._lock, self._process = DirectoryLock(self.root), os.getpid()
         except OSError as error:
             raise self._failed(f"cannot lock {self.root}", error) from error
         self._keep_spares()
         _LOCKED.add(self)
+        warn_if_doubtful(str(self.root))
 
     def create(self, name: str, size_bytes: int = 0) -> None:
         """Make a new file; its directory too where it is missing, durably."""
@@ -205,7 +207,7 @@ class DirectoryFiles:
         self._check_lock()
         try:
             self._make_directory(path.parent)
-            flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+            flags = os.O_RDWR | os.O_CREAT | os.O_EXCL
             self._handles[name] = self._open(path, flags)
         except OSError as error:
             raise self._failed(f"cannot create {path}", error) from error
@@ -244,7 +246,7 @@ class DirectoryFiles:
                     wanted = min(wanted, size_bytes)
                 parts: list[bytes] = []
                 while wanted > 0:
-                    part = os.pread(handle, wanted, offset)
+                    part = disk.read_at(handle, wanted, offset)
                     if not part:
                         break
                     parts.append(part)
@@ -276,7 +278,7 @@ class DirectoryFiles:
     def sync(self, name: str) -> None:
         """Make it durable. An error is final: the kernel may have dropped the bytes."""
         try:
-            _datasync(self._handle(name))
+            disk.sync_data(self._handle(name))
         except OSError as error:
             raise self._failed(f"cannot sync {self.root / name}", error) from error
 
@@ -296,7 +298,7 @@ class DirectoryFiles:
         self.release(new)
         try:
             self._make_directory((self.root / new).parent)
-            (self.root / old).replace(self.root / new)
+            disk.replace(self.root / old, self.root / new)
         except OSError as error:
             raise self._failed(f"cannot rename {self.root / old} to {new}", error) from error
 
@@ -305,7 +307,7 @@ class DirectoryFiles:
         self._check_lock()
         self.release(name)
         try:
-            (self.root / name).unlink()
+            disk.remove(self.root / name)
         except OSError as error:
             raise self._failed(f"cannot remove {self.root / name}", error) from error
 
@@ -330,10 +332,9 @@ class DirectoryFiles:
         """Return what the file system leaves to this user; a quota may leave less."""
         self._check_lock()  # a server asks about once a second
         try:
-            found = os.statvfs(self.root)
+            return shutil.disk_usage(self.root).free
         except OSError as error:
             raise self._failed(f"cannot ask how much is free at {self.root}", error) from error
-        return found.f_bavail * found.f_frsize
 
     def close(self) -> None:
         """Close everything; the lock goes last."""
@@ -378,26 +379,26 @@ class DirectoryFiles:
         if not path.is_dir():
             path.mkdir(mode=0o700, exist_ok=True)
             if self._lock is not None:
-                handle = self._open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
-                inherit_owner(handle, self.root)
-                self._close(handle)
+                handle = self._spared(lambda: disk.open_directory(path, disk.NO_FOLLOW))
+                if handle is not None:
+                    inherit_owner(handle, self.root)
+                    self._close(handle)
             self._sync_path(self.root)
 
     def _sync_path(self, path: Path) -> None:
-        handle = self._open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            os.fsync(handle)
+            self._spared(lambda: disk.sync_directory(path))
         finally:
-            self._close(handle)
+            self._keep_spares()
 
     def _open(self, path: Path, flags: int) -> int:
         if self._lock is None:  # not a data directory: a backup, for example, stays its creator's
-            return self._spared(lambda: os.open(path, flags | os.O_CLOEXEC, 0o600))
-        return self._spared(lambda: open_inheriting(path, flags | os.O_CLOEXEC))
+            return self._spared(lambda: disk.open_file(path, flags))
+        return self._spared(lambda: open_inheriting(path, flags))
 
     def _close(self, handle: int) -> None:
         os.close(handle)
-        if self._lock is not None and len(self._spares) < SPARES:
+        if len(self._spares) < SPARES:
             self._keep_spares()
 
     def _spared(self, act: Callable[[], T]) -> T:
@@ -417,8 +418,10 @@ class DirectoryFiles:
     def _keep_spares(self) -> None:
         """Open spare descriptors, as far as there are any."""
         with contextlib.suppress(OSError):
-            while len(self._spares) < SPARES:
-                self._spares.append(os.open(self.root, os.O_RDONLY | os.O_CLOEXEC))
+            while self._lock is not None and len(self._spares) < SPARES:
+                if (spare := disk.open_directory(self.root)) is None:
+                    return
+                self._spares.append(spare)
 
 
 _LOCKED: WeakSet[DirectoryFiles] = WeakSet()
@@ -429,17 +432,7 @@ def _after_fork() -> None:
         files.forked()
 
 
-if sys.platform != "win32":
-    os.register_at_fork(after_in_child=_after_fork)
-
-
-def _datasync(handle: int) -> None:
-    if sys.platform == "darwin":  # fsync alone stops at the drive's cache
-        import fcntl
-
-        fcntl.fcntl(handle, fcntl.F_FULLFSYNC)
-    else:
-        os.fdatasync(handle)
+at_fork(after_in_child=_after_fork)
 
 
 class _WithoutSync:

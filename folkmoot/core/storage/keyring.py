@@ -27,6 +27,7 @@ import attrs
 
 from folkmoot.core.errors import ConfigError, StorageError, UsageError
 from folkmoot.core.storage.cipher import KEY_ID_BYTES, PLAIN, SALT_BYTES, AesCipher, Cipher, derive
+from folkmoot.system.ownership import is_open_to_all
 
 KEY_BYTES = 32
 
@@ -169,7 +170,7 @@ def _read_keys(path: Path) -> list[Key]:
             f"the keyring {path} cannot be read: {error.strerror}; copy the cluster's keyring "
             "there, or make the first one with `folkmoot keyring init`"
         ) from None
-    if mode & stat.S_IRWXO:
+    if is_open_to_all(mode):
         raise ConfigError(f"the keyring {path} has mode {mode:o}, open to all users: chmod 600 it")
     keys = []
     for number, words in enumerate(map(str.split, lines), start=1):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import os
 import sys
 import traceback
 from functools import partial
@@ -11,6 +10,7 @@ from typing import Protocol
 
 from folkmoot.core.runtime import native
 from folkmoot.sync.process import ON_START, this_process
+from folkmoot.system.processes import at_fork
 
 
 class Inherited(Protocol):
@@ -33,9 +33,9 @@ def watch_forks(*, run_last: bool = False) -> None:
     the parent's files and sockets, so `run_last` replaces the hook with a new one.
     """
     global _latest_hook  # noqa: PLW0603 - a hook cannot be unregistered
-    if hasattr(os, "register_at_fork") and (run_last or _latest_hook is None):
+    if run_last or _latest_hook is None:
         _latest_hook = object()
-        os.register_at_fork(after_in_child=partial(_forked, _latest_hook))
+        at_fork(after_in_child=partial(_forked, _latest_hook))
 
 
 def _forked(hook: object) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.operate.server import member_config
-from folkmoot.core.server.free_memory import FreeMemory
+from folkmoot.system.free_memory import FreeMemory
 
 MIB = 1 << 20
 

@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 import inspect
+import runpy
+import sys
 from collections.abc import Callable
 from types import SimpleNamespace
 
 import pytest
 
 from folkmoot.core.server import server
+from folkmoot.system import clocks
 from tests.core.raft.single import Single
 
 
 def clock_of(readings: dict[str, float]) -> Callable[[], float]:
     """Return the clock that a server chooses where the system has these."""
-    assert inspect.signature(server.Server).parameters["clock"].default is server.boot_clock
+    assert inspect.signature(server.Server).parameters["clock"].default is clocks.boot_clock
     system = SimpleNamespace(clock_gettime=readings.get, **{name: name for name in readings})
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(server, "time", system)
-        return server._boot_clock()
+        patch.setitem(sys.modules, "time", system)
+        return runpy.run_path(clocks.__file__)["boot_clock"]
 
 
 def lease_survives(**steps_s: float) -> bool:

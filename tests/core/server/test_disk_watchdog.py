@@ -29,7 +29,7 @@ class Disk:
             self.store, lambda *_: None, self.failures.append, clock=lambda: self.now
         )
         self.watchdog = DiskWatchdog(self.writer, str(path), probes=True)
-        monkeypatch.setattr(os, "fdatasync", self.sync, raising=False)
+        monkeypatch.setattr("folkmoot.system.disk.sync_data", self.sync, raising=False)
 
     def sync(self, _):
         self.now += self.sync_s
@@ -92,12 +92,12 @@ def test_a_probe_leaves_no_file_and_survives_a_full_disk(disk, tmp_path, monkeyp
         raise OSError(errno.ENOSPC, "full")
 
     before = sorted(os.listdir(tmp_path))
-    monkeypatch.setattr(os, "fdatasync", full)
+    monkeypatch.setattr("folkmoot.system.disk.sync_data", full)
     disk.pass_seconds(2)
     assert disk.entered.wait(WAIT_S)
     disk.drain()
     assert (disk.failures, sorted(os.listdir(tmp_path))) == ([], before)
-    monkeypatch.setattr(os, "fdatasync", disk.sync)
+    monkeypatch.setattr("folkmoot.system.disk.sync_data", disk.sync)
 
 
 def test_a_busy_disk_is_not_probed(disk, monkeypatch):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from folkmoot.core.server.free_memory import FreeMemory, Heap
+from folkmoot.system.free_memory import FreeMemory, Heap
 
 MIB = 1 << 20
 PAGE = resource.getpagesize()

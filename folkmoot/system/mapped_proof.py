@@ -1,29 +1,27 @@
-"""File locks by which a process proves to every server of a directory that it is running.
+"""Process proofs for Linux: one locked byte of a common file for each session.
 
-A proof belongs to one session, and its position in the file follows from the hash of that session's
-secret. It is an open file description lock, kept alive only by a memory mapping that children do
-not inherit. Unlike a lock that is held through a descriptor, it therefore neither passes to a fork
-nor ends when other code closes descriptors.
+The lock is kept alive only by a memory mapping that children do not inherit. Unlike a lock that is
+held through a descriptor, it therefore neither passes to a fork nor ends when other code closes
+descriptors.
 
 A second lock, on the data directory itself, records which file holds the first. It decides only if
-that file was deleted or replaced. Linux only: elsewhere no proof can be made.
+that file was deleted or replaced.
 """
 
 from __future__ import annotations
 
 import errno
 import os
-import struct
-import sys
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 from functools import cache
 from typing import Any
 
+from folkmoot.system import disk, locks
+from folkmoot.system.processes import at_fork
+
 PROOF_FILE = ".shared/PROCESSES"
 
-_F_OFD_GETLK, _F_OFD_SETLK = 36, 37  # `fcntl` lacks them if Python was built for an old libc
-_FLOCK = struct.Struct("hhqqi4x")
 _RANGE = 1 << 24
 """The bytes that one proof can lock in the directory. The file's inode selects one of them."""
 _PROT_NONE, _MAP_SHARED, _MADV_DONTFORK = 0, 1, 10
@@ -34,11 +32,9 @@ class ProcessProof:
 
     def __init__(self, root: str, secret_hash: bytes) -> None:
         """Raises OSError if the system or the directory does not allow it."""
-        if sys.platform != "linux":
-            raise OSError(errno.ENOSYS, "only Linux is supported")
         self._pid = os.getpid()
         self._address: int | None = None
-        self._directory: int | None = os.open(root, os.O_RDONLY | os.O_DIRECTORY)
+        self._directory: int | None = locks.open_for_byte_locks(root)
         _HELD.add(self)
         try:
             self._acquire(self._directory, _start_of(secret_hash))
@@ -47,10 +43,10 @@ class ProcessProof:
             raise
 
     def _acquire(self, directory: int, start: int) -> None:
-        flags = os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW
+        flags = os.O_RDONLY | os.O_CREAT | disk.NO_FOLLOW
         file = os.open(PROOF_FILE, flags, 0o600, dir_fd=directory)
         try:
-            _lock(file, start)
+            locks.lock_byte(file, start)
             self._address = _pin(file)
             recorded = start + _offset_of(file)
         finally:
@@ -59,7 +55,7 @@ class ProcessProof:
             probe = _open_file(stack, directory)
             if probe is None or _locked_byte(probe, start) is None:
                 raise OSError(errno.ENOLCK, "a memory mapping does not keep a file lock here")
-        _lock(directory, recorded)
+        locks.lock_byte(directory, recorded)
 
     def release(self) -> None:
         """End the proof. Idempotent. A forked child only closes its copy of the descriptor."""
@@ -84,10 +80,8 @@ class ProofReader:
 
     def running(self, secret_hashes: Iterable[bytes]) -> set[bytes] | None:
         """Return those whose proofs are held, or None if that cannot be determined now."""
-        if sys.platform != "linux":
-            return set()
         with suppress(OSError), ExitStack() as stack:
-            directory = os.open(self._root, os.O_RDONLY | os.O_DIRECTORY)
+            directory = locks.open_for_byte_locks(self._root)
             stack.callback(os.close, directory)
             if self._identity and os.path.samestat(self._identity, os.fstat(directory)):
                 file = _open_file(stack, directory)
@@ -105,7 +99,7 @@ def _is_held(directory: int, file: int | None, start: int) -> bool:
 
 def _open_file(stack: ExitStack, directory: int) -> int | None:
     try:
-        file = os.open(PROOF_FILE, os.O_RDONLY | os.O_NOFOLLOW, dir_fd=directory)
+        file = os.open(PROOF_FILE, os.O_RDONLY | disk.NO_FOLLOW, dir_fd=directory)
     except FileNotFoundError:
         return None
     stack.callback(os.close, file)
@@ -120,19 +114,10 @@ def _offset_of(file: int) -> int:
     return os.fstat(file).st_ino % _RANGE
 
 
-def _lock(descriptor: int, byte: int) -> None:
-    import fcntl
-
-    fcntl.fcntl(descriptor, _F_OFD_SETLK, _FLOCK.pack(fcntl.F_RDLCK, os.SEEK_SET, byte, 1, 0))
-
-
 def _locked_byte(descriptor: int, start: int) -> int | None:
     """Return the first byte of a lock in the range at `start`, if there is one."""
-    import fcntl
-
-    request = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, start, _RANGE, 0)
-    kind, _, byte, _, _ = _FLOCK.unpack(fcntl.fcntl(descriptor, _F_OFD_GETLK, request))
-    return None if kind == fcntl.F_UNLCK else int(byte)
+    found = locks.locked_range(descriptor, start, _RANGE)
+    return None if found is None else found.start
 
 
 def _pin(file: int) -> int:
@@ -172,5 +157,4 @@ def _after_fork() -> None:
         proof.release()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+at_fork(after_in_child=_after_fork)

@@ -16,14 +16,16 @@ _CREDENTIALS = struct.Struct("iII")
 
 def connect(path: str) -> socket.socket:
     """Connect without waiting. Raises BlockingIOError if the backlog is full, or OSError."""
-    sock = socket.socket(socket.AF_UNIX)
+    sock = _new_socket()
     try:
         sock.setblocking(False)
         with _shortened(path) as address:
             sock.connect(address)
         check_peer(sock)
-    except BaseException:
+    except BaseException as error:
         sock.close()
+        if isinstance(error, OSError) and error.errno == errno.ENOTSOCK:  # macOS; left by Windows
+            raise ConnectionRefusedError(errno.ECONNREFUSED, "not a socket", path) from None
         raise
     return sock
 
@@ -31,12 +33,16 @@ def connect(path: str) -> socket.socket:
 @contextmanager
 def listening(path: str) -> Iterator[socket.socket]:
     """Listen at `path`, replacing a dead server's socket. The caller must hold the data's lock."""
-    with socket.socket(socket.AF_UNIX) as sock:
+    with _new_socket() as sock:
         with suppress(FileNotFoundError):
             os.unlink(path)
         with _shortened(path) as address:
             sock.bind(address)
-        os.chmod(path, 0o600)
+        try:
+            os.chmod(path, 0o600)
+        except OSError:  # virtiofs refuses it. A private directory protects the socket as well.
+            if os.stat(os.path.dirname(path)).st_mode & 0o077:
+                raise
         bound = os.stat(path)
         sock.setblocking(False)
         sock.listen(socket.SOMAXCONN)
@@ -59,14 +65,30 @@ def check_peer(sock: socket.socket) -> int:
     return int(pid)
 
 
+def _new_socket() -> socket.socket:
+    if sys.platform == "win32":
+        raise OSError(errno.ENOSYS, "Python has no Unix sockets on Windows")
+    return socket.socket(socket.AF_UNIX)
+
+
 @contextmanager
 def _shortened(path: str) -> Iterator[str]:
-    if len(os.fsencode(path)) <= _PATH_BYTES_MAX or sys.platform != "linux":
-        yield path
-        return
+    """Yield another path to the same file, which fits into a socket address."""
     directory, name = os.path.split(path)
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        yield f"/proc/self/fd/{descriptor}/{name}"
-    finally:
-        os.close(descriptor)
+    if len(os.fsencode(path)) <= _PATH_BYTES_MAX:
+        yield path
+    elif sys.platform == "linux" and os.path.isdir("/proc/self/fd"):
+        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            yield f"/proc/self/fd/{descriptor}/{name}"
+        finally:
+            os.close(descriptor)
+    else:
+        import tempfile
+
+        parent = tempfile.gettempdir()
+        if len(os.fsencode(f"{parent}/random-name/d/{name}")) > _PATH_BYTES_MAX:
+            parent = "/tmp"  # noqa: S108 - the link is in a new, private directory
+        with tempfile.TemporaryDirectory(dir=parent) as short:
+            os.symlink(os.path.abspath(directory), f"{short}/d")
+            yield f"{short}/d/{name}"

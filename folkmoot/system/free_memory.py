@@ -47,6 +47,8 @@ class FreeMemory:
 
     def __call__(self) -> int | None:
         """Look. Costs a few reads of small files that the kernel makes up."""
+        if sys.platform != "linux":  # the others grow their swap space on demand
+            return None
         left = min(
             [*self._of_address_space(), *self._of_groups(), *self._of_machine()], default=None
         )
@@ -65,7 +67,9 @@ class FreeMemory:
         return self._own_bytes
 
     def _of_address_space(self) -> Iterator[int]:
-        import resource  # which Windows does not have
+        if sys.platform == "win32":
+            return
+        import resource
 
         limit, _ = resource.getrlimit(resource.RLIMIT_AS)
         mapped = _read(self._proc / "self/statm").split()

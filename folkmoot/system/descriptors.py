@@ -8,22 +8,26 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 
-try:
+if sys.platform != "win32":  # there, sockets do not count towards any such limit
     import resource
-except ImportError:  # Windows: there is no such limit
-    resource = None  # type: ignore[assignment]
 
 UNLIMITED = 1 << 31
 KEPT = 64
 """Descriptors that accepted connections leave to everything else; of few, a quarter."""
+_OPEN_MAX = 10_240
+"""What macOS accepts in place of its hard limit, which is infinite."""
 
 
 def raise_limit() -> None:
     """Let this process open as many files as it may. For a program, not for a library."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(OSError, ValueError):  # macOS takes less than it says
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    if sys.platform != "win32":
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        for wanted in hard, max(soft, _OPEN_MAX):
+            with contextlib.suppress(OSError, ValueError):
+                resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+                return
 
 
 def room_for_links() -> int:
@@ -31,7 +35,10 @@ def room_for_links() -> int:
     limit = _limit()
     if limit == UNLIMITED:
         return limit
-    return max(limit - len(os.listdir("/dev/fd")) - _kept(limit), 1)
+    used = 0
+    with contextlib.suppress(FileNotFoundError):
+        used = len(os.listdir("/dev/fd"))
+    return max(limit - used - _kept(limit), 1)
 
 
 def is_one_of_the_last(descriptor: int) -> bool:
@@ -49,7 +56,7 @@ def _kept(limit: int) -> int:
 
 
 def _limit() -> int:
-    if resource is None:
+    if sys.platform == "win32":
         return UNLIMITED
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return UNLIMITED if soft == resource.RLIM_INFINITY else soft

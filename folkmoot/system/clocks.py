@@ -1,0 +1,40 @@
+"""Monotonic clocks, in seconds. Libraries that freeze time do not affect them."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+
+monotonic: Callable[[], float]
+"""On Linux, this clock stops while the host is suspended."""
+boot_clock: Callable[[], float]
+"""A clock that also counts suspension. Processes with the same `boot_id` can compare readings."""
+
+if sys.platform == "win32":
+    monotonic = partial(time.monotonic)  # freezegun would find and replace a bare reference
+else:
+    monotonic = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+
+if sys.platform == "linux":
+    boot_clock = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+else:
+    boot_clock = monotonic
+
+
+def suspended_s() -> float:
+    """Return the time that `boot_clock` has counted and `monotonic` has not."""
+    return 0.0 if boot_clock is monotonic else boot_clock() - monotonic()
+
+
+def is_synchronized() -> bool | None:
+    """Whether NTP keeps the wall clock right. None if the system does not report it."""
+    if sys.platform == "linux":
+        import ctypes
+
+        time_error = 5
+        state: int = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(512))  # zeros: a query
+        if state >= 0:
+            return state != time_error
+    return None

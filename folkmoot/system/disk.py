@@ -1,0 +1,126 @@
+"""Opening, syncing, renaming and removing files."""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+from contextlib import suppress
+
+StrPath = str | os.PathLike[str]
+
+CAN_MOVE_OPEN_FILES = sys.platform != "win32"
+"""Whether an open file, or a directory that contains one, can be renamed or removed."""
+
+if sys.platform == "win32":
+    from folkmoot.system import _windows
+
+    NO_FOLLOW = 0  # by default, only administrators can create symbolic links
+
+    def open_file(path: StrPath, flags: int, mode: int = 0o600) -> int:
+        """Like `os.open`, for binary data. `O_TRUNC` is not supported."""
+        name, private = os.fspath(path), not mode & 0o077
+        return _windows.retrying(lambda: _windows.open_file(name, flags, private=private))
+
+    def open_directory(path: StrPath, flags: int = 0) -> int | None:
+        """Return None: a directory has no descriptor here."""
+        return None
+
+    def read_at(descriptor: int, size_bytes: int, offset: int, /) -> bytes:
+        """Like `os.pread`. Only one thread at a time may use the descriptor."""
+        os.lseek(descriptor, offset, os.SEEK_SET)
+        return os.read(descriptor, size_bytes)
+
+    def write_at(descriptor: int, data: bytes | memoryview, offset: int, /) -> int:
+        """Like `os.pwrite`. Only one thread at a time may use the descriptor."""
+        os.lseek(descriptor, offset, os.SEEK_SET)
+        return os.write(descriptor, data)
+
+    def replace(old: StrPath, new: StrPath) -> None:
+        """Rename a closed file durably, because a directory cannot be synced."""
+        _windows.retrying(lambda: _windows.replace(os.fspath(old), os.fspath(new)))
+
+    def remove(path: StrPath) -> None:
+        """Remove a closed file."""
+        _windows.retrying(lambda: os.unlink(path))
+
+    def rename_directory(old: StrPath, new: StrPath) -> None:
+        """Rename a directory that has no open files. `new` may be an empty directory."""
+        with suppress(FileNotFoundError):
+            os.rmdir(new)
+        _windows.retrying(lambda: os.rename(old, new))
+
+else:
+    import fcntl
+
+    NO_FOLLOW = os.O_NOFOLLOW
+    read_at, write_at = os.pread, os.pwrite
+
+    def open_file(path: StrPath, flags: int, mode: int = 0o600) -> int:
+        """Like `os.open`. By default, a new file is private."""
+        return os.open(path, flags, mode)
+
+    def open_directory(path: StrPath, flags: int = 0) -> int | None:
+        """Return a descriptor for a directory. On Windows, this returns None."""
+        return os.open(path, os.O_RDONLY | os.O_DIRECTORY | flags)
+
+    def replace(old: StrPath, new: StrPath) -> None:
+        """Rename a file atomically. It is durable after `sync_directory`."""
+        os.replace(old, new)
+
+    def remove(path: StrPath) -> None:
+        """Remove a file."""
+        os.unlink(path)
+
+    def rename_directory(old: StrPath, new: StrPath) -> None:
+        """Rename a directory. `new` may be an empty directory."""
+        os.rename(old, new)
+
+
+def sync(descriptor: int) -> None:
+    """Make a file's contents and metadata durable."""
+    if sys.platform == "darwin":  # there, fsync stops at the drive's cache
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            # After an I/O error, a second sync could succeed although the data is lost.
+            if error.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
+                raise
+        else:
+            return
+    os.fsync(descriptor)
+
+
+def sync_data(descriptor: int) -> None:
+    """Make a file's contents and size durable."""
+    if sys.platform == "darwin" or sys.platform == "win32":
+        sync(descriptor)
+    else:
+        os.fdatasync(descriptor)
+
+
+def sync_directory(path: StrPath) -> None:
+    """Make the names in a directory durable."""
+    if (descriptor := open_directory(path)) is not None:
+        try:
+            sync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def is_at(descriptor: int, path: StrPath) -> bool:
+    """Whether an open file is still the one at `path`."""
+    with suppress(FileNotFoundError):
+        return os.path.samestat(os.fstat(descriptor), os.stat(path))
+    return False
+
+
+def try_exchange(one: StrPath, other: StrPath) -> bool:
+    """Swap two names atomically. Return False if the system or the file system cannot."""
+    if sys.platform == "linux":
+        import ctypes
+
+        at_cwd, exchange = -100, 2
+        if rename := getattr(ctypes.CDLL(None), "renameat2", None):
+            return not rename(at_cwd, os.fsencode(one), at_cwd, os.fsencode(other), exchange)
+    return False

@@ -1,0 +1,104 @@
+"""Process proofs for macOS and Windows: one locked file for each session.
+
+On macOS, the lock is held through a descriptor. A fork made by C code therefore delays the end of
+the proof, and code that closes the descriptor or deletes the file ends it early.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+
+from folkmoot.system import disk, locks
+from folkmoot.system.processes import at_fork
+
+PROOF_FILE = ".processes"
+"""The subdirectory with the files. It is outside `.shared`, which users may delete."""
+_NEW_S = 60.0
+"""A younger file may be unlocked because its process has only just created it."""
+
+
+class ProcessProof:
+    """Proves that this process is running, until it exits, calls `exec` or releases the proof."""
+
+    def __init__(self, root: str, secret_hash: bytes) -> None:
+        """Raises OSError if the directory does not allow it."""
+        with suppress(FileExistsError):
+            os.mkdir(os.path.join(root, PROOF_FILE), 0o700)
+        self._pid, self._path = os.getpid(), _path_of(root, secret_hash)
+        self._file: int | None = disk.open_file(self._path, os.O_RDWR | os.O_CREAT | disk.NO_FOLLOW)
+        _HELD.add(self)
+        try:
+            if not locks.try_lock(self._file):
+                raise OSError(errno.ENOLCK, f"another process has locked {self._path}")
+        except BaseException:
+            self.release()
+            raise
+
+    def release(self) -> None:
+        """End the proof. Idempotent. A forked child only closes its copy of the descriptor."""
+        file, self._file = self._file, None
+        _HELD.discard(self)
+        if file is not None:
+            with suppress(OSError):
+                try:
+                    if self._pid != os.getpid():
+                        return
+                    locks.unlock(file)
+                finally:
+                    os.close(file)
+                os.unlink(self._path)
+
+
+class ProofReader:
+    """Tests the proofs in one data directory, and removes the files of those that have ended."""
+
+    def __init__(self, root: str | os.PathLike[str]) -> None:
+        self._root = os.path.realpath(root)
+        self._identity: os.stat_result | None = None
+        with suppress(OSError):
+            self._identity = os.stat(root)
+            self._remove_abandoned()
+
+    def running(self, secret_hashes: Iterable[bytes]) -> set[bytes] | None:
+        """Return those whose proofs are held, or None if that cannot be determined now."""
+        with suppress(OSError):
+            found = {one for one in secret_hashes if _keep_if_held(_path_of(self._root, one))}
+            if self._identity and os.path.samestat(self._identity, os.stat(self._root)):
+                return found
+        return None
+
+    def _remove_abandoned(self) -> None:
+        now = time.time()  # noqa: TID251 - the times of files are on the wall clock
+        with os.scandir(os.path.join(self._root, PROOF_FILE)) as entries:
+            for entry in entries:
+                if entry.stat().st_mtime < now - _NEW_S:
+                    _keep_if_held(entry.path)
+
+
+def _path_of(root: str, secret_hash: bytes) -> str:
+    return os.path.join(root, PROOF_FILE, secret_hash[:12].hex())
+
+
+def _keep_if_held(path: str) -> bool:
+    """Return whether a proof is held. If it is not, remove its file."""
+    with suppress(FileNotFoundError), open(path, "rb", buffering=0) as file:
+        if locks.is_locked(file.fileno()):
+            return True
+    with suppress(OSError):
+        os.unlink(path)
+    return False
+
+
+_HELD: set[ProcessProof] = set()
+
+
+def _after_fork() -> None:
+    for proof in _HELD.copy():
+        proof.release()
+
+
+at_fork(after_in_child=_after_fork)

@@ -1,0 +1,71 @@
+"""Signals and the alarm timer. Windows has no alarm, and sends only Ctrl-C and Ctrl-Break."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Callable
+
+
+def available_signals(*names: str) -> tuple[signal.Signals, ...]:
+    """Return those of the named signals that this system has."""
+    return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
+
+
+def terminate_self() -> None:
+    """Deliver SIGTERM to this process's handler. Any thread may call this."""
+    if sys.platform == "win32":  # os.kill would end the process without running the handler
+        signal.raise_signal(signal.SIGTERM)
+    else:
+        os.kill(os.getpid(), signal.SIGTERM)
+
+
+def signal_thread(thread_id: int, number: int) -> None:
+    """Send a signal to one of this process's threads. Windows cannot choose the thread."""
+    if sys.platform == "win32":
+        signal.raise_signal(number)
+    else:
+        signal.pthread_kill(thread_id, number)
+
+
+async def on_termination(handler: Callable[[str], None]) -> None:
+    """In a daemon, pass the name of each SIGTERM and SIGINT to `handler`, until cancelled."""
+    if sys.platform != "win32":
+        import anyio
+
+        with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+            async for number in signals:
+                handler(signal.Signals(number).name)
+
+
+def restart_calls_after(number: int) -> None:
+    """Keep a signal from making system calls fail with EINTR."""
+    if sys.platform != "win32":
+        signal.siginterrupt(number, False)
+
+
+def set_alarm(handler: Callable[..., object], delay_s: float, interval_s: float = 0) -> bool:
+    """Interrupt the main thread with `handler` later. Return False if the system cannot."""
+    if sys.platform == "win32":
+        return False
+    signal.signal(signal.SIGALRM, handler)
+    signal.setitimer(signal.ITIMER_REAL, delay_s, interval_s)
+    return True
+
+
+def is_alarm_set() -> bool:
+    """Whether an alarm is pending."""
+    if sys.platform == "win32":
+        return False
+    return bool(signal.getitimer(signal.ITIMER_REAL)[0])
+
+
+def cancel_alarm(handler: Callable[..., object]) -> None:
+    """Cancel the alarm if it would call `handler`."""
+    if sys.platform != "win32" and signal.getsignal(signal.SIGALRM) is handler:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+LOCK_WAIT_S = 0.2 if sys.platform == "win32" else -1
+"""The timeout that lets Ctrl-C interrupt a wait for a lock. Windows handles it between waits."""

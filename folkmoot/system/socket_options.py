@@ -1,0 +1,54 @@
+"""Options of TCP sockets."""
+
+from __future__ import annotations
+
+import socket
+import sys
+from contextlib import suppress
+
+ARE_INHERITED = sys.platform == "linux"
+"""Whether an accepted socket has the options of its listener."""
+CAN_RESERVE_PORTS = sys.platform == "linux"
+"""Whether a server can listen on a port that another socket has bound, with `allow_rebinding`."""
+_CLOSE_WAIT = 8
+
+
+def set_options(sock: socket.socket, silence_max_s: float) -> None:
+    """Send small frames at once, and notice that the other side confirms nothing any more.
+
+    Where nothing is sent there is nothing to confirm, so a quiet connection is probed: one to a
+    machine that has vanished ends after about four times `silence_max_s`.
+    """
+    silence = max(round(silence_max_s), 1)
+    options = {
+        "TCP_NODELAY": 1,
+        "TCP_USER_TIMEOUT": max(int(silence_max_s * 1000), 1),
+        "TCP_KEEPIDLE": 3 * silence,
+        "TCP_KEEPALIVE": 3 * silence,  # the same on macOS
+        "TCP_KEEPINTVL": silence,
+        "TCP_KEEPCNT": 2,
+    }
+    for name, value in options.items():
+        if hasattr(socket, name):
+            with suppress(OSError):  # the system may lack an option that Python was built with
+                sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+
+
+def allow_rebinding(sock: socket.socket) -> None:
+    """Let the socket bind a port despite recently closed connections, as Windows always does."""
+    if sys.platform != "win32":  # there, the option would let it take the port of a listener
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def forbid_rebinding(sock: socket.socket) -> None:
+    """Keep other sockets from taking this listener's port, which only Windows would allow."""
+    if sys.platform == "win32":
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_EXCLUSIVEADDRUSE, 1)
+
+
+def has_peer_closed(sock: socket.socket) -> bool:
+    """Whether the peer is known to have closed the connection, without reading from it."""
+    if sys.platform == "linux":
+        return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == _CLOSE_WAIT
+    return False

@@ -1,0 +1,54 @@
+"""The file system that a path is on, and how far it can be trusted."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+MOUNTS = Path("/proc/mounts")
+
+_NETWORK = frozenset(
+    {"nfs", "nfs4", "cifs", "smb3", "9p", "afs", "ceph", "lustre", "gpfs", "gfs2", "ocfs2"}
+    | {"fuse.sshfs", "fuse.glusterfs", "fuse.s3fs", "fuse.gcsfuse", "fuse.rclone"}
+)
+_MACOS_REMOTE = frozenset({"smbfs", "afpfs", "webdav", "macfuse", "osxfuse"})
+_HOST_FOLDERS = frozenset(
+    {"virtiofs", "fakeowner", "fuse.grpcfuse", "fuse.osxfs", "vboxsf", "prl_fs", "fuse.vmhgfs-fuse"}
+)
+"""Folders that a virtual machine, such as Docker Desktop's, shares with its host."""
+DOUBTFUL = _NETWORK | _MACOS_REMOTE | _HOST_FOLDERS
+"""File systems whose locks may not exclude, or whose syncs may not reach the disk."""
+UNSHAREABLE = frozenset[str]() if sys.platform == "darwin" else _NETWORK
+"""Those that `shared://` refuses. On macOS, released versions accept them all."""
+
+
+def file_system(path: str | os.PathLike[str]) -> str:
+    """Return the type of the file system at `path`, such as "ext4", or "unknown"."""
+    real, kinds = Path(os.path.realpath(path)), {}
+    if re.match(r"\\\\(?![?.]\\)|\\\\\?\\UNC\\", real.drive):  # also a mapped Windows drive
+        return "cifs"
+    with suppress(OSError):
+        kinds = {mount: kind for mount, kind in _mounts() if real.is_relative_to(mount)}
+    return kinds.get(max(kinds, key=len, default=""), "unknown")
+
+
+def _mounts() -> Iterator[tuple[str, str]]:
+    if sys.platform == "darwin":
+        import psutil
+
+        yield from ((one.mountpoint, one.fstype) for one in psutil.disk_partitions(all=True))
+    elif sys.platform != "win32":
+        for line in MOUNTS.read_bytes().splitlines():
+            _, escaped, kind, *_ = os.fsdecode(line).split(" ")
+            yield re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), escaped), kind
+
+
+def is_read_only(path: Path) -> bool:
+    """Whether the file system is known to be mounted read-only."""
+    if sys.platform == "win32":
+        return False
+    return bool(os.statvfs(path).f_flag & os.ST_RDONLY)
