@@ -13,6 +13,8 @@ from contextlib import contextmanager
 
 from anyio.abc import SocketStream, UNIXSocketStream
 
+from folkmoot.system import unix_sockets
+
 __all__ = ["Listener", "attach", "connect", "listening", "stream_of"]
 
 if sys.platform == "win32":
