@@ -82,7 +82,8 @@ class EtcdAdapter:
         import aetcd
 
         host, _, port = address.partition(":")
-        self.client = aetcd.Client(host=host, port=int(port))
+        options = {"grpc.max_receive_message_length": -1}  # a replay comes in large messages
+        self.client = aetcd.Client(host=host, port=int(port), options=options)
         await self.client.connect()
         channel = self.client.channel
         self.lock_call = channel.unary_unary("/v3lockpb.Lock/Lock")

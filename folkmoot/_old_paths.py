@@ -54,6 +54,7 @@ _MOVES = {
     (".core.state", ".core.state"): ("together:transactions machine_context:context"),
     (".core.state", ".core.state.access"): ("policy policy_commands authorizer quotas"),
     (".primitives", ".primitives.base"): (
+        "_topic_messages:retained "
         "_acquire:acquire _grant_queue:grant_queue _guarded_grant:guarded_grant _held:grant_proxy "
         "_held_machine:grant_machine _options:options _proxy:proxy _waiting:waiting "
         "_waiting_machine:waiting_machine"
@@ -78,8 +79,9 @@ _MOVES = {
     ),
     (".primitives", ".primitives.messaging"): (
         "queue queue_machine topic topic_machine schedule schedule_machine _cursors:_cursors "
-        "_queue_order:_queue_order _topic_messages:_topic_messages"
+        "_queue_order:_queue_order"
     ),
+    (".primitives.messaging", ".primitives.base"): "_topic_messages:retained",
     (".primitives", ".primitives.values"): (
         "_values:encoding _typed_fields:typed_fields _typed_values:typed_values"
     ),

@@ -80,11 +80,13 @@ from folkmoot.primitives.coordination.latch_machine import LatchMachine
 from folkmoot.primitives.data.counter_machine import CounterMachine
 from folkmoot.primitives.data.list_machine import ListMachine
 from folkmoot.primitives.locking.lock_machine import LockMachine
+from folkmoot.transport.codec import unpack
+from folkmoot.primitives.maps.map_history import MapHistory
 from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.primitives.messaging import queue_machine
 from folkmoot.primitives.messaging._cursors import Cursors
 from folkmoot.primitives.messaging._queue_order import QueueOrder
-from folkmoot.primitives.messaging._topic_messages import Retained
+from folkmoot.primitives.base.retained import Retained
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.primitives.watching.subscription_table import KEY, Subscriptions
@@ -838,6 +840,15 @@ def _(it: MapMachine) -> None:
     assert it._expiries.keys() <= it._values.keys()
     assert it._ordinals.keys() <= it._values.keys()
     assert all(it._ordinals.values())
+
+
+@holds(MapHistory)
+def _(it: MapHistory) -> None:
+    changes = [change for _, _, data in it._blocks for change in unpack(data)]
+    assert len(changes) == it._blocks.head - it._blocks.floor
+    revisions = [it._floor, *(change[0] for change in [*changes, *it._open])]
+    assert revisions == sorted(revisions)
+    assert it.size_bytes <= it._bytes_max
 
 
 @holds(TopicMachine)

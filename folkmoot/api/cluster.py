@@ -86,7 +86,7 @@ from folkmoot.primitives.locking.rate_limiter import RateLimiter
 from folkmoot.primitives.locking.read_write_lock import ReadWriteLock
 from folkmoot.primitives.locking.semaphore import Semaphore
 from folkmoot.primitives.maps.counter_map import CounterMap
-from folkmoot.primitives.maps.map import Map
+from folkmoot.primitives.maps.map import Map, creation_config
 from folkmoot.primitives.maps.sorted_map import SortedMap
 from folkmoot.primitives.messaging.queue import Queue
 from folkmoot.primitives.messaging.schedule import Schedule
@@ -325,19 +325,22 @@ class Cluster:
 
     @overload
     def map(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None, history: int | None = None, history_bytes: int | None = None
     ) -> Map[Any]: ...
     @overload
-    def map(self, name: str, type: type[V], *, codec: CodecName | None = None) -> Map[V]: ...
-    def map(self, name: str, type: Any = None, *, codec: Any = None) -> Map[Any]:
+    def map(self, name: str, type: type[V], *, codec: CodecName | None = None, history: int | None = None, history_bytes: int | None = None) -> Map[V]: ...
+    def map(self, name: str, type: Any = None, *, codec: Any = None, history: int | None = None, history_bytes: int | None = None) -> Map[Any]:
         """Return the named key-value map.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
             codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
+            history: Number of recent changes that a new map retains, for `watch(since=)`.
+            history_bytes: Maximum total size of those changes. The default is 16 MiB.
         """
-        resource = self._builtin(name, "map")
+        config = creation_config(history, history_bytes)
+        resource = self._builtin(name, "map", config=config)
         return Map(resource, type, codec=_bound(resource, codec))
 
     def lock(self, name: str, *, lock_delay: Duration | None = None) -> Lock:
@@ -449,21 +452,24 @@ class Cluster:
 
     @overload
     def sorted_map(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
+        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None, history: int | None = None, history_bytes: int | None = None
     ) -> SortedMap[Any]: ...
     @overload
     def sorted_map(
-        self, name: str, type: type[V], *, codec: CodecName | None = None
+        self, name: str, type: type[V], *, codec: CodecName | None = None, history: int | None = None, history_bytes: int | None = None
     ) -> SortedMap[V]: ...
-    def sorted_map(self, name: str, type: Any = None, *, codec: Any = None) -> SortedMap[Any]:
+    def sorted_map(self, name: str, type: Any = None, *, codec: Any = None, history: int | None = None, history_bytes: int | None = None) -> SortedMap[Any]:
         """Return the named sorted map.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
             codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
+            history: Number of recent changes that a new map retains, for `watch(since=)`.
+            history_bytes: Maximum total size of those changes. The default is 16 MiB.
         """
-        resource = self._builtin(name, "sorted_map")
+        config = creation_config(history, history_bytes)
+        resource = self._builtin(name, "sorted_map", config=config)
         return SortedMap(resource, type, codec=_bound(resource, codec))
 
     @overload

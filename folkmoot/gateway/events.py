@@ -23,6 +23,10 @@ class Position(NamedTuple):
         """Read a validated `Last-Event-ID`."""
         return cls(*map(int, text.split("-")))
 
+    def next(self, revision: int) -> "Position":
+        """Return the position of the following event, which has this revision."""
+        return Position(revision, self.ordinal + 1 if revision == self.revision else 1)
+
     def __str__(self) -> str:
         return str(self.revision) if self.ordinal == _ALL else f"{self.revision}-{self.ordinal}"
 

@@ -3,7 +3,7 @@
 Readers have no buffers. A feed keeps a short history, and beyond it what its connected readers have
 yet to read, within a budget that all feeds share. A reader whose position the feed does not cover,
 because it is new, slow or was away, catches up from the servers: by a `resync` with the current
-state, or from a topic's history.
+state, or from the history of a topic or map.
 """
 
 import asyncio
@@ -47,7 +47,7 @@ class Followable(Protocol):
 
 @attrs.frozen
 class Source:
-    """A watch whose past changes the servers do not keep."""
+    """A watch whose readers catch up by reading the state."""
 
     watch: Callable[..., AbstractAsyncContextManager[Any]]
     describe_change: Callable[[Any], tuple[str, Data]]
@@ -74,6 +74,32 @@ class Source:
         """Return a `resync`, wherever the reader was."""
         state, revision = await self.read_state()
         return Position(revision), encode_event("resync", Position(revision), state)
+
+
+@attrs.frozen
+class HistorySource(Source):
+    """A watch whose past changes the servers may have kept."""
+
+    read_history: Callable[[int, int], Awaitable[tuple[list[Any], int | None]]]
+    """Returns changes after a position, and the revision that they reach unless a gap follows."""
+
+    async def catch_up(self, position: Position | None) -> tuple[Position, bytes]:
+        """Return a page of the history, or a `resync` if it lacks the reader's next change."""
+        if position is None:
+            return await super().catch_up(position)
+        changes, revision = await self.read_history(*position)
+        chunk = bytearray()
+        for change in changes:
+            if isinstance(change, folkmoot.Resync):
+                revision = None
+                break
+            position = position.next(change.revision)
+            kind, data = self.describe_change(change)
+            chunk += encode_event(kind, position, data)
+        if revision is not None:
+            return Position(revision), bytes(chunk) or HEARTBEAT
+        position, resync = await super().catch_up(position)
+        return position, bytes(chunk) + resync
 
 
 @attrs.define
@@ -181,8 +207,7 @@ class Feed:
 
     def _append(self, change: Any) -> int:
         last = self._events[-1][0] if self._events else Position(0)
-        ordinal = last.ordinal + 1 if last.revision == change.revision else 1
-        position = Position(change.revision, ordinal)
+        position = last.next(change.revision)
         kind, data = self._source.describe_change(change)
         event = encode_event(kind, position, data)
         if self._untrimmed >= min(self._bytes_max(), _CHUNK_BYTES):

@@ -217,7 +217,7 @@ class MachineHarness:
             self.machine = self.kind(self.config)
             self.machine.restore(unpack(data))
         else:
-            remainder = pack(self.machine.remainder()) if self.kind.has_record else None
+            remainder = pack(self.machine.remainder()) if self.machine.has_record else None
             if self.thorough:
                 for index, ordinal in self.log.useless(self.config, remainder):
                     raise AssertionError(
@@ -247,6 +247,9 @@ class MachineHarness:
         return taken
 
     # What the machine sees of it: `folkmoot.Context` says what each is.
+
+    def folkmoot_track_record(self) -> None:
+        """Do nothing: `restart()` always reads the current state."""
 
     def accept(self) -> None:
         """Let a command that is only tried end here."""

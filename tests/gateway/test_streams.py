@@ -35,6 +35,27 @@ async def test_watch_resumes_within_a_revision_on_any_gateway(node):
         assert (kind, [item["key"] for item in data["items"]]) == ("resync", ["b", "c"])
 
 
+@pytest.mark.parametrize("query", ["", "?prefix=a"])
+async def test_map_history_resumes_on_a_new_gateway(node, query):
+    url, path = node.client_address, f"maps/m/events{query}"
+    async with running(url) as first, running(url) as cold:
+        m = first.cluster.map("m", history=100)
+        await m.set("z", 0)
+        async with first.events(path) as read:
+            await m.set_many({"b": 0, "a1": 1, "a2": 2})
+            await m.delete("a1")
+            live = [await read() for _ in range(4 if query else 5)]
+        for seen in range(1, len(live)):
+            async with cold.events(path, live[seen - 1][2]) as read:
+                assert [await read() for _ in live[seen:]] == live[seen:]
+        async with cold.events(path, live[-1][2]) as read:
+            await m.set("a3", 3)
+            assert (await read())[1]["key"] == "a3"
+        await m.configure(history=1)
+        async with cold.events(path, live[0][2]) as read:
+            assert (await read())[0] == "resync"
+
+
 async def test_reader_beyond_the_history_resyncs(api, monkeypatch):
     monkeypatch.setattr(feeds, "FEED_BYTES_MAX", 200)
     async with api.events("counters/c/events") as read:

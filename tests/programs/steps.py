@@ -376,6 +376,44 @@ async def write_map(turn: Turn) -> None:
         await call(timeout=turn.timeout())
 
 
+def map_with_history(turn: Turn) -> Any:
+    return turn.proxy("map", " with history", history=100_000)
+
+
+async def write_history(turn: Turn) -> None:
+    proxy = map_with_history(turn)
+    for _ in range(3):
+        keys = turn.random.sample("abc", turn.random.randint(1, 3))
+        await proxy.set_many(dict.fromkeys(keys, turn.world.number()), ttl=turn.ttl())
+        if turn.chance(0.2):
+            await proxy.delete(keys[0], timeout=turn.timeout())
+
+
+async def replay_history(turn: Turn) -> None:
+    """Rebuild a map from its whole history. No outage or overflow justifies a `Resync`."""
+    proxy, copy = map_with_history(turn), dict[str, int]()
+    watch = proxy.watch(since=0, buffer=turn.buffer())
+    async with watch.batches() if turn.chance(0.3) else watch as changes:
+
+        async def take_one() -> None:
+            nonlocal copy
+            item = await anext(changes)
+            for change in item if isinstance(item, list) else [item]:
+                if isinstance(change, folkmoot.Resync):
+                    turn.demand(turn.plan.has("delete"), f"{change} replaces a replay")
+                    copy = dict(change.snapshot)
+                    continue
+                old = copy.pop(change.key, None)
+                turn.demand(old == change.old, f"{change} does not fit {old}")
+                if isinstance(change, folkmoot.Changed):
+                    copy[change.key] = change.value
+
+        async def is_level() -> bool:
+            return copy == dict(await proxy.items())
+
+        await read_until(turn, take_one, is_level, "a replay stays behind")
+
+
 async def read_own_writes(turn: Turn) -> None:
     proxy, key = turn.proxy("sorted_map"), str(turn.world.number())
     await (proxy.set(key, 1) if turn.chance() else proxy.set_many({key: 1}))
@@ -669,6 +707,7 @@ USES = {
         Use(barrier, audit=audit_barrier),
         Use(modify, audit=audit_modify),
         Use(write_map, partial(follow, "map", "items"), tidy=clear_map),
+        Use(write_history, replay_history),
         Use(read_own_writes),
         Use(rate_limiter, audit=audit_rate_limiter),
         Use(write_tree, partial(follow, "tree", "items")),

@@ -11,6 +11,7 @@ from folkmoot import Barrier, OperationTimeout, RateLimiter, SortedMap, Topic
 from folkmoot.core.session.resources import Targets
 from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.coordination._ephemeral_entry import _Member
+from folkmoot.primitives.maps.map_replay import ReplayWatch
 from folkmoot.primitives.messaging.queue import Task
 from folkmoot.primitives.watching.subscription import Subscription
 from folkmoot.primitives.watching.watch import Watch
@@ -56,6 +57,14 @@ async def _answer(*_: object, **options: object) -> int:
     return 1
 
 
+async def _subscribe_late(self: Any, replay: Any) -> Any:
+    """Leave a gap between the end of the history and the live events."""
+    page = await replay.read(self._resource)
+    self._refill([])
+    self._refill(self._live_after(await self._subscribe()))
+    return page
+
+
 async def _time_out(*_: object, **options: object) -> None:
     raise OperationTimeout("at once")
 
@@ -75,6 +84,7 @@ async def _time_out(*_: object, **options: object) -> None:
             "slow",
             "not fit|behind",
         ),
+        (ReplayWatch, "_read_page", _subscribe_late, "write_history", "slow", "not fit|behind"),
         (Subscription, "cut", _nothing, "publish", "partition", "subscriber"),
         (_Member, "on_new_session", _nothing, "register", "pause", "not listed"),
         (Task, "put_back", Task.release, "queue", "cancel", "jobs were lost"),

@@ -32,6 +32,7 @@ from folkmoot.core.types import Consistency
 from tests.sim.across import AcrossWork
 from tests.sim.every_primitive import PrimitiveWork
 from tests.sim.fragile import FragileWork
+from tests.sim.map_history import start_history_work
 from tests.sim.leases import LeaseWork
 from tests.tables import TABLES
 
@@ -162,6 +163,7 @@ class Application:
         self.primitives.start()
         self._across.start()
         self._leases.start()
+        start_history_work(self)
         self.repeat(self.client.world.options.upgrade_rate * 5, self._use_till)
 
     def repeat(self, rate: float, act: Callable[[], None]) -> None:

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.protocol.lease_scope import LeaseScope
 from folkmoot.core.session.resources import Target
-from tests.tables import TABLES, drawn
+from folkmoot.primitives.maps.history_machine import HISTORY_TYPES
+from tests.tables import TABLES
 
 if TYPE_CHECKING:
     from tests.sim.application import Application, Call
@@ -62,7 +63,10 @@ class PrimitiveWork:
         if kind not in self._targets:
             config = TABLES[kind].configs[0]
             self._targets[kind] = client.core.targets.make(PREFIX + kind, kind, 1, config)
-        name, args = drawn(TABLES[kind], rng, rng.choice(self._numbers))
+        operations = TABLES[kind].operations(rng, rng.choice(self._numbers))
+        if kind in HISTORY_TYPES:  # `map_history.py` configures one
+            operations = [one for one in operations if one[0] != "folkmoot_configure"]
+        name, args = rng.choice(operations)
         self.application._call(self._targets[kind], name, tuple(args), self._answered, scope)
 
     def _answered(self, call: Call) -> None:

@@ -187,6 +187,9 @@ class Options:
     primitive_rate: float = 0.0
     """Commands per client to primitives that the application itself does not use."""
 
+    history_rate: float = 0.0
+    """Commands per client to a map with a history."""
+
     across_rate: float = 0.0
     """What each client does across primitives: nested locks, transactions, one of several."""
 
@@ -518,6 +521,7 @@ def _draw_later_faults(seed: int) -> dict[str, Any]:
         "delay_rate": maybe.rate(0.25, 0.05, 0.2),
         "hung_disk_rate": maybe.rate(0.25, 0.05, 0.2),
         "silence_rate": maybe.rate(0.3, 0.05, 0.4),
+        "history_rate": maybe.rate(0.4, 1.0, 6.0),
     }
 
 

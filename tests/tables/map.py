@@ -4,6 +4,7 @@ from collections.abc import Callable, Set
 from random import Random
 from typing import Any
 
+import attrs
 import pytest
 
 import folkmoot
@@ -79,6 +80,23 @@ def table_of_kin(
     )
 
 
+def with_history(table: Table) -> Table:
+    """Add the settings of a map or sorted map."""
+    settings = [{"history": count} for count in (0, 1, 3, 40, 40, 100, -1)]
+    choices = [*settings, {"history_bytes": 200}, {"history_bytes": None}]
+
+    def all_operations(random: Random, number: int) -> list[Operation]:
+        changes = choices[number % len(choices)]  # a draw would change the runs of stored seeds
+        return [*table.operations(random, number), ("folkmoot_configure", [changes])]
+
+    return attrs.evolve(
+        table,
+        operations=all_operations,
+        idle=[*table.idle, ("folkmoot_configure", [{}])],
+        configs=[{}, {"history": 40}],
+    )
+
+
 def nothing_more(random: Random, number: int) -> list[Operation]:
     return []
 
@@ -115,4 +133,4 @@ ADOPTABLE_IDLE: list[Operation] = [
     *(("folkmoot_touch_if", ["1", 9, -1, b"x"]), ("folkmoot_touch_if", ["1", 9, 99999, None])),
     *(("folkmoot_delete_if", ["1", -1, b"x"]), ("folkmoot_delete_many", [["x"]])),
 ]
-TABLE = table_of_kin(use, nothing_more, MAP_PROXY_COMMANDS)
+TABLE = with_history(table_of_kin(use, nothing_more, MAP_PROXY_COMMANDS))

@@ -5,7 +5,7 @@ from typing import Any
 
 from folkmoot.primitives.maps.map_machine import MAP_PROXY_COMMANDS
 from tests.tables import Operation
-from tests.tables.map import table_of_kin
+from tests.tables.map import table_of_kin, with_history
 
 
 def more(random: Random, number: int) -> list[Operation]:
@@ -27,4 +27,4 @@ async def use(cluster: Any, other: Any) -> None:
     assert await mine.keys(start="a", stop="e") == ["d"]
 
 
-TABLE = table_of_kin(use, more, MAP_PROXY_COMMANDS, frees={"pop_end"}, acts={"pop_end"})
+TABLE = with_history(table_of_kin(use, more, MAP_PROXY_COMMANDS, frees={"pop_end"}, acts={"pop_end"}))

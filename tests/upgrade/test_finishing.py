@@ -111,6 +111,29 @@ async def test_a_new_store_starts_at_the_newest_level(tmp_path):
         assert replica.upgrade.status()["upgrade"]["finished"]
 
 
+@pytest.mark.parametrize("way", ["create", "open", "configure"])
+async def test_map_history_finishes_the_upgrade(tmp_path, caplog, way):
+    caplog.set_level(logging.INFO)
+    store = await old_store(tmp_path, 1)
+    async with store.served("new") as (cluster, replica):
+        plain = cluster.map("plain", history=0)
+        async with plain.watch(since=await plain.set("k", 1)) as changes:
+            assert isinstance(await anext(changes), folkmoot.Resync)
+        assert (await plain.settings())["history"] == 0
+        assert level(replica) == AUTOMATIC_LEVEL
+        m = cluster.map("m", history=5 if way == "create" else None)
+        if way == "open":
+            await cluster.client.directory.command("open", "m", "map", 1, {"history": 5})
+        elif way == "configure":
+            await m.configure(history=5)
+        since = await m.set("k", 1)
+        assert level(replica) == PROGRAM_LEVEL
+        await m.set("k", 2)
+        async with m.watch(since=since) as changes:
+            assert (await anext(changes)).value == 2
+    assert "the first use of map history finished the upgrade" in caplog.text
+
+
 @pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.slow)])
 async def test_a_feature_finishes_the_upgrade_and_a_correction_waits(tmp_path, caplog, count):
     caplog.set_level(logging.INFO)

@@ -137,6 +137,10 @@ class Adapter(ABC):
     def watch(self, prefix: str, initial: bool) -> Watch[Any]:
         """Return the primitive's watch, with values as stored."""
 
+    def watch_since(self, prefix: str, since: int) -> Watch[Any]:
+        """Return a watch that starts after a revision."""
+        raise UsageError(f"{self} has no history: use --initial instead of --since")
+
     @abstractmethod
     def events(self, change: Any) -> list[Event]:
         """Describe a change from `watch`. A resync gives one "state" event per entry."""

@@ -54,9 +54,11 @@ def _bounds(text: str) -> tuple[int | None, ...] | None:
 PARSERS: dict[str, dict[str, Callable[[str], object]]] = {
     "counter": {"bounds": _bounds},
     "lock": {"lock_delay": parse_duration},
+    "map": {"history": _integer, "history_bytes": parse_size},
     "queue": {"size": _integer, "attempts": _integer},
     "rate_limiter": {"rate": _rate, "per": parse_duration, "burst": _integer},
     "semaphore": {"permits": _integer},
+    "sorted_map": {"history": _integer, "history_bytes": parse_size},
     "topic": {"count": _integer, "bytes": parse_size, "age": _age},
 }
 """For each type, the keyword arguments of its `configure()`."""
@@ -82,6 +84,7 @@ def configure(options: Options, name: str, assignments: Sequence[str], kind: str
     \b
     counter        bounds=0,100 (either can be none)
     lock           lock_delay=10s
+    map            history=10000 history_bytes=16MiB (also sorted_map)
     queue          size=1000 attempts=3
     rate_limiter   rate=100 per=1m burst=10
     semaphore      permits=4

@@ -171,6 +171,10 @@ class MapAdapter(_Comparable):
     type_name = "map"
     usage = "`get NAME KEY`, `set NAME KEY VALUE` or `del NAME KEY`"
 
+    def watch_since(self, prefix: str, since: int) -> Watch[Any]:
+        """Replay the map's history."""
+        return self._map.watch(prefix=prefix or None, since=since)
+
     async def versioned(self, prefix: str) -> AsyncIterator[tuple[str, Entry[bytes]]]:
         """Read page by page."""
         start: str | None = ""

@@ -29,6 +29,9 @@ _Read = Callable[[bytes | None], object]
 @click.command(cls=DataCommand)
 @prefix_option
 @click.option("--initial", is_flag=True, help="Print the current contents first.")
+@click.option(
+    "--since", type=Whole(min=0), metavar="REVISION", help="Replay a map's history after this."
+)
 @click.option("--count", type=Whole(min=1), metavar="N", help="Exit after this many events.")
 @raw_option
 @codec_option
@@ -40,6 +43,7 @@ def watch(
     options: Options,
     prefix: str,
     initial: bool,
+    since: int | None,
     count: int | None,
     raw: bool,
     codec: Codec | None,
@@ -59,12 +63,16 @@ def watch(
     from folkmoot.cli.common.values import SAMPLES, TypedValues
     from folkmoot.primitives.watching.watch import Resync
 
+    if initial and since is not None:
+        raise click.UsageError("pass --initial or --since, not both")
+
     async def use(target: Adapter) -> None:
         values = TypedValues("", "bytes") if raw else await target.values(codec)
         if not values.known:
             await tell_if_absent(target.cluster, options, target.type_name, map_name)
         printed = 0
-        async with target.watch(prefix, initial) as changes:
+        changes = target.watch(prefix, initial) if since is None else target.watch_since(prefix, since)
+        async with changes:
             async for change in changes:
                 events = target.events(change)
                 if not (raw or values.known):  # the first write records the codec

@@ -345,6 +345,13 @@ class EntryContext(ReadContext):
         found = self._sessions.leaving.get(session)
         return isinstance(found, Lease) and found.is_released
 
+    def folkmoot_track_record(self) -> None:
+        """Include the current resource's record in snapshots whenever it has changed."""
+        resource = self.resource
+        resource.touched = 0
+        self._changes.touch_resource(resource)
+        self.resource = resource
+
     def end_later(self, session: Session, why: str) -> None:
         """End a session or lease when the current entry is settled."""
         self.ending.append((session, why))
@@ -760,6 +767,7 @@ class MachineContext:
         "clear_deadlines",
         "client_name",
         "folkmoot_provisional",
+        "folkmoot_track_record",
         "folkmoot_was_released",
         "fulfilled",
         "index",
@@ -790,6 +798,7 @@ class MachineContext:
         self.fulfilled = entry.fulfilled
         self.folkmoot_was_released = entry.folkmoot_was_released
         self.folkmoot_provisional = entry.provisional
+        self.folkmoot_track_record = entry.folkmoot_track_record
         self.worked = entry.worked
         self.note = entry.note
         self.publish = entry.publish

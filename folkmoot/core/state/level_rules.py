@@ -1,13 +1,13 @@
-"""The commands that need a feature level, as `needs_level` has marked them.
+"""The commands and settings that need a feature level.
 
 Pure: no I/O, no clock, no randomness.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
-from folkmoot.core.protocol.levels import Calls, checksums, forms, joined
+from folkmoot.core.protocol.levels import SETTING, Calls, checksums, forms, joined
 from folkmoot.core.state.machine import LevelRule, Machine
 
 
@@ -22,7 +22,10 @@ class LevelRules:
             for name, operation in kind.commands.items()
             if (rule := getattr(operation.function, "folkmoot_level", None))
         }
-        """By type name and command name."""
+        """By type name and command name. A setting's name has the prefix SETTING."""
+        for type_name, kind in machines.items():
+            for name in kind.folkmoot_setting_rules.keys() & kind.folkmoot_settings.keys():
+                self.by_command[type_name, SETTING + name] = kind.folkmoot_setting_rules[name]
         self.recent_names = frozenset(
             name
             for (_, name), rule in self.by_command.items()
@@ -30,6 +33,11 @@ class LevelRules:
         )
         """The commands that can need more than `AUTOMATIC_LEVEL`."""
         self._last: tuple[int, Calls, Calls] = 0, {}, {}
+
+    def of_settings(self, type_name: str, names: Iterable[object]) -> list[LevelRule]:
+        """Return the rules for creating a resource with these settings."""
+        found = (self.by_command.get((type_name, f"{SETTING}{name}")) for name in names)
+        return [rule for rule in found if rule is not None]
 
     def calls_at(self, level: int, calls: Calls) -> Calls:
         """Return `calls` without the commands that a higher level adds.

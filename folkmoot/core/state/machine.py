@@ -138,6 +138,10 @@ class Context(QueryContext, Protocol):
         """
         ...
 
+    def folkmoot_track_record(self) -> None:
+        """Announce that the machine is about to set `has_record`. Internal to built-in machines."""
+        ...
+
     def accept(self) -> None:
         """Declare that the command has passed validation and is about to change state.
 
@@ -470,13 +474,15 @@ class Machine:
     """What `configuration` says, read once."""
     folkmoot_settings: ClassVar[Mapping[str, Rule]] = settings
     """The same, even if a subclass uses the name `settings` for something else."""
+    folkmoot_setting_rules: ClassVar[Mapping[str, LevelRule]] = {}
+    """The settings that need a feature level, as `needs_level` marks commands."""
     folkmoot_shadowed: ClassVar[Mapping[str, Any]] = {}
     """The defaults of the hooks whose names the class uses for something else."""
     folkmoot_shapes: ClassVar[Mapping[str, Sequence[Any]]] = {}
     """How its commands and settings are called: each member that connects is told."""
     folkmoot_is_configured: bool = False
     """Whether `folkmoot_config()` has replaced the settings that the resource was created with."""
-    has_record: ClassVar[bool] = True
+    has_record: bool = True
     """Whether something of the state is not owed to entries. Found out by `Registry`."""
 
     def __init_subclass__(cls) -> None:
@@ -536,6 +542,20 @@ class Machine:
     def folkmoot_config(self) -> dict[str, Any]:
         """Return the settings in effect, if they can change. Internal to built-in machines."""
         return {}
+
+    def folkmoot_created(self, index: int) -> None:
+        """Note the creation of the resource. Internal to built-in machines.
+
+        Args:
+            index: The log index that creates it.
+        """
+
+    def folkmoot_restored(self, index: int) -> None:
+        """Note that the cluster starts from a backup. Internal to configured built-in machines.
+
+        Args:
+            index: The first log index of the new cluster.
+        """
 
     @property
     def stored_bytes(self) -> int:

@@ -583,6 +583,10 @@ class Multiplexer:
             epoch = decode_restored(group.payload)
         except RemoteProtocolError:
             return
+        for resource in self.directory.resources.values():
+            if resource.machine.folkmoot_is_configured:
+                self._changes.touch_resource(resource)
+                resource.machine.folkmoot_restored(index)
         for left in self.sessions.leaving.values():
             self._stop_waiting_for(left)
         for session in [*self.sessions, *self.sessions.leases]:

@@ -191,6 +191,8 @@ class Restore:
                 getattr(resource.machine, method)(data)
             except BaseException as error:  # whatever it is, it is not to end the server in silence
                 raise self._fault(resource, f"{method}()", error) from error
+            if resource.machine.has_record:  # the state may have just turned that on
+                resource.touched = 0
         for key, time in deadlines or ():
             self._deadlines.set(resource.id, key, time)
 

@@ -14,7 +14,7 @@ from typing_extensions import TypedDict
 import folkmoot
 from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.call import Call
-from folkmoot.gateway.feeds import Data, Source
+from folkmoot.gateway.feeds import Data, HistorySource, Source
 from folkmoot.gateway.leases import named_lease
 from folkmoot.gateway.problems import Problem, invalid
 from folkmoot.gateway.schemas import (
@@ -181,6 +181,8 @@ async def watch_map(
         source = Source.of(
             watch, change, lambda found: {"items": _items(to_json, found), "next": None}
         )
+    history = partial(proxy._history_page, key, prefix)  # noqa: SLF001 - it exists for this
+    source = HistorySource(watch, change, source.read_state, history)
     return watch_stream(call, ("map", name, key, prefix, codec), source, last_event_id)
 
 

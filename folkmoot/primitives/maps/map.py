@@ -16,7 +16,7 @@ CONDITIONS. `create`, `replace` and `if_value=` return None if the map is not as
 with the version that there is as its `data`.
 
 LISTING (`keys`, `values`, `items`, `snapshot`) gives the state at ONE revision, also where it takes
-many pages. WATCHES miss nothing and repeat nothing; `map_watch.py` says how.
+many pages. WATCHES miss nothing and repeat nothing; `map_replay.py` says how.
 
 The machine behind it is in `map_machine.py`.
 """
@@ -54,6 +54,12 @@ from folkmoot.primitives.base.options import (
     time_to_live,
 )
 from folkmoot.primitives.base.proxy import Args, Proxy
+from folkmoot.primitives.base.settings import read_settings, write_settings
+from folkmoot.primitives.maps.history_machine import HISTORY_TYPES
+from folkmoot.primitives.maps.map_replay import Replay, ReplayWatch
+from folkmoot.core.errors import ConfigError
+from folkmoot.core.types import plain_scalar
+from folkmoot.core.state.signature import INDEX_MAX
 from folkmoot.primitives.maps._bulk_reads import EntryListing, KeyListing, Row
 from folkmoot.primitives.maps._key_wait import wait_for_key
 from folkmoot.primitives.maps._modify_turns import back_off, turn
@@ -123,6 +129,26 @@ class Deletion(Enum):
 
 DELETE = Deletion.DELETE
 """Return this from the function passed to `modify()` to delete the key."""
+
+
+def history_config(
+    *, history: int | None = None, history_bytes: int | None = None
+) -> dict[str, int]:
+    """Return the settings that are given. Raises ConfigError for an invalid one."""
+    given = {"history": history, "history_bytes": history_bytes}
+    config = {name: plain_scalar(value) for name, value in given.items() if value is not None}
+    for name, value in config.items():
+        if wrong := MapMachine.folkmoot_settings[name].fault(value):
+            raise ConfigError(f"{name} of a map {wrong}")
+    return config
+
+
+def creation_config(history: int | None, history_bytes: int | None) -> dict[str, int]:
+    """Return a new map's settings. `history=0` is left out, so that it needs no feature level."""
+    if history is history_bytes is None:
+        return {}
+    config = history_config(history=history, history_bytes=history_bytes)
+    return {name: value for name, value in config.items() if value}
 
 
 @instead(
@@ -747,6 +773,35 @@ class Map(Proxy, Watchable, Generic[V]):
         watched_by = tuple((session, name, count) for session, name, count in found["watched_by"])
         return MapDescription(found["size"], found["expiring"], found["watchers"], watched_by)
 
+    async def configure(
+        self,
+        *,
+        history: int | None = None,
+        history_bytes: int | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Change the history of a map or sorted map for all clients, until it is deleted.
+
+        Changes beyond the new limits are dropped, oldest first. Omitted settings stay as they are.
+
+        Args:
+            history: Number of recent changes to retain. 0 turns the history off.
+            history_bytes: Maximum total size of those changes, with their old and new values.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        self._check_has_settings()
+        changes = history_config(history=history, history_bytes=history_bytes)
+        await write_settings(self._resource, changes, timeout)
+
+    async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, int]:
+        """Return `history` and `history_bytes`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        self._check_has_settings()
+        return await read_settings(self._read, options)
+
     # Listings, at one revision, in the order of the keys
 
     async def keys(
@@ -929,6 +984,7 @@ class Map(Proxy, Watchable, Generic[V]):
         key: str | None = None,
         prefix: str | None = None,
         initial: bool = False,
+        since: int | None = None,
         buffer: int | None = None,
         follow: bool = False,
     ) -> Watch[MapChange[V]]:
@@ -938,8 +994,10 @@ class Map(Proxy, Watchable, Generic[V]):
             key: Watch only this key.
             prefix: Include only keys that start with this string.
             initial: Start with a `Resync` that contains the current state.
+            since: Start after this revision, with changes from the map's history. If the history
+                lacks any of them, start with a `Resync`. 0 stands for the map's creation.
             buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
-                further behind gets a `Resync`.
+                further behind catches up from the history, or gets a `Resync`.
             follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
@@ -947,13 +1005,16 @@ class Map(Proxy, Watchable, Generic[V]):
             replaces missed events; its snapshot is a dict of the watched keys.
 
         Raises:
-            UsageError: Both `key` and `prefix` are given.
+            UsageError: Both `key` and `prefix` are given, or both `initial` and `since`.
         """
-        if key is not None and prefix is not None:
-            raise UsageError(f"{self!r}: watch a key or a prefix, not both")
-        where = Range(self._key(prefix or "")) if key is None else Range.of_key(self._key(key))
-        source = MapSource(self._resource, where, self._values)
-        return Watch(self._resource, source, initial=initial, buffer=buffer, follow=follow)
+        if since is not None:
+            since = integer(since, "since", 0)
+            if initial:
+                raise UsageError(f"{self!r}: pass initial=True or since={since}, not both")
+        source = self._watch_source(key, prefix)
+        return ReplayWatch(
+            self._resource, source, since=since, initial=initial, buffer=buffer, follow=follow
+        )
 
     def cached(
         self,
@@ -980,6 +1041,28 @@ class Map(Proxy, Watchable, Generic[V]):
     def __repr__(self) -> str:
         kind = self._resource.type_name.replace("_", " ").title().replace(" ", "")
         return f"<{kind} {self.name!r} of {self._values.name}>"
+
+    def _check_has_settings(self) -> None:
+        if self._resource.type_name not in HISTORY_TYPES:
+            raise UsageError(f"{self!r} has no settings: for a history, use a map or a sorted map")
+
+    def _watch_source(self, key: str | None, prefix: str | None) -> MapSource[V]:
+        if key is not None and prefix is not None:
+            raise UsageError(f"{self!r}: watch a key or a prefix, not both")
+        where = Range(self._key(prefix or "")) if key is None else Range.of_key(self._key(key))
+        return MapSource(self._resource, where, self._values)
+
+    async def _history_page(
+        self, key: str | None, prefix: str | None, revision: int, seen: int
+    ) -> tuple[list[MapChange[V]], int | None]:
+        """Read some changes after the first `seen` of a revision, for the gateway's streams.
+
+        Also returns the revision that they reach, or None if a gap follows them.
+        """
+        source = self._watch_source(key, prefix)
+        page = await Replay(source.filter, min(revision, INDEX_MAX), seen).read(self._resource)
+        changes = await to_list(map(source.change, page.events))
+        return changes, None if page.next == "gap" else page.revision
 
     async def _try(
         self,

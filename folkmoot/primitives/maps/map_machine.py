@@ -24,6 +24,8 @@ Events, to each session that subscribed to the key (its own changes included):
                            would be more than EVENTS_MAX events
     missed    nil          the same, where a session that has ended owned so many keys
 
+A map with a history also records these events (`history_machine.py`).
+
 A key may be OWNED by the session that made it, and goes with it: also if others have set it since.
 
 Which entry owns which key's value and expiry: see `_map_compaction.py`.
@@ -75,7 +77,8 @@ from folkmoot.primitives.maps._map_compaction import (
     owner_in,
     trimmed,
 )
-from folkmoot.primitives.watching.subscription_table import MISSED, SubscribedMachine
+from folkmoot.primitives.maps.history_machine import HistoryMachine
+from folkmoot.primitives.watching.subscription_table import MISSED
 
 KEEP = -1
 """As a time to live: what the key has now."""
@@ -134,7 +137,7 @@ def _level_for_many(values: Many, ttl: int = FOREVER) -> int:
     return 2 if _item_count(values, ttl) > LEVEL_1_ITEMS_MAX else 1
 
 
-class MapMachine(SubscribedMachine):
+class MapMachine(HistoryMachine):
     """Keys to values, each with a version and perhaps a time to live.
 
     - `_keys`, `_values` and `_versions` hold the same keys.
@@ -186,8 +189,10 @@ class MapMachine(SubscribedMachine):
 
     @property
     def stored_bytes(self) -> int:
-        """What its keys and values take."""
-        return self._size_bytes + ITEM_BYTES * len(self._values)
+        """The size of its keys, values and history."""
+        size_bytes = self._size_bytes + ITEM_BYTES * len(self._values)
+        history = self._folkmoot_history
+        return size_bytes if history is None else size_bytes + history.size_bytes
 
     @property
     def snapshot_bytes(self) -> int:
@@ -444,7 +449,7 @@ class MapMachine(SubscribedMachine):
         self._owners, self._owned, self._size_bytes = {}, {}, 0
         self._supersede_all(context)
         context.worked(len(removed) // 16)
-        if removed and self._subscriptions:
+        if removed and (self._subscriptions or self._folkmoot_history):
             self._publish_clear(context, removed, ordered)
         return context.index
 
@@ -583,6 +588,7 @@ class MapMachine(SubscribedMachine):
             self._remove(context, key, kind if is_told else "")
         if not is_told:
             context.publish(self._subscriptions.everybody(), MISSED)
+            self._folkmoot_record(context, MISSED)
 
     def owned_by(self, session: int) -> dict[str, int]:
         """Count the keys that go with a session."""
@@ -593,11 +599,11 @@ class MapMachine(SubscribedMachine):
         return session in self._owned
 
     def idle(self) -> bool:
-        """Say whether there is no key and no subscription."""
-        return not self._values and not self._subscriptions
+        """Say whether there is no key, subscription or setting."""
+        return not (self._values or self._subscriptions or self.folkmoot_is_configured)
 
     def snapshot(self) -> object:
-        """Return all keys in order, the subscriptions, and who owns which keys.
+        """Return all keys in order, the subscriptions, who owns which keys, and any history.
 
         A key is [key, value, version, ordinal], and with an expiry log time, index and ordinal.
         """
@@ -610,6 +616,7 @@ class MapMachine(SubscribedMachine):
             ],
             self._subscriptions.snapshot(),
             sorted(self._owners.items()),
+            *([self.remainder()] if self.folkmoot_is_configured else []),
         ]
 
     def restore_item(
@@ -691,6 +698,9 @@ class MapMachine(SubscribedMachine):
             sessions = self._subscriptions.matching(key)
             if sessions:
                 context.publish(sessions, "set", [key, value, before])
+        if self._folkmoot_history is not None:
+            size_bytes = len(key) + len(value) + len(before or b"")
+            self._folkmoot_record(context, "set", (key, value, before), size_bytes)
 
     def _check_room(self, context: Context, key: str) -> None:
         """Raise where the calling session cannot own a key."""
@@ -725,6 +735,8 @@ class MapMachine(SubscribedMachine):
         sessions = self._subscriptions.matching(key) if kind else ()
         if sessions:
             context.publish(sessions, kind, [key, value])
+        if kind and self._folkmoot_history is not None:
+            self._folkmoot_record(context, kind, (key, value), len(key) + len(value))
 
     def _limit(self, context: Context, key: str, ttl: int, ordinal: int = 0) -> None:
         """Set the key's expiry, which this entry owns as `ordinal`, or end the one that it has."""
@@ -786,8 +798,10 @@ class MapMachine(SubscribedMachine):
             or not subscriptions.are_few(removed, EVENTS_MAX)
         ):
             context.publish(subscriptions.everybody(), "cleared")
+            self._folkmoot_record(context, "cleared")
             return
         for key in ordered.walk(""):
-            sessions = subscriptions.matching(key)
+            sessions, value = subscriptions.matching(key), removed[key]
             if sessions:
-                context.publish(sessions, "removed", [key, removed[key]])
+                context.publish(sessions, "removed", [key, value])
+            self._folkmoot_record(context, "removed", (key, value), len(key) + len(value))

@@ -5,7 +5,7 @@ The copy advances by batches of events, which never end inside a transaction.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import anyio
@@ -17,12 +17,13 @@ from folkmoot.core.runtime import real_time
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import ConnectionState, Duration, integer, seconds
 from folkmoot.primitives.maps.map_listing import read_range
+from folkmoot.primitives.maps.map_replay import ReplayWatch
 from folkmoot.primitives.maps.map_watch import MapSource
 from folkmoot.primitives.maps.view_contents import Deferred, Encoded, State
 from folkmoot.primitives.watching.callbacks import next_item, opening_of
 from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.pacing import each, slices
-from folkmoot.primitives.watching.watch import StateWatch, Watch, WatchBacklog
+from folkmoot.primitives.watching.watch import Source, Watch, WatchBacklog
 from folkmoot.transport.shelter import shelter_task
 
 if TYPE_CHECKING:
@@ -127,6 +128,56 @@ class _Copy:
                 f"the view of {self._source.resource.name!r} needs at least {size} bytes, but "
                 f"max_bytes is {self._max_bytes}: raise max_bytes or cache fewer keys"
             )
+
+
+class StateWatch(ReplayWatch[State]):
+    """A watch that yields the state, and then `apply(events, revision)` for each batch of events.
+
+    If `apply` raises, the next read reloads the state.
+    """
+
+    def __init__(
+        self,
+        like: Watch[Any],
+        source: Source[State],
+        apply: Callable[[list[WatchEvent], int], Awaitable[State]],
+    ) -> None:
+        """Watch the resource of `like`, and follow deletions if it does."""
+        super().__init__(like._resource, source, initial=True, follow=like._follows)  # noqa: SLF001
+        self._make_batch = apply
+        self._has_missed = False
+
+    @property
+    def resource(self) -> ResourceHandle:
+        """The resource that it currently watches."""
+        return self._resource
+
+    @property
+    def is_reloading(self) -> bool:
+        """Whether events were missed and the state has not been delivered again."""
+        return self._has_missed or self._end is not None
+
+    def advance(self) -> None:
+        """Request a batch even if there are no events."""
+        self._wants_batch = True
+        self._wake()
+
+    async def __anext__(self) -> State:
+        state = await super().__anext__()
+        self._has_missed = self._is_cut
+        return state
+
+    def _interrupt(self) -> None:
+        self._has_missed = True
+        super()._interrupt()
+
+    async def _resync(self) -> State | None:
+        self._wants_batch |= self._replay is not None  # even an empty replay ends the reloading
+        return await super()._resync()
+
+    def _forget(self) -> None:
+        self._has_missed = True
+        super()._forget()
 
 
 class _Followers:

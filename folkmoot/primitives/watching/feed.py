@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import attrs
 
 from folkmoot.core.session.requests import Request
-from folkmoot.primitives.watching.subscription_table import MISSED, Filter, Subscriptions
+from folkmoot.primitives.watching.subscription_table import MISSED, PROGRESS, Filter, Subscriptions
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -55,6 +55,8 @@ class Feed(Request):
         self._numbers = itertools.count(1)
         self.index = 0
         """The index of the latest event."""
+        self.progress: int | None = None
+        """The payload of the latest PROGRESS event. None if the resource has no history."""
 
     def join(self, watch: Receiver, kinds: Mapping[str, bool], which: Filter) -> int:
         """Add a watch, and return its number."""
@@ -88,6 +90,8 @@ class Feed(Request):
             for number in self._filters.matching(payload[0]) if has_key else watches:
                 if number in watches:
                     watches[number].take(event)
+        elif kind == PROGRESS:
+            self.progress = payload
 
 
 def feed_of(resource: ResourceHandle) -> Feed:

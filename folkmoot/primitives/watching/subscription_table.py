@@ -39,6 +39,10 @@ KEY = "key"
 PREFIX = "prefix"
 MISSED = "folkmoot.missed"
 """The kind of event that stands for more changes than can be told: watches read anew."""
+PROGRESS = "folkmoot.progress"
+"""The kind of event that only a map with a history sends. Its payload is a revision up to which
+the session has been sent every event, or nil when the history is turned off.
+"""
 FILTERS_MAX = 10_000
 """Filters of one subscriber on one resource; a further one is answered with LimitExceeded."""
 ALL_FILTERS_MAX = 1_000_000
@@ -389,7 +393,15 @@ class SubscribedMachine(Machine):
                 self._subscriptions.add(session, kind, text, context.index)
             else:
                 self._subscriptions.add(session, kind, text)
+            self.folkmoot_subscribed(context)
         return context.index
+
+    def folkmoot_subscribed(self, context: Context) -> None:
+        """React to a new filter of the calling session. Internal to built-in machines.
+
+        Args:
+            context: The context of the current log entry.
+        """
 
     @command
     @frees

@@ -5,7 +5,8 @@
 A watch is complete from its `revision` on. If it loses events, because the session expired, the
 servers dropped them or the buffer overflowed, the watch is *cut*: its next item is a `Resync` with
 the current state. An overflow cuts only that watch. Each primitive supplies a `Source`, which
-selects and decodes events and reads the state.
+selects and decodes events and reads the state. A map with a history replays the lost events
+instead (maps/map_replay.py).
 
 An initial state, a `Resync` and a listing of several pages are all read at one revision:
 
@@ -210,6 +211,8 @@ class Watch(Generic[C]):
         self._buffer_max, self._bytes_max, self._overhead_bytes = buffer_limits(buffer)
         self._room = self._buffer_max
         self._size_bytes = 0
+        self._last_index = 0
+        """The revision of the latest event that was buffered."""
         self._last_extra = self._most_extra = 0
         """Events beyond the first of the latest write, and of the largest since it was empty.
 
@@ -384,23 +387,39 @@ class Watch(Generic[C]):
             return
         self._size_bytes += event.size_bytes + self._overhead_bytes
         if not self._buffer:
-            self._last_extra = self._most_extra = 0
-        elif self._buffer[-1].index == event.index:
+            self._most_extra = 0
+        if self._last_index == event.index:
             self._last_extra += 1
             self._most_extra = max(self._most_extra, self._last_extra)
         else:
-            self._last_extra = 0
+            self._last_index, self._last_extra = event.index, 0
         self._buffer.append(event)
         if len(self._buffer) > self._room + self._most_extra or self._size_bytes > self._bytes_max:
             self.cut()
         self._wake()
 
     def cut(self, *, is_unsubscribed: bool = False) -> None:
-        """Forget what is buffered: the next read begins with the present state."""
+        """Note that events are being missed, and stop buffering."""
         if is_unsubscribed:
             self._is_subscribed = False
         if self._end is None:
-            self._forget()
+            self._interrupt()
+
+    def _interrupt(self) -> None:
+        self._start_over()
+
+    def _start_over(self) -> None:
+        """Make the next read begin with the present state."""
+        self._forget()
+
+    @contextmanager
+    def _starting_over_on_error(self) -> Iterator[None]:
+        try:
+            yield
+        except FolkmootError:
+            if self._end is None:
+                self._start_over()
+            raise
 
     def _forget(self) -> None:
         self._is_cut = True
@@ -445,14 +464,10 @@ class Watch(Generic[C]):
         """
         make, self._wants_batch = self._make_batch, False
         assert make is not None, f"{self!r} does not read batches"
-        try:
+        with suppress(_Cut), self._starting_over_on_error():
             index = await Retry(self._resource.client, NO_DEADLINE).run(self._confirm_events)
             return cast("C", await make(self._take_until(index), index))
-        except _Cut:
-            return None
-        except FolkmootError:
-            self.cut()
-            raise
+        return None
 
     async def _begin(self) -> None:
         """From now on miss nothing after `revision`."""
@@ -460,16 +475,16 @@ class Watch(Generic[C]):
         if self._is_subscribed:  # another `subscribe` could be refused: by a quota, or a full disk
             self.revision = max(self.revision, self._feed.index)
         else:
-            await self._subscribe()
+            self.revision = await self._subscribe()
             self._take_until(self.revision)  # of an older watch with this filter
 
-    async def _subscribe(self) -> None:
+    async def _subscribe(self) -> int:
         if self._end is not None or not self._is_open:
             await checkpoint()  # `close` has cancelled this
             raise self._end or ClosedError(f"{self!r} was closed")
         self._is_cut, self._is_subscribed = False, True
         try:
-            self.revision = await self._request.subscribe()
+            return await self._request.subscribe()
         except BaseException:
             self._is_subscribed = False
             self._forget()
@@ -538,45 +553,3 @@ class Watch(Generic[C]):
         where = "" if self.source.filter == EVERYTHING else f" {kind}={text!r}"
         state = "open" if self._is_open else "closed" if self._number else "not entered"
         return f"<watch of {self._resource.type_name} {self._resource.name!r}{where}: {state}>"
-
-
-class StateWatch(Watch[C]):
-    """A watch that yields the state, and then `apply(events, revision)` for each batch of events.
-
-    If `apply` raises, the next read reloads the state.
-    """
-
-    def __init__(
-        self,
-        like: Watch[Any],
-        source: Source[C],
-        apply: Callable[[list[WatchEvent], int], Awaitable[C]],
-    ) -> None:
-        """Watch the resource of `like`, and follow deletions if it does."""
-        super().__init__(like._resource, source, initial=True, follow=like._follows)  # noqa: SLF001
-        self._make_batch = apply
-        self._has_missed = False
-
-    @property
-    def resource(self) -> ResourceHandle:
-        """The resource that it currently watches."""
-        return self._resource
-
-    @property
-    def is_reloading(self) -> bool:
-        """Whether events were missed and the state has not been delivered again."""
-        return self._has_missed or self._end is not None
-
-    def advance(self) -> None:
-        """Request a batch even if there are no events."""
-        self._wants_batch = True
-        self._wake()
-
-    async def __anext__(self) -> C:
-        state = await super().__anext__()
-        self._has_missed = self._is_cut
-        return state
-
-    def _forget(self) -> None:
-        self._has_missed = True
-        super()._forget()

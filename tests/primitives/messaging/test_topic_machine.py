@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from folkmoot.core.errors import BadCommand, ConditionFailed, ConfigError, LimitExceeded, NotHeld
 from folkmoot.primitives.messaging import topic_machine
 from folkmoot.primitives.messaging._cursors import Cursor, Cursors
-from folkmoot.primitives.messaging._topic_messages import PAGE_BYTES_MAX
+from folkmoot.primitives.base.retained import PAGE_BYTES_MAX
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.testing.machine import Event
 from tests.primitives.harness import Harness, Twins

@@ -32,6 +32,7 @@ from tests.sim.checks.invariants import InvariantsHold
 from tests.sim.checks.leases import AbsentWaitersLeave, LeasesAreSecret, LeasesEnd, LeasesLast
 from tests.sim.checks.ledger import Ledger
 from tests.sim.checks.limits import EverythingBounded
+from tests.sim.checks.map_history import ReplaysAreWhole
 from tests.sim.checks.members import OnlyMembersSpeak
 from tests.sim.checks.ownership import BelieversExclude, NothingOwnedByTheDead, OneHolder
 from tests.sim.checks.policy import KeptWhileCountedOn, QuotasHold, RulesDecide
@@ -79,6 +80,7 @@ CHECKERS: list[type[Checker]] = [
     OwnersExpireFirst,
     NeverMalformed,
     EventsOnceInOrder,
+    ReplaysAreWhole,
     OneHolder,
     NothingOwnedByTheDead,
     BelieversExclude,

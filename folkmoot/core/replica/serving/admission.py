@@ -46,6 +46,7 @@ from folkmoot.transport.codec import pack
 
 if TYPE_CHECKING:
     from folkmoot.core.replica.membership.machine_versions import MemberTypes
+    from folkmoot.core.state.machine import LevelRule
     from folkmoot.core.state.multiplexer import Multiplexer
     from folkmoot.core.state.resource_directory import Directory
 
@@ -53,7 +54,7 @@ REASON_MAX = 200
 """Characters of an error in a marker, lest it be larger than what it stands for."""
 MANY = 4
 """From so many commands on it is worth looking whether they are alike."""
-_NAME = itemgetter(1)
+_REFERENCE, _NAME = itemgetter(0), itemgetter(1)
 
 
 class UpgradeNeeded(Exception):
@@ -150,13 +151,21 @@ def _premature(
     directory, in_force = state.directory, level_of(state.levels, PROGRAM)
     rules = directory.level_rules
     found: dict[int, BadCommand] = {}
-    if in_force >= AUTOMATIC_LEVEL and rules.recent_names.isdisjoint(map(_NAME, operations)):
+    if (
+        in_force >= AUTOMATIC_LEVEL
+        and rules.recent_names.isdisjoint(names := set(map(_NAME, operations)))
+        and "open" not in names
+        and list not in map(type, map(_REFERENCE, operations))
+    ):
         return found
     for position, (reference, name, args, *_) in enumerate(operations):
         if position in doubted and not isinstance(doubted[position], _NewerVersion):
             continue
-        rule = rules.by_command.get((_type_of(reference, directory), name))
-        if rule is None or (level := rule.level_for(args)) <= in_force:
+        needed = [(one.level_for(args), one) for one in _rules_of(directory, reference, name, args)]
+        if not needed:
+            continue
+        level, rule = max(needed, key=itemgetter(0))
+        if level <= in_force:
             continue
         if level <= AUTOMATIC_LEVEL:
             text = f"This call of {name!r} needs feature level {level}. Upgrade all members first."
@@ -168,6 +177,17 @@ def _premature(
             raise UpgradeNeeded(rule.feature)
         found[position] = BadCommand(text)
     return found
+
+
+def _rules_of(
+    directory: Directory, reference: list[Any] | int, name: str, args: list[Any]
+) -> list[LevelRule]:
+    """Return the rules of a command, and of the settings with which it may create a resource."""
+    rules = directory.level_rules
+    own = rules.by_command.get((_type_of(reference, directory), name))
+    named = args if (reference, name) == (DIRECTORY, "open") else reference
+    found = rules.of_settings(named[1], named[3]) if isinstance(named, list) else []
+    return found if own is None else [own, *found]
 
 
 def _type_of(reference: list[Any] | int, directory: Directory) -> str:

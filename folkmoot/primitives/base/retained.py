@@ -1,17 +1,19 @@
-"""The messages that a topic keeps: a list that is cut off at the front.
+"""A list that is cut off at the front: a topic's messages, or the blocks of a map's history.
 
-Pure: no I/O, no clock, no randomness. What to keep is the topic's to say.
+Pure: no I/O, no clock, no randomness. The owner decides what to keep.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterator
 
 PAGE_BYTES_MAX = 256 << 10
 """Bytes of messages in one page (at least one message comes in any case)."""
 
 Message = tuple[int, int, bytes]
-"""revision, log time (ms), what was published."""
+"""A rising number, a stamp that never falls, and data. A topic uses revision and log time."""
+_DROPPED: Message = (0, 0, b"")
 
 
 def _page(messages: list[Message]) -> list[Message]:
@@ -44,11 +46,16 @@ class Retained:
     def __len__(self) -> int:
         return len(self._messages) - self._start
 
+    def __iter__(self) -> Iterator[Message]:
+        return iter(self._messages[self._start :])
+
     @property
     def oldest(self) -> Message:
+        """The first message, which must exist."""
         return self._messages[self._start]
 
     def append(self, message: Message) -> None:
+        """Add the newest message."""
         assert message[0] > self.head, f"revision {message[0]} after {self.head}"
         self._messages.append(message)
         self.head = message[0]
@@ -59,6 +66,7 @@ class Retained:
         revision, _, payload = self._messages[self._start]
         self.floor = revision
         self.size_bytes -= len(payload)
+        self._messages[self._start] = _DROPPED
         self._start += 1
         if self._start * 2 >= len(self._messages):
             del self._messages[: self._start]
@@ -70,6 +78,11 @@ class Retained:
         first = bisect_right(self._messages, revision, lo=self._start, key=lambda m: m[0])
         return _page(self._messages[first : first + limit])
 
+    def last_stamped(self, stamp: int) -> int:
+        """Return the number of the newest message with at most this stamp, or else `floor`."""
+        end = bisect_right(self._messages, stamp, lo=self._start, key=lambda m: m[1])
+        return self._messages[end - 1][0] if end > self._start else self.floor
+
     def before(self, revision: int | None, limit: int) -> tuple[list[Message], bool]:
         """Return one page below a revision, newest first, and whether older messages exist."""
         bound = self.head + 1 if revision is None else revision
@@ -78,6 +91,7 @@ class Retained:
         return page, end - len(page) > self._start
 
     def snapshot(self) -> list[object]:
+        """Return the head, the floor and the messages."""
         return [self.head, self.floor, [list(message) for message in self._messages[self._start :]]]
 
     def restore(self, head: int, floor: int) -> None:

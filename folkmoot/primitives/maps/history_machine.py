@@ -1,0 +1,190 @@
+"""The settings and operations of a map's history. `map_replay.py` is the client side.
+
+Pure: no I/O, no clock, no randomness.
+
+    commands   folkmoot_configure({name: value, or nil for the default}) -> all settings
+    queries    folkmoot_get_settings()    folkmoot_history(revision, inclusive, cursor)
+    events     PROGRESS (see `watching/subscription_table.py`)
+
+Expiry and the end of a session change a map outside any command, so no log entry could own those
+changes. The history is therefore stored in the resource's record. A map that never had these
+settings stores no state there, as in releases without history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Any, ClassVar
+
+from folkmoot.core.errors import BadCommand
+from folkmoot.core.state.machine import (
+    Context,
+    LevelRule,
+    QueryContext,
+    command,
+    frees_if,
+    needs_level,
+    operates,
+    query,
+)
+from folkmoot.core.state.signature import Between, Count, Index
+from folkmoot.primitives.base.settings_machine import CHANGES_MAX
+from folkmoot.primitives.maps.map_history import (
+    BYTES_DEFAULT,
+    BYTES_MAX,
+    COUNT_MAX,
+    Blocks,
+    MapHistory,
+)
+from folkmoot.primitives.watching.subscription_table import PROGRESS, SubscribedMachine
+
+HISTORY_TYPES = frozenset({"map", "sorted_map"})
+_RULE = LevelRule(5, "map history")
+_DEFAULTS = {"history": 0, "history_bytes": BYTES_DEFAULT}
+_SETTINGS = {
+    "history": Annotated[int, Between(0, COUNT_MAX)],
+    "history_bytes": Annotated[int, Between(1, BYTES_MAX)],
+}
+
+
+class HistoryMachine(SubscribedMachine):
+    """The base class of `MapMachine`. Only HISTORY_TYPES get its settings and operations.
+
+    Its names have a prefix because applications subclass `MapMachine`.
+    """
+
+    configuration: ClassVar[Mapping[str, object]] = _SETTINGS
+    folkmoot_setting_rules: ClassVar[Mapping[str, LevelRule]] = dict.fromkeys(_SETTINGS, _RULE)
+    _folkmoot_config: Mapping[str, int] = _DEFAULTS
+    _folkmoot_reported = (0, 0)
+    """The number and revision of the change at which progress was last published."""
+
+    def __init_subclass__(cls) -> None:
+        commands, queries = dict(cls.commands), dict(cls.queries)
+        if cls.type_name in HISTORY_TYPES:
+            commands["folkmoot_configure"] = HistoryMachine.commands["folkmoot_configure"]
+        else:
+            commands.pop("folkmoot_configure", None)
+            for name in HistoryMachine.queries:
+                queries.pop(name, None)
+            cls.folkmoot_setting_rules = {}
+            if cls.configuration is _SETTINGS:
+                cls.configuration = {}
+        cls.commands, cls.queries = commands, queries
+        super().__init_subclass__()
+        cls.has_record = cls.remainder is not HistoryMachine.remainder
+
+    def __init__(self, config: Mapping[str, Any]) -> None:
+        super().__init__(config)
+        self._folkmoot_history: MapHistory | None = None
+        if config and self.type_name in HISTORY_TYPES:
+            self._folkmoot_adopt({**_DEFAULTS, **config})
+
+    @command
+    @operates
+    @frees_if(lambda changes: changes == {"history": 0})
+    @needs_level(_RULE.level, _RULE.feature)
+    def folkmoot_configure(
+        self, context: Context, changes: Annotated[dict[str, int | None], Count(CHANGES_MAX)]
+    ) -> dict[str, int]:
+        """Change some settings, keep all of them until deletion, and return them."""
+        config = self.folkmoot_config()
+        for name, value in changes.items():
+            if name not in _DEFAULTS or (
+                value is not None and self.folkmoot_settings[name].fault(value)
+            ):
+                raise BadCommand(
+                    f"invalid setting {name[:64]}={value}: a {self.type_name} has history "
+                    f"(0 to {COUNT_MAX}) and history_bytes (1 to {BYTES_MAX})"
+                )
+            config[name] = _DEFAULTS[name] if value is None else value
+        if not changes:
+            return config
+        context.accept()
+        context.folkmoot_track_record()
+        before = self._folkmoot_history
+        context.worked(self._folkmoot_adopt(config))
+        if (history := self._folkmoot_history) is not before:
+            if history is not None:
+                history.start_after(context.index)
+            progress = None if history is None else context.index
+            context.publish(self._subscriptions.everybody(), PROGRESS, progress)
+        return self.folkmoot_config()
+
+    @query
+    def folkmoot_get_settings(self, context: QueryContext) -> dict[str, int]:
+        """Return the settings in effect."""
+        return self.folkmoot_config()
+
+    @query
+    def folkmoot_history(
+        self, context: QueryContext, revision: Index, inclusive: bool, cursor: Index
+    ) -> Blocks | None:
+        """Return a page of the changes after a revision, or None if some are not retained."""
+        history = self._folkmoot_history
+        # A name that does not exist is read as an empty machine, which was never created.
+        if history is None or revision > context.index or not history.has_started:
+            return None
+        return history.read(revision, inclusive, cursor)
+
+    def folkmoot_config(self) -> dict[str, int]:
+        """Return the settings in effect."""
+        return dict(self._folkmoot_config) if self.type_name in HISTORY_TYPES else {}
+
+    def folkmoot_created(self, index: int) -> None:
+        """Start the history."""
+        if self._folkmoot_history is not None:
+            self._folkmoot_history.start = index
+
+    def folkmoot_restored(self, index: int) -> None:
+        """Refuse to replay from the revisions that the restore has discarded."""
+        if self._folkmoot_history is not None:
+            self._folkmoot_history.note_restore(index)
+
+    def folkmoot_subscribed(self, context: Context) -> None:
+        """Tell a new subscriber that it can catch up from the history."""
+        if self._folkmoot_history is not None:
+            context.publish(context.session, PROGRESS, context.index - 1)
+
+    def remainder(self) -> Any:
+        """Return the settings and the history, if the map has any."""
+        if not self.folkmoot_is_configured:
+            return None
+        history = self._folkmoot_history
+        return [self._folkmoot_config, self._folkmoot_reported, history and history.snapshot()]
+
+    def restore_remainder(self, data: Any) -> None:
+        """Load the result of `remainder`."""
+        config, reported, history = data
+        self._folkmoot_adopt(config)
+        self._folkmoot_reported = reported
+        if self._folkmoot_history is not None:
+            self._folkmoot_history.restore(history)
+
+    def _folkmoot_adopt(self, config: Mapping[str, int]) -> int:
+        """Put settings into effect, and return how many blocks of changes that dropped."""
+        self._folkmoot_config = config
+        self.folkmoot_is_configured = self.has_record = True
+        limits = config["history"], config["history_bytes"]
+        if self._folkmoot_history is not None and config["history"]:
+            return self._folkmoot_history.set_limits(*limits)
+        self._folkmoot_history = MapHistory(*limits) if config["history"] else None
+        self._folkmoot_reported = 0, 0
+        return 0
+
+    def _folkmoot_record(
+        self, context: Context, kind: str, payload: object = None, size_bytes: int = 0
+    ) -> None:
+        """Add an event to the history, if there is one."""
+        history = self._folkmoot_history
+        if history is None or not history.add(
+            (context.index, context.time, kind, payload), size_bytes
+        ):
+            return
+        # Without reports, the position of a watch on a quiet key would fall out of the history.
+        # They cost at most one event per change, on average.
+        sessions = self._subscriptions.everybody()
+        number, revision = self._folkmoot_reported
+        if revision < context.index and 0 < len(sessions) <= history.recorded - number:
+            self._folkmoot_reported = history.recorded, context.index
+            context.publish(sessions, PROGRESS, context.index - 1)

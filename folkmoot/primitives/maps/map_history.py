@@ -1,0 +1,149 @@
+"""The recent changes of a map, kept so that watches can replay them.
+
+Pure: no I/O, no clock, no randomness.
+
+Changes are numbered from 1 and packed into blocks, which are retained like a topic's messages. A
+snapshot, a replay and a trim therefore handle a few thousand byte strings at most, however many
+changes there are. A write can span blocks. Once one of them is dropped, `_floor` hides the rest.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgpack
+
+from folkmoot.primitives.base.retained import Retained
+from folkmoot.transport.codec import unpack
+
+COUNT_MAX = 1_000_000
+BYTES_DEFAULT, BYTES_MAX = 16 << 20, 64 << 20
+BLOCK_CHANGES = 512
+BLOCK_BYTES = 64 << 10
+"""A block is sealed at either size, or at one `_PARTS`-th of the history's limits."""
+PAGE_BLOCKS = 16
+CHANGE_BYTES = 32
+"""The approximate size of a packed change, apart from its key and values."""
+_PARTS = 16
+
+Change = tuple[int, int, str, Any]
+"""The revision, log time, kind and payload of an event."""
+Blocks = tuple[list[bytes], int]
+"""Packed lists of changes, and the cursor of the next page or 0."""
+
+
+class MapHistory:
+    """The last `count_max` changes, within `bytes_max`.
+
+    - `_blocks` and then `_open` hold every change after the revision `_floor`, in order.
+    - A block is (its last change's number, its last change's revision, packed changes).
+    """
+
+    def __init__(self, count_max: int, bytes_max: int) -> None:
+        self.start = 0
+        """The revision that created the map. Earlier ones may belong to another resource."""
+        self._floor = 0
+        self._discarded: list[list[int]] = []
+        """Open intervals that contain the revisions which restores have discarded."""
+        self._blocks = Retained()
+        self._open: list[Change] = []
+        self._open_bytes = 0
+        self.set_limits(count_max, bytes_max)
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of the retained changes."""
+        return self._blocks.size_bytes + self._open_bytes
+
+    @property
+    def recorded(self) -> int:
+        """The number of the latest change."""
+        return self._blocks.head + len(self._open)
+
+    @property
+    def has_started(self) -> bool:
+        """Whether it belongs to a map that exists."""
+        return bool(self.start or self._floor)
+
+    def start_after(self, revision: int) -> None:
+        """Note that the map existed without a history up to a revision."""
+        self._floor = revision
+
+    def set_limits(self, count_max: int, bytes_max: int) -> int:
+        """Adopt new limits, and return how many blocks that dropped."""
+        self._count_max, self._bytes_max = count_max, bytes_max
+        self._block_changes = min(count_max // _PARTS, BLOCK_CHANGES)
+        self._block_bytes = min(bytes_max // _PARTS, BLOCK_BYTES)
+        return self._seal()
+
+    def add(self, change: Change, size_bytes: int) -> bool:
+        """Record a change, and return whether it completed a block."""
+        self._open.append(change)
+        self._open_bytes += size_bytes + CHANGE_BYTES
+        if len(self._open) < self._block_changes and self._open_bytes < self._block_bytes:
+            return False
+        self._seal()
+        return True
+
+    def note_restore(self, index: int) -> None:
+        """Distrust the revisions between the backup's last change and the restore at `index`."""
+        known = [self.start, self._floor, *(block[1] for block in self._blocks)]
+        known += [change[0] for change in self._open]
+        self._discarded = [one for one in self._discarded if one[1] > self._floor]
+        self._discarded.append([max(one for one in known if one < index), index])
+
+    def read(self, revision: int, inclusive: bool, cursor: int) -> Blocks | None:
+        """Return a page of the changes after a revision, or None if some are not retained.
+
+        The first page has cursor 0, and can begin with earlier changes.
+        """
+        after = revision - inclusive
+        if after < self._floor or 0 < revision < self.start or self._is_too_old(revision):
+            return None
+        if any(low < revision < high for low, high in self._discarded):
+            return None
+        page = self._blocks.after(cursor or self._blocks.last_stamped(after), PAGE_BLOCKS)
+        blocks = [data for _, _, data in page]
+        if page and page[-1][0] < self._blocks.head:
+            return blocks, page[-1][0]
+        return [*blocks, self._pack_open()], 0
+
+    def snapshot(self) -> list[object]:
+        """Return everything but the limits."""
+        bounds = self.start, self._floor, self._discarded
+        return [*bounds, self._open, self._open_bytes, self._blocks.snapshot()]
+
+    def restore(self, data: list[Any]) -> None:
+        """Load the result of `snapshot` into an empty history."""
+        self.start, self._floor, self._discarded, self._open, self._open_bytes, retained = data
+        head, floor, blocks = retained
+        self._blocks.restore(head, floor)
+        for block in blocks:
+            self._blocks.restore_message(tuple(block))
+
+    def _is_too_old(self, revision: int) -> bool:
+        """Return whether more than `count_max` changes follow. The oldest block can have extras."""
+        earlier = self._blocks.last_stamped(revision)
+        if self.recorded - earlier <= self._count_max:
+            return False
+        [(_, _, data)] = self._blocks.after(earlier, 1)
+        earlier += sum(change[0] <= revision for change in unpack(data))
+        return self.recorded - earlier > self._count_max
+
+    def _pack_open(self) -> bytes:
+        data: bytes = msgpack.packb(self._open)  # the checks of `pack` would double the cost
+        return data
+
+    def _seal(self) -> int:
+        """Pack the open block and make room for the next. Return how many blocks were dropped."""
+        blocks = self._blocks
+        if self._open:
+            blocks.append((self.recorded, self._open[-1][0], self._pack_open()))
+            self._open, self._open_bytes = [], 0
+        before, bytes_max = len(blocks), self._bytes_max - self._block_bytes
+        while blocks and (
+            blocks.head - blocks.oldest[0] > self._count_max or blocks.size_bytes > bytes_max
+        ):
+            self._floor = blocks.oldest[1]
+            blocks.drop_oldest()
+        return before - len(blocks)

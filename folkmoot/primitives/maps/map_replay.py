@@ -1,0 +1,201 @@
+"""Watches that catch up from a map's history. `history_machine.py` is the server side.
+
+A cut watch keeps its buffer and notes its position. Once the buffer is read, it repeats this step:
+
+    1. subscribe, unless that still stands, and buffer live events
+    2. read the next page of the history, at some index r; the events up to r have then arrived
+    3. if the page is the last and no live event was lost, continue with the live events after r;
+       otherwise drop them, because a later page has them
+
+If the history lacks a change, the watch falls back to a `Resync`.
+"""
+
+from __future__ import annotations
+
+import sys
+from bisect import bisect_left, bisect_right
+from collections import deque
+from functools import partial
+from operator import itemgetter
+from typing import TYPE_CHECKING, Literal, NamedTuple, Self, TypeVar, cast
+
+from folkmoot.core.client.deadline import NO_DEADLINE, Retry
+from folkmoot.core.errors import BadCommand
+from folkmoot.core.types import Consistency
+from folkmoot.primitives.base.old_servers import lacks_query
+from folkmoot.primitives.maps.history_machine import HistoryMachine
+from folkmoot.primitives.maps.map_history import Change
+from folkmoot.primitives.watching.feed import WatchEvent
+from folkmoot.primitives.watching.subscription_table import EVERYTHING, KEY, MISSED, Filter
+from folkmoot.primitives.watching.watch import Source, Watch
+from folkmoot.transport.codec import unpack
+
+if TYPE_CHECKING:
+    from folkmoot.core.client.client import ResourceHandle
+
+C = TypeVar("C")
+
+ALL = sys.maxsize
+_REVISION, _TIME = itemgetter(0), itemgetter(1)
+
+
+class ReplayPage(NamedTuple):
+    """The watched events up to a revision, and what follows them."""
+
+    events: list[WatchEvent]
+    revision: int
+    next: Literal["page", "live", "gap"]
+    """Only a page before a gap can end inside a write or a transaction."""
+
+
+class Replay:
+    """Reads a map's history, starting after the first `seen` watched events of a revision."""
+
+    def __init__(self, which: Filter, revision: int, seen: int = ALL) -> None:
+        self._filter = which
+        self._revision, self._seen = revision, seen
+        self._cursor = 0
+        self._fetched: list[Change] = []
+        """Changes that are not in a page yet, because their transaction may be incomplete."""
+        self._mean_bytes = 0
+
+    async def read(self, resource: ResourceHandle, at_least: int | None = None) -> ReplayPage:
+        """Return the next page. Without `at_least`, the read is linearizable."""
+        while (index := await self._fetch(resource, at_least)) is not None:
+            fetched = self._fetched
+            if not self._cursor:
+                return self._take(len(fetched), index)
+            # All entries of a transaction have the same log time.
+            if fetched and (end := bisect_left(fetched, _TIME(fetched[-1]), key=_TIME)):
+                return self._take(end, _REVISION(fetched[end - 1]))
+        return ReplayPage([], self._revision, "gap")
+
+    async def _fetch(self, resource: ResourceHandle, at_least: int | None) -> int | None:
+        """Fetch more changes. Return the index of the read, or None if some are not retained."""
+        inclusive = self._seen != ALL
+        how = Consistency.LINEARIZABLE if at_least is None else Consistency.SEQUENTIAL
+        args = self._revision, inclusive, self._cursor
+        try:
+            found, index = await resource.query(
+                HistoryMachine.folkmoot_history, *args, consistency=how, at_least=at_least or 0
+            )
+        except BadCommand as error:
+            if not lacks_query(error):
+                raise
+            return None
+        if found is None:
+            return None
+        blocks, self._cursor = found
+        changes = [change for block in blocks for change in unpack(block)]
+        self._mean_bytes = sum(map(len, blocks)) // max(len(changes), 1)
+        self._fetched += changes[bisect_right(changes, self._revision - inclusive, key=_REVISION) :]
+        return index
+
+    def _take(self, count: int, revision: int) -> ReplayPage:
+        changes, self._fetched = self._fetched[:count], self._fetched[count:]
+        if self._filter != EVERYTHING:
+            by, text = self._filter
+            matches = str.__eq__ if by == KEY else str.startswith
+            changes = [one for one in changes if one[3] is None or matches(one[3][0], text)]
+        seen = min(self._seen, bisect_right(changes, self._revision, key=_REVISION))
+        self._revision, self._seen = revision, ALL
+        events: list[WatchEvent] = []
+        for index, _, kind, payload in changes:
+            if kind == MISSED:
+                return ReplayPage(events[seen:], index - 1, "gap")
+            events.append(WatchEvent(index, kind, payload, self._mean_bytes))
+        return ReplayPage(events[seen:], revision, "page" if self._cursor else "live")
+
+
+class ReplayWatch(Watch[C]):
+    """The watch of a map. Without a history, it behaves like any other watch."""
+
+    def __init__(
+        self,
+        resource: ResourceHandle,
+        source: Source[C],
+        *,
+        since: int | None = None,
+        initial: bool = False,
+        buffer: int | None = None,
+        follow: bool = False,
+    ) -> None:
+        super().__init__(resource, source, initial=initial, buffer=buffer, follow=follow)
+        self._since = since
+        self._replay: Replay | None = None
+        """Set while the watch is behind. It continues after the last buffered event."""
+        self._complete: int | None = None
+        """A revision up to which no event is missing. None while only a `Resync` can follow."""
+
+    async def __aenter__(self) -> Self:
+        await super().__aenter__()
+        if self._since is not None and not self._initial:  # a forked child starts with the state
+            self._forget()
+            if self._since <= self.revision:
+                self.revision = self._complete = self._since
+                self._replay = Replay(self.source.filter, self._since)
+        elif not self._is_cut:
+            self._complete = self.revision
+        return self
+
+    def _interrupt(self) -> None:
+        if self._replay is None:
+            if self._complete is None or self._feed.progress is None:
+                self._start_over()
+                return
+            whole = max(self._complete, self.revision, self._feed.progress), ALL
+            position = max(whole, (self._last_index, self._last_extra + 1))
+            self._replay = Replay(self.source.filter, *position)
+        self._is_cut = True
+        self._wake()
+
+    def _start_over(self) -> None:
+        self._replay = self._complete = None
+        super()._start_over()
+
+    async def _resync(self) -> C | None:
+        if self._replay is not None and self._end is None:
+            return await self._catch_up(self._replay)
+        self._start_over()
+        state = await super()._resync()
+        self._complete = None if self._is_cut else self.revision
+        return state
+
+    async def _catch_up(self, replay: Replay) -> C | None:
+        """Buffer the next page of the history, or return it as a batch."""
+        events = list(self._buffer)  # the start of a batch
+        live: list[WatchEvent] = []
+        is_live = False
+        try:
+            retry = Retry(self._resource.client, NO_DEADLINE)
+            page = await retry.run(partial(self._read_page, replay))
+            events += page.events
+            if is_live := page.next == "live" and not self._is_cut:
+                live = self._live_after(page.revision)
+                self._replay, self._complete = None, page.revision
+        finally:
+            self._is_cut = not is_live
+            self._refill(events + live)
+        if page.next == "gap":
+            self._replay = self._complete = None
+        elif self._make_batch is not None:
+            self._refill(live)
+            self.revision = page.revision
+            if events or self._wants_batch:
+                self._wants_batch = False
+                with self._starting_over_on_error():
+                    return cast("C", await self._make_batch(events, page.revision))
+        return None
+
+    async def _read_page(self, replay: Replay) -> ReplayPage:
+        self._refill([])
+        self._is_cut = False
+        subscribed = 0 if self._is_subscribed else await self._subscribe()
+        return await replay.read(self._resource, max(subscribed, self._feed.index))
+
+    def _live_after(self, revision: int) -> list[WatchEvent]:
+        return [event for event in self._buffer if event.index > revision]
+
+    def _refill(self, events: list[WatchEvent]) -> None:
+        self._buffer = deque(events)
+        self._size_bytes = sum(event.size_bytes + self._overhead_bytes for event in events)
