@@ -72,6 +72,7 @@ from folkmoot.core.util.sorted_keys import _BUCKET, SortedKeys
 from folkmoot.primitives.base import grant_machine as _held_machine
 from folkmoot.primitives.base.grant_machine import HeldMachine
 from folkmoot.primitives.base.grant_queue import GrantQueue, Tokens
+from folkmoot.primitives.base.retained import Retained
 from folkmoot.primitives.base.waiting_machine import WaitList, _Wants
 from folkmoot.primitives.coordination.barrier_machine import BarrierMachine
 from folkmoot.primitives.coordination.double_barrier_machine import DoubleBarrierMachine
@@ -80,17 +81,15 @@ from folkmoot.primitives.coordination.latch_machine import LatchMachine
 from folkmoot.primitives.data.counter_machine import CounterMachine
 from folkmoot.primitives.data.list_machine import ListMachine
 from folkmoot.primitives.locking.lock_machine import LockMachine
-from folkmoot.transport.codec import unpack
 from folkmoot.primitives.maps.map_history import MapHistory
 from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.primitives.messaging import queue_machine
 from folkmoot.primitives.messaging._cursors import Cursors
 from folkmoot.primitives.messaging._queue_order import QueueOrder
-from folkmoot.primitives.base.retained import Retained
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.primitives.watching.subscription_table import KEY, Subscriptions
-from folkmoot.transport.codec import pack
+from folkmoot.transport.codec import pack, unpack
 
 T = TypeVar("T")
 CHECKS: dict[type, Callable[[Any], None]] = {}

@@ -325,11 +325,33 @@ class Cluster:
 
     @overload
     def map(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None, history: int | None = None, history_bytes: int | None = None
+        self,
+        name: str,
+        type: None = None,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        history: int | None = None,
+        history_bytes: int | None = None,
     ) -> Map[Any]: ...
     @overload
-    def map(self, name: str, type: type[V], *, codec: CodecName | None = None, history: int | None = None, history_bytes: int | None = None) -> Map[V]: ...
-    def map(self, name: str, type: Any = None, *, codec: Any = None, history: int | None = None, history_bytes: int | None = None) -> Map[Any]:
+    def map(
+        self,
+        name: str,
+        type: type[V],
+        *,
+        codec: CodecName | None = None,
+        history: int | None = None,
+        history_bytes: int | None = None,
+    ) -> Map[V]: ...
+    def map(
+        self,
+        name: str,
+        type: Any = None,
+        *,
+        codec: Any = None,
+        history: int | None = None,
+        history_bytes: int | None = None,
+    ) -> Map[Any]:
         """Return the named key-value map.
 
         Args:
@@ -452,13 +474,33 @@ class Cluster:
 
     @overload
     def sorted_map(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None, history: int | None = None, history_bytes: int | None = None
+        self,
+        name: str,
+        type: None = None,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        history: int | None = None,
+        history_bytes: int | None = None,
     ) -> SortedMap[Any]: ...
     @overload
     def sorted_map(
-        self, name: str, type: type[V], *, codec: CodecName | None = None, history: int | None = None, history_bytes: int | None = None
+        self,
+        name: str,
+        type: type[V],
+        *,
+        codec: CodecName | None = None,
+        history: int | None = None,
+        history_bytes: int | None = None,
     ) -> SortedMap[V]: ...
-    def sorted_map(self, name: str, type: Any = None, *, codec: Any = None, history: int | None = None, history_bytes: int | None = None) -> SortedMap[Any]:
+    def sorted_map(
+        self,
+        name: str,
+        type: Any = None,
+        *,
+        codec: Any = None,
+        history: int | None = None,
+        history_bytes: int | None = None,
+    ) -> SortedMap[Any]:
         """Return the named sorted map.
 
         Args:

@@ -627,6 +627,36 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         """
         return self._run(lambda: self._async.describe(**options))
 
+    def configure(
+        self,
+        *,
+        history: int | None = None,
+        history_bytes: int | None = None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Change the history of a map or sorted map for all clients, until it is deleted.
+
+        Changes beyond the new limits are dropped, oldest first. Omitted settings stay as they are.
+
+        Args:
+            history: Number of recent changes to retain. 0 turns the history off.
+            history_bytes: Maximum total size of those changes, with their old and new values.
+            timeout: Seconds to wait for the response. `None` means no limit.
+        """
+        self._run(
+            lambda: self._async.configure(
+                history=history, history_bytes=history_bytes, timeout=timeout
+            )
+        )
+
+    def settings(self, **options: Unpack[ReadOptions]) -> dict[str, int]:
+        """Return `history` and `history_bytes`, as keyword arguments for `configure()`.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return self._run(lambda: self._async.settings(**options))
+
     def keys(
         self,
         *,
@@ -806,6 +836,7 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         key: str | None = None,
         prefix: str | None = None,
         initial: bool = False,
+        since: int | None = None,
         buffer: int | None = None,
         follow: bool = False,
     ) -> Watch[MapChange[V]]:
@@ -815,8 +846,10 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             key: Watch only this key.
             prefix: Include only keys that start with this string.
             initial: Start with a `Resync` that contains the current state.
+            since: Start after this revision, with changes from the map's history. If the history
+                lacks any of them, start with a `Resync`. 0 stands for the map's creation.
             buffer: Maximum number of unread events. `None` allows 64 MiB. A reader that falls
-                further behind gets a `Resync`.
+                further behind catches up from the history, or gets a `Resync`.
             follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
 
         Returns:
@@ -824,12 +857,12 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
             replaces missed events; its snapshot is a dict of the watched keys.
 
         Raises:
-            UsageError: Both `key` and `prefix` are given.
+            UsageError: Both `key` and `prefix` are given, or both `initial` and `since`.
         """
         return Watch(
             self._cluster,
             lambda: self._async.watch(
-                key=key, prefix=prefix, initial=initial, buffer=buffer, follow=follow
+                key=key, prefix=prefix, initial=initial, since=since, buffer=buffer, follow=follow
             ),
         )
 
@@ -4551,21 +4584,50 @@ class Cluster(ClusterWithMutexes):
 
     @overload
     def map(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
+        self,
+        name: str,
+        type: None = None,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        history: int | None = None,
+        history_bytes: int | None = None,
     ) -> Map[Any]: ...
 
     @overload
-    def map(self, name: str, type: type[V], *, codec: CodecName | None = None) -> Map[V]: ...
+    def map(
+        self,
+        name: str,
+        type: type[V],
+        *,
+        codec: CodecName | None = None,
+        history: int | None = None,
+        history_bytes: int | None = None,
+    ) -> Map[V]: ...
 
-    def map(self, name: str, type: Any = None, *, codec: Any = None) -> Map[Any]:
+    def map(
+        self,
+        name: str,
+        type: Any = None,
+        *,
+        codec: Any = None,
+        history: int | None = None,
+        history_bytes: int | None = None,
+    ) -> Map[Any]:
         """Return the named key-value map.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
             codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
+            history: Number of recent changes that a new map retains, for `watch(since=)`.
+            history_bytes: Maximum total size of those changes. The default is 16 MiB.
         """
-        return Map(self, lambda cluster: cluster.map(name, type, codec=codec))
+        return Map(
+            self,
+            lambda cluster: cluster.map(
+                name, type, codec=codec, history=history, history_bytes=history_bytes
+            ),
+        )
 
     def lock(self, name: str, *, lock_delay: Duration | None = None) -> Lock:
         """Return the named distributed lock.
@@ -4673,23 +4735,50 @@ class Cluster(ClusterWithMutexes):
 
     @overload
     def sorted_map(
-        self, name: str, type: None = None, *, codec: CodecName | Codec[Any] | None = None
+        self,
+        name: str,
+        type: None = None,
+        *,
+        codec: CodecName | Codec[Any] | None = None,
+        history: int | None = None,
+        history_bytes: int | None = None,
     ) -> SortedMap[Any]: ...
 
     @overload
     def sorted_map(
-        self, name: str, type: type[V], *, codec: CodecName | None = None
+        self,
+        name: str,
+        type: type[V],
+        *,
+        codec: CodecName | None = None,
+        history: int | None = None,
+        history_bytes: int | None = None,
     ) -> SortedMap[V]: ...
 
-    def sorted_map(self, name: str, type: Any = None, *, codec: Any = None) -> SortedMap[Any]:
+    def sorted_map(
+        self,
+        name: str,
+        type: Any = None,
+        *,
+        codec: Any = None,
+        history: int | None = None,
+        history_bytes: int | None = None,
+    ) -> SortedMap[Any]:
         """Return the named sorted map.
 
         Args:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
             codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
+            history: Number of recent changes that a new map retains, for `watch(since=)`.
+            history_bytes: Maximum total size of those changes. The default is 16 MiB.
         """
-        return SortedMap(self, lambda cluster: cluster.sorted_map(name, type, codec=codec))
+        return SortedMap(
+            self,
+            lambda cluster: cluster.sorted_map(
+                name, type, codec=codec, history=history, history_bytes=history_bytes
+            ),
+        )
 
     @overload
     def multi_map(

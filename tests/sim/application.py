@@ -32,8 +32,8 @@ from folkmoot.core.types import Consistency
 from tests.sim.across import AcrossWork
 from tests.sim.every_primitive import PrimitiveWork
 from tests.sim.fragile import FragileWork
-from tests.sim.map_history import start_history_work
 from tests.sim.leases import LeaseWork
+from tests.sim.map_history import start_history_work
 from tests.tables import TABLES
 
 if TYPE_CHECKING:

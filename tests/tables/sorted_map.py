@@ -27,4 +27,6 @@ async def use(cluster: Any, other: Any) -> None:
     assert await mine.keys(start="a", stop="e") == ["d"]
 
 
-TABLE = with_history(table_of_kin(use, more, MAP_PROXY_COMMANDS, frees={"pop_end"}, acts={"pop_end"}))
+TABLE = with_history(
+    table_of_kin(use, more, MAP_PROXY_COMMANDS, frees={"pop_end"}, acts={"pop_end"})
+)

@@ -71,7 +71,9 @@ def watch(
         if not values.known:
             await tell_if_absent(target.cluster, options, target.type_name, map_name)
         printed = 0
-        changes = target.watch(prefix, initial) if since is None else target.watch_since(prefix, since)
+        changes = (
+            target.watch(prefix, initial) if since is None else target.watch_since(prefix, since)
+        )
         async with changes:
             async for change in changes:
                 events = target.events(change)

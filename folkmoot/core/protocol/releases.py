@@ -37,7 +37,7 @@ RELEASES = {
         "0.6.0",
         (
             "stopped or dead waiters do not block a mutex or a leased grant",
-"map history",
+            "map history",
         ),
     ),
 }

@@ -37,13 +37,15 @@ from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     BadCommand,
     ConditionFailed,
+    ConfigError,
     FolkmootError,
     LimitExceeded,
     TooLarge,
     UsageError,
     partly_done,
 )
-from folkmoot.core.types import Duration, integer
+from folkmoot.core.state.signature import INDEX_MAX
+from folkmoot.core.types import Duration, integer, plain_scalar
 from folkmoot.primitives.base.lease import Lease, acting_for
 from folkmoot.primitives.base.old_servers import explain_expires_at, needing_entry_pages
 from folkmoot.primitives.base.options import (
@@ -55,14 +57,10 @@ from folkmoot.primitives.base.options import (
 )
 from folkmoot.primitives.base.proxy import Args, Proxy
 from folkmoot.primitives.base.settings import read_settings, write_settings
-from folkmoot.primitives.maps.history_machine import HISTORY_TYPES
-from folkmoot.primitives.maps.map_replay import Replay, ReplayWatch
-from folkmoot.core.errors import ConfigError
-from folkmoot.core.types import plain_scalar
-from folkmoot.core.state.signature import INDEX_MAX
 from folkmoot.primitives.maps._bulk_reads import EntryListing, KeyListing, Row
 from folkmoot.primitives.maps._key_wait import wait_for_key
 from folkmoot.primitives.maps._modify_turns import back_off, turn
+from folkmoot.primitives.maps.history_machine import HISTORY_TYPES
 from folkmoot.primitives.maps.map_listing import Found, MapListing, next_start
 from folkmoot.primitives.maps.map_machine import (
     ANY,
@@ -72,6 +70,7 @@ from folkmoot.primitives.maps.map_machine import (
     PAGE_KEYS_MAX,
     MapMachine,
 )
+from folkmoot.primitives.maps.map_replay import Replay, ReplayWatch
 from folkmoot.primitives.maps.map_types import (
     Changed,
     Deleted,

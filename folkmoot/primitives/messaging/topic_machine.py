@@ -50,9 +50,9 @@ from folkmoot.core.state.machine import (
 )
 from folkmoot.core.state.signature import Between, Index, Request, Size, Value
 from folkmoot.primitives.base.grant_queue import CLAIM_BYTES, Claim, GrantQueue, Tokens, Waiting
+from folkmoot.primitives.base.retained import Message, Retained
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
 from folkmoot.primitives.messaging._cursors import Cursor, Cursors
-from folkmoot.primitives.base.retained import Message, Retained
 from folkmoot.primitives.watching.subscription_table import SubscribedMachine
 
 COUNT_DEFAULT, COUNT_MAX = 1000, 1_000_000

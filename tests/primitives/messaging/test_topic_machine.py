@@ -9,9 +9,9 @@ from hypothesis import settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from folkmoot.core.errors import BadCommand, ConditionFailed, ConfigError, LimitExceeded, NotHeld
+from folkmoot.primitives.base.retained import PAGE_BYTES_MAX
 from folkmoot.primitives.messaging import topic_machine
 from folkmoot.primitives.messaging._cursors import Cursor, Cursors
-from folkmoot.primitives.base.retained import PAGE_BYTES_MAX
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.testing.machine import Event
 from tests.primitives.harness import Harness, Twins
