@@ -8,8 +8,9 @@ from typing import TypeVar
 from weakref import ref
 
 from folkmoot.core.diagnostics import loggers
-from folkmoot.core.errors import UsageError
-from folkmoot.core.session.claim_states import GRANTED
+from folkmoot.core.errors import GrantLost, UsageError
+from folkmoot.core.session.claim_states import GRANTED, State
+from folkmoot.core.session.requests import EXPIRED
 from folkmoot.primitives.base.guarded_grant import Grant, claim_of
 from folkmoot.primitives.grants.guard import ORDERLY, Guard, Role
 from folkmoot.sync.blocks import Block
@@ -127,10 +128,20 @@ class Holder(Guard):
             return
         if block is not None and (error := self._grant.error_of_loss()) is not None:
             if error.cause not in ORDERLY:
-                logger.warning("%s; its thread was notified, but cannot be stopped", error)
+                what = self._describe(error)
+                logger.warning("%s; its thread was notified, but cannot be stopped", what)
             for interrupt in tuple(block.calls):
                 interrupt(error)
                 self.note_interruption()
+
+    def _describe(self, error: GrantLost) -> str:
+        claim = claim_of(self._grant)
+        if claim.state is not State.REVOKED or error.cause == EXPIRED:
+            return str(error)
+        return (
+            f"{claim.title} with token {claim.token} must be released ({error.cause}), and stays "
+            "held until its block ends or an operator evicts the holder"
+        )
 
     def admit(self) -> bool:
         """Let the thread clean up if its own program has stopped it: the grant is still held."""

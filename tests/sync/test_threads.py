@@ -13,7 +13,7 @@ import sys
 import threading
 from collections.abc import Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -26,6 +26,7 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.sync import process, shutdown, thread
 from folkmoot.sync.lost import Lost
+from tests.sync.logs import logged
 
 
 @pytest.fixture(scope="module")
@@ -532,3 +533,13 @@ def test_a_timeout_of_zero_gets_what_has_to_be_fetched(cluster: folkmoot.sync.Cl
                     reader.get(timeout=0)
         while not isinstance(watch.get(timeout=0), folkmoot.Resync):
             pass
+
+
+def test_the_log_says_that_a_block_keeps_its_lock_after_the_ttl(cluster, caplog):
+    lock = cluster.lock("l")
+    with pytest.raises(folkmoot.LockLost), lock.hold(ttl=60) as held:
+        with suppress(folkmoot.LockLost):
+            lock.extend(held, 0.01)
+        assert held.lost.wait(10)
+    (message,) = [one for one in logged(caplog) if "its thread was notified" in one]
+    assert "must be released (ttl), and stays held until its block ends" in message
