@@ -17,6 +17,7 @@ from folkmoot.cli.app import COMMANDS
 from folkmoot.cli.contents.resources import describe, look_up
 from folkmoot.core.state.machine import Machine
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
+from folkmoot.primitives.base.settings_machine import ConfigurableMachine
 from tests.tables import TABLES
 
 pytestmark = pytest.mark.anyio
@@ -42,6 +43,8 @@ def test_an_operation_is_complete(machine: type[Machine]) -> None:
     known = {*parent.commands, *parent.queries}  # tried there
     for name in {*machine.commands, *machine.queries} - known:
         owner = next(one for one in machine.__mro__ if name in vars(one)).__name__
+        if name in vars(ConfigurableMachine):  # one client function serves all machines
+            owner = ConfigurableMachine.__name__
         assert re.search(rf"\b{owner}\.{name}\b", proxies), (
             f"no proxy in folkmoot/primitives sends {kind}'s {name!r}"
         )

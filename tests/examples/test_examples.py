@@ -99,6 +99,7 @@ def test_no_example_goes_untested() -> None:
         "fastapi_app",
         "feature_flags",
         "flask_app",
+        "sqlite_mirror",
         "test_withdrawals",
     }
     assert {path.stem for path in EXAMPLES.glob("*.py")} == PRINTS.keys() | elsewhere

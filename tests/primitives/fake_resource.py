@@ -76,6 +76,7 @@ class FakeResource:
             config=ClientConfig(),
             limits=LimitsConfig(),
             check_process=lambda: None,
+            check_running=lambda: None,
             start_task=_start_task,
             check_alone=lambda what: None,
             describe_connection=lambda: "no connection",

@@ -32,7 +32,7 @@ def test_what_operations_do_is_known() -> None:
     }
     configurable = "counter", "id_generator", "lock", "queue", "rate_limiter", "semaphore", "topic"
     assert operating == {
-        *(f"{kind}.folkmoot_configure" for kind in configurable),
+        *(f"{kind}.folkmoot_configure" for kind in (*configurable, "map", "sorted_map")),
         *("election.evict", "election.promote", "election.transfer", "lock.break_lock"),
         *(
             "id_generator.compare_and_set",

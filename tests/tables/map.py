@@ -93,7 +93,6 @@ def with_history(table: Table) -> Table:
         table,
         operations=all_operations,
         idle=[*table.idle, ("folkmoot_configure", [{}])],
-        configs=[{}, {"history": 40}],
     )
 
 

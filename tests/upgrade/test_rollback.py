@@ -153,6 +153,36 @@ async def test_shared_directory(old, new, tmp_path):
         await anyio.run_process([sys.executable, "-Pc", program], env=one.environment, stderr=None)
 
 
+async def test_map_history_on_an_old_store_with_an_old_client(old, new, tmp_path):
+    url = f"shared://{tmp_path}/data"
+    await old.run(f"--url {url} set m key 1")
+    program = f"""if True:
+        import folkmoot.sync
+        with folkmoot.sync.open({url!r}) as cluster, cluster.map("m").watch() as changes:
+            for value in 3, 4:
+                cluster.map("m").set("key", value)
+                assert next(changes).value == value
+    """
+    async with folkmoot.open(url) as cluster:
+        await cluster.map("m").get("key")
+        await new.run(f"--url {url} configure m history=5")
+        since = await cluster.map("m").set("key", 2)
+        command = [sys.executable, "-Werror", "-Pc", program]
+        await anyio.run_process(command, env=old.environment, stderr=None)
+        lines = await new.run(f"--url {url} watch m --since {since} --count 2")
+        assert [line.split()[1:] for line in lines.splitlines()] == [
+            ["set", "key", n] for n in "34"
+        ]
+        await new.run(f"--url {url} snapshot save backup.fm")
+        discarded = await cluster.map("m").set("key", 5)
+    await new.run("snapshot restore backup.fm --embedded --data-dir restored")
+    async with folkmoot.open(str(tmp_path / "restored")) as cluster:
+        m = cluster.map("m")
+        async with m.watch(since=since) as kept, m.watch(since=discarded) as lost:
+            assert (await anext(kept)).value == 3
+            assert (await anext(lost)).snapshot == {"key": 4}
+
+
 async def test_finishing_a_closed_directory(old, new, tmp_path):
     url = f"--url shared://{tmp_path}/data"
     await old.run(f"{url} set m key 1")

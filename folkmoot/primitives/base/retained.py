@@ -99,6 +99,7 @@ class Retained:
         self.head, self.floor = head, floor
 
     def restore_message(self, message: Message) -> None:
+        """Add a message that was retained before."""
         newest = self._messages[-1][0] if self._messages else self.floor
         assert newest < message[0] <= self.head, (
             f"revision {message[0]} is not above {newest}, or is above the head, {self.head}"

@@ -56,7 +56,7 @@ NO_ENTRIES = {
     ),
     *("_SHORT_BYTES_MAX", "_SMALL", "PROTOCOL_VERSION", "STALL_S"),
     *("CANDIDATES_LISTED_MAX", "LISTED_BYTES_MAX", "LISTED_MAX", "LIST_MAX", "PAGE_KEYS_MAX"),
-    *("PAGE_MESSAGES_MAX", "WAITERS_LISTED_MAX", "WATCHERS_LISTED_MAX"),
+    *("PAGE_BLOCKS", "PAGE_MESSAGES_MAX", "WAITERS_LISTED_MAX", "WATCHERS_LISTED_MAX"),
 }
 """Numbers on which only speed depends, or answers to reads, or who may connect."""
 

@@ -9,10 +9,13 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot import Changed, Resync
+from folkmoot.core.state.sessions import encode_restored
 from folkmoot.primitives.maps import map_history
 from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.testing import Simulation, virtual_time
 from tests.primitives.harness import Harness
+from tests.primitives.test_floods import new_log
+from tests.sim.checks.map_history import replay
 
 pytestmark = pytest.mark.anyio
 
@@ -164,10 +167,10 @@ def test_readers_that_are_cut_off_for_30_seconds_miss_nothing(monkeypatch):
             other = await stack.enter_async_context(folkmoot.open(url))
             quiet = await stack.enter_async_context(other.map("m").watch(key="quiet"))
             monkeypatch.delattr("folkmoot.primitives.maps.view_follower._Copy.present")
-            session = cluster.session_id
+            session = cluster.client.core.session.id
             ready.set()
             found = await until_end(busy)
-            assert cluster.session_id != session
+            assert cluster.client.core.session.id != session
             assert [one.value for one in found] == [*range(413), "end"]
             assert await take(quiet, 1) == found[-1:]
             await asyncio.sleep(5)
@@ -197,15 +200,32 @@ def test_readers_that_are_cut_off_for_30_seconds_miss_nothing(monkeypatch):
 
 
 def test_the_history_and_its_settings_survive_a_restart(tmp_path):
-    with folkmoot.sync.open(f"file://{tmp_path}") as cluster:
+    with folkmoot.sync.open(str(tmp_path)) as cluster:
         m = cluster.map("m")
         assert m.settings() == {"history": 0, "history_bytes": 16 << 20}
         m.configure(history=5)
         since, deleted = m.set("k", 1), m.delete("k")
-    with folkmoot.sync.open(f"file://{tmp_path}") as cluster:
+    with folkmoot.sync.open(str(tmp_path)) as cluster:
         assert cluster.map("m").settings()["history"] == 5
         with cluster.map("m").watch(since=since) as changes:
             assert next(changes) == folkmoot.Deleted("k", 1, "removed", deleted)
+
+
+def test_snapshots_follow_a_late_history_and_a_restore():
+    log = new_log()
+    client = log.client()
+    m = client.open("m", "map")
+    log.restart()
+    client.do(m, "folkmoot_configure", {"history": 100})
+    log.restart()
+    kept = client.do(m, "set", "k", b"1", 0, -1, -1)
+    log.restart()
+    log.mux.index += 1000
+    log.batch(encode_restored(1))
+    log.restart()
+    assert [kind for _, kind, _ in replay(log.mux, m, kept)] == ["left"]
+    assert replay(log.mux, m, kept + 1) is replay(log.mux, m, kept + 1000) is None
+    assert replay(log.mux, m, log.mux.index) == []
 
 
 def test_the_history_counts_as_stored_within_its_limit():

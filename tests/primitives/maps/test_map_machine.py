@@ -426,8 +426,8 @@ def test_a_session_sets_a_bounded_number_of_filters() -> None:
     harness.restart()
 
 
-def test_a_map_takes_no_configuration() -> None:
-    with pytest.raises(ConfigError, match="a map has no setting 'x'; it has none"):
+def test_a_map_rejects_an_unknown_setting() -> None:
+    with pytest.raises(ConfigError, match="a map has no setting 'x'; it has history, "):
         MapMachine({"x": 1})
 
 
