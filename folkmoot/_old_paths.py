@@ -50,6 +50,11 @@ _MOVES = {
         "admission answer_frame client_output:output client_turns:backlog clients command_gate "
         "connection gatekeeper:access_control read_queue session_delivery"
     ),
+    (".core.runtime", ".system"): ("process_proof"),
+    (".core.server", ".system"): ("boot_id free_memory"),
+    (".core.storage", ".system"): ("ownership"),
+    (".shared", ".system"): ("sockets:unix_sockets"),
+    (".transport", ".system"): ("descriptors socket_options"),
     (".core.snapshot", ".core.budget"): ("compaction_room:compaction_estimate"),
     (".core.state", ".core.state"): ("together:transactions machine_context:context"),
     (".core.state", ".core.state.access"): ("policy policy_commands authorizer quotas"),

@@ -257,7 +257,7 @@ class Cluster:
                 from folkmoot.node import Node  # servers only where one is embedded
 
                 self._data_dir = self._data_dir and data_directory(self._data_dir)
-                if self._data_dir is not None and sys.platform == "linux":
+                if self._data_dir is not None:
                     from folkmoot.shared.path_claim import check_not_replaced
 
                     check_not_replaced(self._data_dir)
