@@ -1,6 +1,6 @@
 # `make` alone lists the targets. All but `test-lowest` share one virtual environment, .venv, which the
 # stamp files below keep in step with pyproject.toml: `demo` needs the package alone, all others the
-# tools for development as well. Nothing is installed outside this directory.
+# tools for development as well. Only `test-windows` installs anything outside this directory.
 # Options: PYTHON=python3.12, ARGS="-k lock" (for tests and bench), SEED=n (for sim and fuzz),
 # THOROUGH=1 (for tests: all seeds and examples, not a sample),
 # SEEDS=m and WITH=members (for sim), SECONDS=n (for fuzz), SIZES="1000 1000000" and
@@ -27,6 +27,9 @@ QUICK := -n 2 -r fE --suite quick --hypothesis-profile seeded
 # Tests of real processes often wait for timeouts: a third worker keeps two cores busy. Each test
 # then gets less than a core, so it has longer before it counts as hung.
 LONG := -n 3 --timeout 120 --suite long
+# Only the packages that need one particular system are left out (see tests/platforms/lint.py).
+MYPY_ON = mypy --platform $1 --cache-dir .mypy_cache/$1 --follow-imports silent \
+	--exclude sync/direct/ $(if $(filter win32,$1),--exclude cli/jobs/)
 PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 
 # Many container images set this. Each process that a test starts would compile the package anew.
@@ -37,7 +40,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: bugs seeds programs inputs mutants load evidence dist-check
 
 help: ## list these targets
-	@awk -F ': .*## ' '/^[a-z-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
+	@awk -F ': .*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' Makefile
 
 demo: $(RUN) ## three local servers at work; the leader is killed and the cluster recovers
 	@$(BIN)/folkmoot demo
@@ -51,8 +54,16 @@ test-long: $(STAMP) $(BIN)/uwsgi $(TSC) ## run all other tests: real processes, 
 test-lowest: $(LOWEST)/.stamp ## run the quick suite with the lowest supported dependency versions
 	$(LOWEST)/bin/$(PYTEST) $(QUICK) $(ARGS)
 
+.PHONY: test-windows test-macos test-portable
+test-windows: ## run the quick tests that apply to Windows, under Wine
+test-macos: ## run the quick tests that apply to macOS, in an emulation
+test-portable: ## run tests/shared with the sockets and process proofs of Windows
+test-windows test-macos test-portable: $(STAMP)
+	$(BIN)/python -m tests.platforms $(@:test-%=%) $(ARGS)
+
 verify: $(STAMP) ## lint, format check, type check, import rules, dependency audit
-	@failed=; for check in "ruff check ." "ruff format --check ." mypy \
+	@failed=; for check in "ruff check ." "ruff format --check ." "mypy --platform linux" \
+	    "$(call MYPY_ON,darwin)" "$(call MYPY_ON,win32)" "python -m tests.platforms.lint" \
 	    "lint-imports --no-cache" "python -m tests.audit"; do \
 	  echo "$(BIN)/$$check"; $(BIN)/$$check || failed="$$failed; $$check"; done; \
 	  test -z "$$failed" || { echo "Failed: $${failed#; }"; exit 1; }

@@ -153,6 +153,7 @@ nav:
           - internals/client.md
           - internals/blocking.md
           - internals/shared.md
+          - internals/platforms.md
           - internals/storage.md
           - internals/wire.md
           - internals/performance.md

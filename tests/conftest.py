@@ -12,7 +12,7 @@ from hypothesis import settings
 from folkmoot.cli.local import ports
 from tests.thorough import scaled
 
-pytest_plugins = ["tests.suites"]
+pytest_plugins = ["tests.suites", "tests.platforms.selection"]
 
 # `folkmoot.open()` and the command line obey these: no test may touch the cluster of its user.
 for name in [name for name in os.environ if name.startswith("FOLKMOOT_")]:

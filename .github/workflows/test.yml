@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        os: [ubuntu-latest, macos-latest]
+        os: [ubuntu-latest, macos-latest, windows-latest]
         python: ["3.11", "3.15"] # the oldest and newest in pyproject.toml
     steps:
       - uses: actions/checkout@v5
@@ -32,4 +32,10 @@ jobs:
           python-version: ${{ matrix.python }}
           allow-prereleases: true
           cache: pip
-      - run: make test PYTHON=python
+      - if: runner.os == 'Linux'
+        run: make test PYTHON=python
+      - if: runner.os != 'Linux'
+        shell: bash
+        run: |
+          python -m pip install '.[gateway,formats]' -r tests/platforms/requirements.txt
+          python -m tests.platforms native

@@ -18,7 +18,7 @@ HAS_BYTE_LOCKS = sys.platform == "linux"
 if sys.platform == "win32":
     from folkmoot.system import _windows
 
-    _SIGNS = range(1, 9)
+    _SIGNS = range(1, 4)
     """Windows can test a lock only by taking it. Slot 0 therefore provides the exclusion, and its
     holder also takes any one of these slots. Testers try them one by one, so a tester that is
     paused obstructs only one."""

@@ -24,7 +24,7 @@ if [[ ! -x $wine ]] && ((EUID == 0)) && command -v apt-get >/dev/null; then
 fi
 [[ -x $wine ]] || unavailable "$wine is missing (on Debian: sudo apt install wine64 wine)"
 
-stamp=$(cat "$script" pyproject.toml | sha256sum)
+stamp=$(cat "$script" pyproject.toml tests/platforms/requirements.txt | sha256sum)
 [[ $(cat "$dir/stamp" 2>/dev/null) == "$stamp" ]] && exit 0
 echo "Installing Python $version for Windows into $dir ..."
 
@@ -41,7 +41,7 @@ fi
 "$dir/tools/bin/uv" pip install -q --python "$dir/tools/bin/python" \
   --target "$dir/env/Lib/site-packages" --python-platform windows --python-version $version \
   -r pyproject.toml --extra gateway --extra formats \
-  freezegun httpx hypothesis numpy==1.26.4 pytest pytest-timeout pytest-xdist trio
+  -r tests/platforms/requirements.txt numpy==1.26.4
 
 # Extensions written in Rust import ProcessPrng, which Wine 8 lacks. Forward it to RtlGenRandom.
 printf 'LIBRARY bcryptprimitives\nEXPORTS\nProcessPrng = advapi32.SystemFunction036\n' >"$dir/prng.def"

@@ -1,0 +1,1 @@
+"""Tests on macOS and Windows, and their stand-ins for Linux hosts."""
