@@ -65,8 +65,13 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
         name: The election name. Use a different one for each application.
 
     Raises:
-        UsageError: `scheduler` is a `BlockingScheduler`.
+        UsageError: `scheduler` is a `BlockingScheduler`, or `cluster` is not a blocking cluster.
     """
+    if not hasattr(cluster, "session"):
+        raise UsageError(
+            f"the second argument of only_one() is {cluster!r}: "
+            "pass a cluster from folkmoot.sync.open()"
+        )
     if isinstance(scheduler, BlockingScheduler) and not isinstance(scheduler, BackgroundScheduler):
         raise UsageError(
             f"{scheduler!r} would never return from its start: take a BackgroundScheduler"

@@ -271,3 +271,8 @@ def test_a_leader_that_has_lost_its_term_does_not_ask_the_cluster(
 def test_a_scheduler_that_blocks_is_refused() -> None:
     with pytest.raises(folkmoot.UsageError, match="take a BackgroundScheduler"):
         only_one(BlockingScheduler(), folkmoot.sync.open("memory://"), "blocks")
+
+
+def test_an_async_cluster_is_refused():
+    with pytest.raises(folkmoot.UsageError, match=r"folkmoot\.sync\.open"):
+        only_one(BackgroundScheduler(), folkmoot.open("memory://"), "async")
