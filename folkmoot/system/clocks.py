@@ -9,18 +9,21 @@ from functools import partial
 
 monotonic: Callable[[], float]
 """On Linux, this clock stops while the host is suspended."""
-boot_clock: Callable[[], float]
-"""A clock that also counts suspension. Processes with the same `boot_id` can compare readings."""
 
 if sys.platform == "win32":
     monotonic = partial(time.monotonic)  # freezegun would find and replace a bare reference
 else:
     monotonic = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
 
-if sys.platform == "linux":
-    boot_clock = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
-else:
-    boot_clock = monotonic
+
+def _boot_clock() -> Callable[[], float]:
+    if sys.platform == "linux":
+        return partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+    return monotonic
+
+
+boot_clock = _boot_clock()
+"""A clock that also counts suspension. Processes with the same `boot_id` can compare readings."""
 
 
 def suspended_s() -> float:

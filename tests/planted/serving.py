@@ -16,7 +16,7 @@ from folkmoot.core.replica.applier import Applier
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.routing import Router
 from folkmoot.core.replica.serving.read_queue import PendingRead, ReadQueue
-from folkmoot.core.server import server
+from folkmoot.system import clocks
 from folkmoot.core.state import fencing
 from folkmoot.core.state.apply_results import Results
 from folkmoot.core.state.context import EntryContext
@@ -145,12 +145,12 @@ def lease_checked_only_on_arrival(self: ReadQueue, applied: int, *, is_valid: bo
 
 
 def _system_clock(name: str) -> Callable[[], float]:
-    system = vars(server)["time"]  # the test has put its own clocks there
+    system = vars(clocks)["time"]  # the test has put its own clocks there
     return partial(system.clock_gettime, getattr(system, name))
 
 
 @plants(
-    server,
+    clocks,
     "_boot_clock",
     test="test_bug_c8_a_lease_ends_while_the_machine_is_suspended",
     hidden=Hidden.NOT_RUN,
@@ -160,7 +160,7 @@ def clock_stops_in_suspension() -> Callable[[], float]:
 
 
 @plants(
-    server,
+    clocks,
     "_boot_clock",
     test="test_bug_c9_setting_the_time_of_day_neither_ends_nor_prolongs_a_lease",
     hidden=Hidden.NOT_RUN,

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import runpy
-import sys
 from collections.abc import Callable
 from types import SimpleNamespace
 
@@ -20,8 +18,8 @@ def clock_of(readings: dict[str, float]) -> Callable[[], float]:
     assert inspect.signature(server.Server).parameters["clock"].default is clocks.boot_clock
     system = SimpleNamespace(clock_gettime=readings.get, **{name: name for name in readings})
     with pytest.MonkeyPatch.context() as patch:
-        patch.setitem(sys.modules, "time", system)
-        return runpy.run_path(clocks.__file__)["boot_clock"]
+        patch.setattr(clocks, "time", system)
+        return clocks._boot_clock()
 
 
 def lease_survives(**steps_s: float) -> bool:
