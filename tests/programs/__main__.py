@@ -13,15 +13,21 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from tests.programs import blocking
-from tests.programs.plan import MISHAPS, Plan
+from tests.programs import blocking, blocking_endings
+from tests.programs.plan import MISHAPS, NESTED, Plan
 from tests.programs.run import run
 from tests.programs.steps import USES
 from tests.programs.world import World
 
 LONG_RUN = 300
 """From so many seeds on, each step must have succeeded, and each mishap struck."""
-SOMETIMES = (*MISHAPS, *(f"succeeded: {name}" for name in USES), "resyncs", "taken over")
+SOMETIMES = (
+    *MISHAPS,
+    *(f"succeeded: {name}" for name in USES),
+    "resyncs",
+    "taken over",
+    "final writes",
+)
 
 
 class Suite(NamedTuple):
@@ -48,10 +54,8 @@ def main(argv: list[str] | None = None) -> int:
     seconds = arguments.seconds or math.inf
     if arguments.blocking:
         first, count = (arguments.first, count) if arguments.seed is None else (arguments.seed, 1)
-        wanted = (*blocking.FAULTS, *(f"succeeded: {name}" for name in blocking.STEPS))
         with blocking.serving() as rival:
-            suite = Suite(partial(blocking.run, rival), blocking.FAULTS, wanted, "BLOCKING=1")
-            return _run_many(first, count, seconds, suite)
+            return _run_many(first, count, seconds, _blocking_suite(rival, arguments.step))
     if arguments.seed is not None:
         print("\n".join(_run(arguments.seed, arguments.step).simulation.story))
         return 0
@@ -59,6 +63,18 @@ def main(argv: list[str] | None = None) -> int:
     wanted = (f"succeeded: {step}",) if step else SOMETIMES
     suite = Suite(lambda seed: _run(seed, step).counts, MISHAPS, wanted, step and f"STEP={step}")
     return _run_many(arguments.first, count, seconds, suite)
+
+
+def _blocking_suite(rival: blocking.Rival, step: str) -> Suite:
+    def run_ending(seed: int) -> Counter[str]:
+        return blocking.run(rival, seed, blocking.Plan.draw(seed).only_ending())
+
+    endings, forms = blocking_endings.ENDINGS, blocking_endings.FORMS
+    wanted = [*endings, *(f"form: {name}" for name in forms), "final writes", "taken over"]
+    if step == NESTED:
+        return Suite(run_ending, endings, wanted, f"BLOCKING=1 STEP={step}")
+    wanted += [*blocking.FAULTS, *(f"succeeded: {name}" for name in blocking.STEPS)]
+    return Suite(partial(blocking.run, rival), (*blocking.FAULTS, *endings), wanted, "BLOCKING=1")
 
 
 def _run(seed: int, step: str) -> World:
@@ -76,13 +92,14 @@ def _run_many(first: int, count: int | None, seconds: float, suite: Suite) -> in
         except Exception as error:  # noqa: BLE001 - told, and the other seeds go on
             counts["failed"] += 1
             replay = f"make programs SEED={seed} {suite.variables}".rstrip()
-            print(f"{replay}: {error!r:.400}", file=sys.stderr, flush=True)
+            print(f"{replay}: {error!r:.1000}", file=sys.stderr, flush=True)
     never = [name for name in suite.wanted if not counts[name]]
     rows = {
         "seeds": f"{counts['seeds']:,}, from {first} (next: `FIRST={first + counts['seeds']}`)",
         "failed": counts["failed"],
         "steps": f"{counts['steps']:,}",
         "guarded bodies": f"{counts['bodies']:,}",
+        "final writes during a close or hand-over": f"{counts['final writes']:,}",
         "faults": f"{sum(counts[name] for name in suite.faults):,}",
         "never happened": ", ".join(never) or "nothing",
         "CPU time a seed": f"{time.process_time() / max(counts['seeds'], 1):.2f} s",

@@ -33,6 +33,7 @@ import attrs
 import folkmoot
 import folkmoot.sync
 from folkmoot.sync import thread
+from tests.programs import blocking_endings
 from tests.programs.run import Wrong
 
 WITHIN_S = 20.0
@@ -120,6 +121,10 @@ class Plan:
     """Beside the main thread."""
     has_rival: bool = False
     has_watch: bool = False
+    ending: blocking_endings.Plan | None = None
+
+    def only_ending(self) -> Plan:
+        return Plan(steps=(), faults=(), length=0, ending=self.ending)
 
     @classmethod
     def draw(cls, seed: int) -> Plan:
@@ -132,6 +137,7 @@ class Plan:
             threads=random.choice((0, 0, 0, 1, 3)),
             has_rival=random.random() < 0.3,
             has_watch=random.random() < 0.15,
+            ending=blocking_endings.Plan.draw(random),
         )
 
 
@@ -365,6 +371,8 @@ class Program:
                 while missing:
                     missing.discard(getattr(watch.get(timeout=WITHIN_S), "key", ""))
         self.audit()
+        if self.plan.ending is not None:
+            blocking_endings.Ending(self, self.plan.ending).perform()
 
     def audit(self) -> None:
         ledger = dict(

@@ -18,6 +18,9 @@ ENDS = frozenset({"close", "hand over", "fail to hand over", "kill"})
 """After these another process takes the place of the one that was struck."""
 MISHAPS = sorted({*CANCELLATIONS, *OUTAGES, *ENDS, "delete", "evict"})
 
+NESTED = "nested_forms"
+"""The step that mixes forms of holding. It is drawn often, and always with an ending."""
+
 SESSION_S = 2.0
 ROOMY = 1000
 
@@ -50,8 +53,13 @@ class Plan:
         if random.random() < 0.5:
             mishaps.add(random.choice(sorted(CANCELLATIONS)))
         kinds = min(len(steps), random.choice((1, 1, 2, 2, 3, 4)))
+        chosen = random.sample(sorted(steps), kinds)
+        if NESTED in steps and random.random() < 0.4:
+            chosen.append(NESTED)
+        if NESTED in chosen:
+            mishaps.add(random.choice(sorted(ENDS - {"kill"})))
         return cls(
-            steps=tuple(random.sample(sorted(steps), kinds)),
+            steps=tuple(dict.fromkeys(chosen)),
             mishaps=tuple(sorted(mishaps)),
             processes=random.choice((2, 2, 3)),
             tasks=random.randint(1, 4),
@@ -63,6 +71,12 @@ class Plan:
             low_limits=random.random() < 0.2,
             refused_part=random.choice((0.0, 0.0, 0.0, 0.1)),
         )
+
+    @property
+    def is_orderly(self) -> bool:
+        """Whether no fault can take a grant from a cleanup, or refuse its write."""
+        may_refuse = self.low_limits or self.refused_part or self.outbox_max < ROOMY
+        return not (may_refuse or self.has(OUTAGES, "delete"))
 
     def has(self, *kinds: str | frozenset[str]) -> bool:
         """Whether any of these mishaps may strike."""

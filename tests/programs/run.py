@@ -35,6 +35,8 @@ ROUND_S = 120.0
 REST_S = 15.0
 LATE_S = 1.0 + SESSION_S
 """An error for a timeout may come so much later: the cluster is asked what has counted."""
+ENDING_S = 5.0
+"""A close or hand-over that takes longer has waited for its time limit."""
 EARLY_S = 0.002
 """Clocks count milliseconds."""
 HEAVY_MAX = 2
@@ -335,17 +337,36 @@ class Run:
             self._spawn(user, self._leave(mishap, user))
 
     async def _leave(self, mishap: str, user: User) -> None:
-        offer, is_disturbed = "", self.plan.has(OUTAGES, "delete")
+        """Close or hand over, sometimes while another task closes too."""
+        offer, began = "", self.simulation.time
+        is_raced, timeout = self.random.choice([(False, 10)] * 4 + [(True, 10), (False, 0.01)])
+        if is_raced:
+            self._spawn(user, self._close(user, after_s=self.random.random() * 0.02))
+        is_disturbed = self.plan.has(OUTAGES, "delete") or is_raced or timeout < 1
         with suppress(Failed, folkmoot.FolkmootError if is_disturbed else folkmoot.Overloaded):
             if mishap != "close":
-                async with user.cluster.hand_over(within=1) as offered:
+                async with user.cluster.hand_over(within=1, timeout=timeout) as offered:
+                    self._check_awaited(user, "hand_over()")
                     for proxy in list(user.proxies.values())[:2]:  # it may use them to write
                         await proxy.describe()
                     if mishap == "fail to hand over":
                         raise Failed
                     offer = offered
-        await user.cluster.close()
+        await self._close(user)
+        took_s = self.simulation.time - began
+        is_prompt = took_s < ENDING_S or not self.plan.is_orderly
+        self.world.demand(is_prompt, f"{mishap} of {user.process.name} took {took_s:.1f} s")
         self._spawn(self.operator, self._replace(offer))
+
+    async def _close(self, user: User, after_s: float = 0) -> None:
+        if after_s:
+            await asyncio.sleep(after_s)
+        await user.cluster.close()
+        self._check_awaited(user, "close()")
+
+    def _check_awaited(self, user: User, call: str) -> None:
+        if self.plan.is_orderly:
+            self.world.demand(not user.sections, f"{call} of {user.process.name} did not wait")
 
     async def _replace(self, offer: str) -> None:
         user = await self._start(self.plan.outbox_max)

@@ -40,6 +40,8 @@ class User:
         """Tasks that run in it are a part of the process."""
         self.proxies: dict[str, Any] = {}
         self.is_ending = False
+        self.sections = 0
+        """The open critical sections of `forms.py`, which a close or hand-over must await."""
         self.stalls = 0
         """How often it was paused."""
 
