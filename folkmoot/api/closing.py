@@ -33,14 +33,20 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, None]])
 
 
 class Closing:
-    """Ends the holders among some requests, and pauses the clients that close with them."""
+    """Ends the holders among some requests, and pauses the clients that close with them.
+
+    Concurrent closes of one cluster share `excluded`, so that they do not wait for each other.
+    """
 
     def __init__(
-        self, requests: Callable[[], Iterable[Request]], clients: Sequence[Client]
+        self,
+        requests: Callable[[], Iterable[Request]],
+        clients: Sequence[Client],
+        excluded: set[object] | None = None,
     ) -> None:
         self._requests, self._clients = requests, clients
         self._pause: Pause | None = None
-        self._excluded: set[object] = set()
+        self._excluded = set() if excluded is None else excluded
         """The tasks and threads that wait in `close()`, and the grants around those calls."""
 
     def exclude_caller(self) -> None:
@@ -70,11 +76,14 @@ class Closing:
 
     async def _stop_holders(self) -> None:
         await wait_while(lambda: any(_is_cancelled(_holder(one)) for one in self._held()), None)
-        is_handing_over = any(client.leaving is not None for client in self._clients)
-        if not is_handing_over and any(one.owner is not None for one in self._held()):
-            if self._clients:
-                self._pause = Pause(self._clients, CLOSE)
-            await drain(self._held, CLOSE, None)
+        if any(one.owner is not None for one in self._held()):
+            await drain(self._held_while_paused, CLOSE, None)
+
+    def _held_while_paused(self) -> list[Claim]:
+        """Pause the clients unless another close or a hand-over has. A hand-over may yet fail."""
+        if self._clients and all(client.leaving is None for client in self._clients):
+            self._pause = Pause(self._clients, CLOSE)
+        return self._held()
 
     def _give_up(self) -> None:
         late = sorted(self._held(), key=lambda one: one.owner is None)
@@ -92,8 +101,9 @@ class Closing:
         """Return the grants whose holders are running, other than those that a cleanup acquired."""
         return [
             claim
-            for claim in (self._pause.held if self._pause else claims_among(self._requests()))
+            for claim in claims_among(self._requests())
             if claim.state in GRANTED
+            and (claim.client.leaving is None or claim.client.leaving.covers(claim))
             and claim.client.state is not ConnectionState.CLOSED
             and self._excluded.isdisjoint((claim, _holder(claim)))
             and is_running(_holder(claim))

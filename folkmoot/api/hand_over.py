@@ -67,10 +67,10 @@ class HandOver:
         """Stop the code under the grants, offer them, and return the offer."""
         if any(client.enclosing_grants() for client in self._clients):
             raise UsageError("hand_over() waits for all lock blocks to end: call it outside them")
+        self._check_alone()
         for client in self._clients:
-            if client.leaving is not None:
-                raise UsageError("another hand_over() is in progress: wait for it to end")
             await client.wait_ready(self._timeout_s)
+        self._check_alone()
         sessions = {client: client.session_id for client in self._clients}
         self._pause = Pause(self._clients, HAND_OVER)
         try:
@@ -98,6 +98,10 @@ class HandOver:
             await self._end("its locks were handed over to another process")
         else:
             await self._give_up()
+
+    def _check_alone(self) -> None:
+        if any(client.leaving is not None for client in self._clients):
+            raise UsageError("close() or another hand_over() is in progress: wait for it to end")
 
     async def _stop_holders(self) -> None:
         held = self._pause.held

@@ -136,6 +136,11 @@ class Call(Generic[R]):
         """The thread that waits for it."""
         return self._caller
 
+    @property
+    def is_calling_back(self) -> bool:
+        """Whether it waits for a function that runs in the thread."""
+        return self._called_back is not None and not self._called_back.is_set()
+
     def start(self) -> None:
         """Begin, in a task of its own."""
         self._earlier, self._caller.abandoned = self._caller.abandoned, None
@@ -168,14 +173,22 @@ class Call(Generic[R]):
             )  # else the application's
         except BaseException as error:  # noqa: BLE001 - raised in the thread
             self.error = error
-        for block in self.blocks:
-            block.calls.discard(self.interrupt)
-        self.blocks = []
+        if self.blocks:
+            self._leave_blocks()
         # The task is to be freed here: in the thread, its finalizers would swallow a Ctrl-C.
         self._task, self._scope, self._is_over = None, None, True
         if self._is_abandoned:
             self._give_back()
         self._open()
+
+    def _leave_blocks(self) -> None:
+        # An interruption can come too late to end the call. The thread then knows of no loss.
+        raises_loss = self._interruption is not None and self.error is not None
+        for block in self.blocks:
+            block.calls.discard(self.interrupt)
+            if raises_loss and block.cleanup is not None and block.why_lost() is not None:
+                block.cleanup.note_interruption()
+        self.blocks = []
 
     @staticmethod
     async def _let_abandoned_call_end(undone: asyncio.Event) -> None:
@@ -266,8 +279,6 @@ class Call(Generic[R]):
             if is_aware and block.cleanup is not None and block.cleanup.admit():
                 continue
             self.interrupt(error)
-            if block.cleanup is not None and self._is_interruptible:
-                block.cleanup.note_interruption()
 
     async def _end_if_interrupted(self) -> None:
         self._notice_loss()

@@ -167,10 +167,17 @@ class Grant:
         if self._body.block is None:  # otherwise `enter` raises, and the open block continues
             undo.append(self._abandon)
         self._entered = self._body.enter()
-        if not self._body.claim.is_held:  # revoked just before it had a block
+        self._confirm_entry()
+        return self
+
+    def _confirm_entry(self) -> None:
+        """Leave and raise if a loss, close or hand-over came just before the critical section."""
+        claim = self._body.claim
+        if claim.client.leaving is not None:
+            self._cluster.clean_up(self._body.report_late_entry)
+        if not claim.is_held:
             self.__exit__(None, None, None)
             self.check()  # one of the two raises
-        return self
 
     @watched
     def __exit__(

@@ -106,6 +106,11 @@ class Holder(Guard):
         result: R = await present_call().call_back(in_thread, self.ask_to_stop)
         return result
 
+    async def report_late_entry(self) -> None:
+        """Tell a close or hand-over that the thread has entered after it began."""
+        if (leaving := self.claim.client.leaving) is not None:
+            leaving.stop_latecomer(self.claim)
+
     def expect_epilogue(self) -> None:
         """Record that a function has to run when the grant ends."""
         self.has_epilogue = True
@@ -132,7 +137,6 @@ class Holder(Guard):
                 logger.warning("%s; its thread was notified, but cannot be stopped", what)
             for interrupt in tuple(block.calls):
                 interrupt(error)
-                self.note_interruption()
 
     def _describe(self, error: GrantLost) -> str:
         claim = claim_of(self._grant)

@@ -221,7 +221,7 @@ class Mutex:
                 hold.grant.__enter__()
             else:
                 hold.grant._body.enter_mutex()  # noqa: SLF001
-                hold.grant.check()
+                hold.grant._confirm_entry()  # noqa: SLF001
             hold.owner, hold.depth, self._local().hold = this_caller(), 1, hold
             _HELD.add(self)
         except BaseException:

@@ -61,6 +61,8 @@ class Session:
         self.is_closed = False
         """It never starts, if it has not."""
         self._start: asyncio.Task[AsyncCluster] | None = None
+        self.closers: set[object] = set()
+        """The threads that wait in `close()`, and the grants around those calls."""
         self.lane: Lane | None = None
         """Its access to the direct path, once it has started."""
 
@@ -103,6 +105,9 @@ class Session:
         """Note a call that could not use the loan that it found."""
         if self.lane is not None:
             self.lane.back_off()
+
+    def stop_acquiring(self) -> None:
+        """Prepare to close. Only a shared session needs to, because its client cannot be paused."""
 
     def monopolize(self) -> None:
         """Stop sharing the session with other clusters."""
@@ -174,8 +179,14 @@ def open_sessions() -> list[Session]:
 async def _close_together(sessions: list[Session]) -> None:
     """Close the sessions of one cluster, after the holders of all have ended."""
     clients = [client for session in sessions for client in session.own_clients]
-    closing = Closing(lambda: [one for session in sessions for one in session.requests()], clients)
+    closing = Closing(
+        lambda: [one for session in sessions for one in session.requests()],
+        clients,
+        sessions[0].closers,
+    )
     closing.exclude_caller()
+    for session in sessions:
+        session.stop_acquiring()
     async with closing.holders_ended(), AsyncExitStack() as stack:
         for session in sessions:
             session.is_closed = True

@@ -108,6 +108,8 @@ async def nested_forms(turn):
     inner = turn.work
     for level in sorted(turn.random.sample(LEVELS, turn.random.randint(1, 3)), reverse=True):
         form = turn.random.choice(FORMS)
+        if form is campaign and (turn.plan.low_limits or turn.plan.has("delete")):
+            form = run  # a campaign retries at a limit forever, and logs a deletion as an error
         turn.world.tell(f"{turn.user.process.name} plans {form.__name__} at level {level}")
         if form is lease and not turn.plan.is_orderly:  # renewals may be refused
             turn.excused += LOSSES

@@ -58,7 +58,7 @@ class Plan:
             chosen.append(NESTED)
         if NESTED in chosen:
             mishaps.add(random.choice(sorted(ENDS - {"kill"})))
-        return cls(
+        plan = cls(
             steps=tuple(dict.fromkeys(chosen)),
             mishaps=tuple(sorted(mishaps)),
             processes=random.choice((2, 2, 3)),
@@ -70,6 +70,13 @@ class Plan:
             low_bounds=random.random() < 0.4,
             low_limits=random.random() < 0.2,
             refused_part=random.choice((0.0, 0.0, 0.0, 0.1)),
+        )
+        return plan._made_orderly() if NESTED in chosen and random.random() < 0.5 else plan
+
+    def _made_orderly(self) -> Plan:
+        mishaps = tuple(one for one in self.mishaps if one not in {*OUTAGES, "delete"})
+        return attrs.evolve(
+            self, mishaps=mishaps, outbox_max=ROOMY, low_limits=False, refused_part=0.0
         )
 
     @property

@@ -18,6 +18,7 @@ import attrs
 
 import folkmoot
 from folkmoot.primitives.data.list import Inserted
+from tests.programs.forms import nested_forms
 from tests.programs.plan import CANCELLATIONS, ENDS, OUTAGES
 from tests.programs.world import LOSSES, WHOLE, Turn
 
@@ -701,6 +702,7 @@ USES = {
         Use(watch_briefly),
         Use(write_multi_map),
         Use(queue, audit=audit_queue),
+        Use(nested_forms, tidy=await_leases),
         Use(renewed_lease, tidy=await_leases),
         Use(lease_passed_on, tidy=await_leases),
         Use(job_of_a_lease, audit=audit_queue, tidy=await_leases),

@@ -83,6 +83,12 @@ class Leaving(Protocol):
     def has_ended(self) -> bool:
         """Whether its outcome is known."""
 
+    def covers(self, request: Request) -> bool:
+        """Return whether the request was a grant when it began."""
+
+    def stop_latecomer(self, request: Request) -> None:
+        """Stop a caller that is only now entering the critical section of such a grant."""
+
     async def wait_to_report(self) -> None:
         """Wait before a loss is raised."""
 

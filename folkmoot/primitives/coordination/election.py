@@ -230,7 +230,7 @@ class Campaign(Generic[V]):
         self._candidacy = Candidacy[Term[V]](election)
         self._functions = _awaiting(on_elected), _awaiting(on_lost)
         self._is_started = False
-        self._has_functions = on_elected is not None or on_lost is not None
+        self._needs_start = on_elected is not None or on_lost is not None
 
     @property
     def is_leader(self) -> bool:
@@ -263,6 +263,7 @@ class Campaign(Generic[V]):
             This campaign.
         """
         if not self._is_started:
+            self._needs_start = False  # even if the cluster is closed, which raises here
             self._nomination.resource.client.start_task(self._run)
             self._is_started = True
         return self
@@ -318,7 +319,7 @@ class Campaign(Generic[V]):
         return not (self._is_started or self._candidacy.is_closed)
 
     def __del__(self) -> None:
-        if getattr(self, "_has_functions", False) and self._is_unused:
+        if getattr(self, "_needs_start", False) and self._is_unused:
             warn_unstarted(self._candidacy.title)
 
     def __repr__(self) -> str:

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 
 import anyio
+import anyio.lowlevel
 import attrs
 
 from folkmoot.core.client.client import Client
@@ -139,6 +140,7 @@ class Pause:
         claims = claims_among(one for client in clients for one in client.requests.all())
         self.withdrawn = [one for one in claims if _is_pending(one)]
         self.held = [one for one in claims if one.state in GRANTED and not _is_pending(one)]
+        self._covered = frozenset(self.held)
         self._by_runner: dict[object, list[tuple[Claim, Guard]]] = {}
         for claim in self.held:
             for guard in claim.guards:
@@ -159,6 +161,15 @@ class Pause:
         """Wake the callers. The withdrawn claims must have been given their errors."""
         self._ended.set()
 
+    def covers(self, request: Request) -> bool:
+        """Return whether the request was a grant when the pause began."""
+        return request in self._covered
+
+    def stop_latecomer(self, request: Request) -> None:
+        """Stop a caller that is only now entering a critical section: the drain may be over."""
+        if isinstance(request, Claim) and self.covers(request) and caller() is not self._initiator:
+            self._policy.tell(request, list(request.guards))
+
     async def wait_to_report(self) -> None:
         """Wait before a loss is raised."""
         is_enclosed = any(client.enclosing_grants() for client in self._clients)
@@ -168,10 +179,13 @@ class Pause:
     async def wait_to_acquire(self) -> bool:
         """Wait for the end. Return True instead if the caller may acquire during the pause."""
         if not self.has_ended:
-            is_cleanup = any(one.is_aware and one.is_inside for one in self._guards_of(caller()))
-            if caller() is self._initiator or (is_cleanup and self._policy is CLOSE):
+            if caller() is self._initiator:
                 return True
-            if self._holds_mutex(caller()):
+            guards = self._guards_of(caller())
+            if any(one.is_inside for one in guards) and any(one.is_thread for one in guards):
+                if self._policy is CLOSE and any(one.may_be_cleaning_up for one in guards):
+                    return True
+                await anyio.lowlevel.checkpoint_if_cancelled()  # a block raises its loss instead
                 raise _refusal()
         await self._ended.wait()
         return False
@@ -191,5 +205,5 @@ def _is_pending(claim: Claim) -> bool:
 
 def _refusal() -> ClosedError:
     return ClosedError(
-        "the cluster is closing or handing over, and waits for a mutex of this thread: release it"
+        "the cluster is closing or handing over, and waits for a grant of this thread: release it"
     )

@@ -72,6 +72,11 @@ class Guard:
         return False
 
     @property
+    def may_be_cleaning_up(self) -> bool:
+        """Whether a close lets the thread acquire other grants."""
+        return self.is_aware or self.has_epilogue
+
+    @property
     def deserves_time(self) -> bool:
         """Whether the program's exit can expect it to leave soon without being interrupted."""
         return self.is_aware and self.is_inside

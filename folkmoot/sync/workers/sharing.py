@@ -35,6 +35,7 @@ from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.base.lease_state import LeaseState
 from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
+from folkmoot.primitives.grants.drain import claims_among
 from folkmoot.primitives.watching.feed import Feed
 from folkmoot.sync import thread
 from folkmoot.sync.proxy import ClusterBase, Session
@@ -76,6 +77,7 @@ class _Share:
         # A feed and a lease's state serve the whole client, and end with their last user.
         if (member := _MEMBER.get()) is not None and not isinstance(request, Feed | LeaseState):
             self.owners.setdefault(request, member)
+            member.note_request(request)
 
     def is_busy_besides(self, member: Member | None) -> bool:
         """Whether another member would notice the end of the session."""
@@ -112,7 +114,7 @@ class Member(Session):
         self._share = share
         self._calls: set[thread.Call[Any]] = set()
         self._has_session_state = False
-        self._is_used = self._has_ended = False
+        self._is_used = self._is_closing = self._has_ended = False
         share.members.add(self)
         if share.is_retired:  # by the event loop, just now
             share.members.discard(self)
@@ -179,6 +181,32 @@ class Member(Session):
         """Note that closing this copy has to end the session."""
         self._has_session_state = True
 
+    def stop_acquiring(self) -> None:
+        """End its waits and refuse new ones, or loops such as `run()` would outlast the close."""
+        if not self._is_closing:
+            self._is_closing = True
+            for claim in claims_among(self.requests()):
+                if claim.state is State.WAITING:
+                    self._end_wait(claim.requester[1]())
+
+    def note_request(self, request: Request) -> None:
+        """End a call that acquires during the close, unless it is part of a holder's cleanup."""
+        if self._is_closing and isinstance(request, Claim):
+            caller = request.requester[1]()
+            if not self._is_cleaning_up(caller):
+                self._end_wait(caller)
+
+    def _end_wait(self, caller: object) -> None:
+        for call in tuple(self._calls):
+            if call.caller is caller and not call.is_calling_back:
+                call.interrupt(_closed_error())
+
+    def _is_cleaning_up(self, caller: object) -> bool:
+        clients = self.cluster.client.siblings
+        claims = claims_among(one for client in clients for one in client.requests.all())
+        guards = (guard for claim in claims for guard in claim.guards if guard.runner is caller)
+        return any(guard.may_be_cleaning_up for guard in guards)
+
     def monopolize(self) -> None:
         """Move the other copies to a new session. Raises UsageError if one is busy."""
         if self._share.is_busy_besides(self):
@@ -187,6 +215,7 @@ class Member(Session):
                 "close that copy first, or open this cluster with folkmoot.sync.open()"
             )
         self._share.is_retired, self._share.members = True, {self}
+        self.note_session_state()  # or, once idle, it would continue in a new session
 
     async def perform(self, function: Callable[[], Awaitable[R]], *, is_cleanup: bool) -> R:
         """Await `function()` for this copy, with the shared client started."""
@@ -239,7 +268,8 @@ class Member(Session):
                 share.tidy()
 
     async def _end_requests(self) -> None:
-        closing = Closing(self.requests, ())  # the other copies continue to acquire
+        closing = Closing(self.requests, (), self.closers)  # the other copies continue to acquire
+        self.stop_acquiring()
         closing.exclude_caller()
         await closing.end_holders()
         self._has_ended = True
@@ -247,7 +277,7 @@ class Member(Session):
         for request in requests:
             self._end_request(request)
         for call in tuple(self._calls):
-            call.interrupt(SessionClosed("this copy of the cluster was closed during the call"))
+            call.interrupt(_closed_error())
         if any(isinstance(one, Claim) or one.call is not None for one in requests):
             await self._flush()
 
@@ -264,6 +294,10 @@ class Member(Session):
             await self.cluster.client.directory.command(
                 Directory.choice_over, 0, timeout=CLOSE_TIMEOUT_S
             )
+
+
+def _closed_error() -> SessionClosed:
+    return SessionClosed("this copy of the cluster was closed during the call")
 
 
 def copy_of(kind: type[ClusterBase], cluster: AsyncCluster) -> ClusterBase:

@@ -1,0 +1,82 @@
+"""The programs of both APIs notice bugs that are planted in close and hand-over."""
+
+import sys
+
+import attrs
+import pytest
+
+from folkmoot.primitives.grants.drain import CLOSE, HAND_OVER
+from tests.programs import blocking, blocking_endings
+from tests.programs.plan import NESTED
+from tests.programs.run import Wrong, run
+from tests.programs.test_programs import BUSY
+
+pytestmark = pytest.mark.slow
+
+
+def nothing(*_):
+    pass
+
+
+def ignoring_leases(policy):
+    return attrs.evolve(
+        policy, awaits=lambda claim, guard: claim.scope is None and policy.awaits(claim, guard)
+    )
+
+
+async def wait_for_the_end(pause):
+    await pause._ended.wait()
+
+
+EARLY = "did not wait|final write|the rival got"
+BUGS = {
+    "close ignores leases": ("api.closing.CLOSE", ignoring_leases(CLOSE)),
+    "hand-over ignores leases": ("api.hand_over.HAND_OVER", ignoring_leases(HAND_OVER)),
+    "inner blocks wait": ("primitives.grants.drain.Pause.wait_to_report", wait_for_the_end),
+    "mutexes are bare": ("sync.holder.Holder.enter_mutex", nothing),
+    "nothing is offered": ("api.hand_over.HandOver._stopped", lambda _: []),
+}
+
+
+def plant(monkeypatch, bug):
+    name, planted = BUGS[bug]
+    monkeypatch.setattr(f"folkmoot.{name}", planted)
+
+
+@pytest.mark.parametrize(
+    ("bug", "mishap", "noticed"),
+    [
+        ("close ignores leases", "close", EARLY),
+        ("hand-over ignores leases", "hand over", EARLY),
+        ("inner blocks wait", "close", "did not wait|took 10"),
+    ],
+)
+def test_async_programs_notice(monkeypatch, bug, mishap, noticed):
+    plant(monkeypatch, bug)
+    plan = attrs.evolve(BUSY, steps=(NESTED,), mishaps=(mishap,))
+    with pytest.raises(Wrong, match=noticed):
+        [run(seed, plan) for seed in range(60)]
+
+
+@pytest.fixture(scope="module")
+def rival():
+    with blocking.serving() as found:
+        yield found
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="no shared://")
+@pytest.mark.parametrize(
+    ("bug", "form", "ending", "noticed"),
+    [
+        ("close ignores leases", "lease", "close", EARLY),
+        ("hand-over ignores leases", "leased", "hand_over", EARLY),
+        ("mutexes are bare", "acquired_mutex", "close", EARLY),
+        ("nothing is offered", "campaign", "hand_over", "the heir got"),
+    ],
+)
+def test_blocking_programs_notice(rival, monkeypatch, bug, form, ending, noticed):
+    plant(monkeypatch, bug)
+    end = blocking_endings.Plan(forms=(form,), ending=ending)
+    plan = blocking.Plan(steps=(), faults=(), length=0, ending=end)
+    with pytest.raises(Wrong, match=noticed):
+        [blocking.run(rival, seed, plan) for seed in range(10)]
