@@ -41,7 +41,7 @@ plugins:
           options:
             docstring_style: google
             docstring_section_style: list
-            filters: ["!^_", "!^(configuration|guard|body_ended|error_of_loss|is_of|is_over_by|obtain)$"]
+            filters: ["!^_"]
             heading_level: 2
             members_order: source
             merge_init_into_class: false
@@ -63,12 +63,19 @@ validation:
 
 nav:
   - Home: index.md
-  - Start:
+  - Guide:
       - getting-started.md
+      - guide/locks.md
+      - guide/maps.md
+      - guide/leaders.md
+      - guide/changes.md
+      - guide/web.md
+      - guide/testing.md
+      - guide/production.md
+  - Examples: examples/index.md
+  - Topics:
       - concepts.md
       - shared.md
-  - Examples: examples/index.md
-  - Guides:
       - timeouts.md
       - fencing.md
       - threads.md
@@ -139,13 +146,13 @@ nav:
       - configuration.md
       - command-line.md
       - Export and import: export.md
-      - evidence.md
-      - History checker: history.md
       - changelog.md
       - API: reference/index.md
   - Contributors:
       - contributing.md
       - architecture.md
+      - evidence.md
+      - History checker: history.md
       - Internals:
           - internals/raft.md
           - internals/members.md

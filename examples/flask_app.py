@@ -1,11 +1,11 @@
-"""Flask: an invoice is charged once, however many workers on however many machines are asked to.
+"""Flask: charge each invoice once, with any number of workers and hosts.
 
     folkmoot up
     FOLKMOOT_URL=folkmoot://127.0.0.1:7400 gunicorn --preload --workers 3 examples.flask_app:app
     curl -X POST localhost:8000/invoices/4711/charge
 
-The cluster is opened where the module is loaded, once, and used by all threads. It connects with
-the first request; workers that are forked have sessions of their own.
+The cluster is opened at import and shared by all threads. It connects on first use, and each forked
+worker gets a separate session.
 """
 
 from typing import Any

@@ -76,6 +76,9 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
         readme = (ROOT / "README.md").read_text(encoding="utf-8")
         readme = readme.partition("\n## Documentation")[0].replace("](docs/", "](")
         markdown = readme + "\n\n" + markdown.replace("# Documentation", "## All pages", 1)
+    if page.file.src_uri.startswith("primitives/"):
+        link = rf"the [`\1` reference](../reference/{page.file.name}.md)"
+        markdown = re.sub(r"`help\(folkmoot\.(\w+)\)`", link, markdown)
     up = "../" * page.file.src_uri.count("/")
     markdown = re.sub(r"\]\((?:\.\./)*examples/(\w+)\.py\)", rf"]({up}examples/\1.md)", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*examples\)", f"]({up}examples/index.md)", markdown)

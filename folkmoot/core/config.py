@@ -408,7 +408,7 @@ class NodeConfig:
     members: tuple[Member, ...] = ()
     """Initial members, the same list on each. All must start once to form the cluster. After
     that, the replicated membership replaces this list. With no members and no addresses, the
-    node is embedded and cannot be run by `folkmoot server`."""
+    node runs alone, embedded in a program or under `folkmoot server --data-dir`."""
     peer_address: str = ""
     """The host:port that other members connect to. Use it instead of `members` to join a cluster
     or to create a single-member one."""

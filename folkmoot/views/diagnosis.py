@@ -67,7 +67,7 @@ def of_health(view: ClusterView) -> Iterator[tuple[int, Finding]]:
     for state, text, advice in problems_of(view, others):
         yield 0, Finding(state, "health", text, advice)
     if not problems_of(view, MEASURES):
-        yield 0, Finding(State.OK, "health", "all members serve; disks and certificates last")
+        yield 0, Finding(State.OK, "health", "members, disks and certificates are healthy")
     if view.data_in_words:
         yield 0, Finding(State.OK, "data", view.data_in_words)
     if view.upgrade_in_words:

@@ -9,6 +9,7 @@ about a map without twelve lines around them. An HTML comment on the line before
 
 Each program runs on asyncio and on trio. The URL of `folkmoot up`, "folkmoot://127.0.0.1:7400", is
 replaced by "memory://", so that the tests need no server and never touch a developer's cluster.
+So is the guide's shared directory, because its programs keep their cluster open until they exit.
 """
 
 import ast
@@ -33,6 +34,7 @@ import folkmoot.sync  # noqa: F401 - imported by a snippet, it would shut down w
 
 ROOT = Path(__file__).parent.parent.parent
 LOCAL_URL = '"folkmoot://127.0.0.1:7400"'
+GUIDE_URL = '"shared://./data"'
 FENCE = re.compile(r"^(?P<indent> *)(?P<ticks>`{3,})(?P<language>[\w-]*)")
 MARK = re.compile(r"^ *<!-- snippet: *(?P<word>[a-z]+) *(?P<reason>.*?) *-->$")
 
@@ -49,10 +51,10 @@ class Program:
     def compile(self) -> list[CodeType]:
         """Compile with the page's own line numbers, so that a traceback points into the page."""
         flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
+        is_guide = Path(self.path).match("guide/*") or self.path.endswith("getting-started.md")
+        url = GUIDE_URL if is_guide else LOCAL_URL
         return [
-            compile(
-                "\n" * line + text.replace(LOCAL_URL, '"memory://"'), self.path, "exec", flags=flags
-            )
+            compile("\n" * line + text.replace(url, '"memory://"'), self.path, "exec", flags=flags)
             for line, text in self.blocks
         ]
 
@@ -213,7 +215,8 @@ def test_a_block_that_would_not_run_as_meant_is_refused(page: str) -> None:
 def test_a_name_has_one_type_on_all_pages() -> None:
     """A reader tries the examples on one cluster, where a name that is taken is refused."""
     types: dict[str, set[str]] = {}
-    for page in [ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("docs/primitives/*.md")]:
+    folders = [ROOT / "docs" / name for name in ("", "guide", "primitives")]
+    for page in [ROOT / "README.md", *(page for one in folders for page in one.glob("*.md"))]:
         for kind, name in re.findall(r'cluster\.(\w+)\("([\w-]+)"', page.read_text()):
             if (ROOT / f"docs/primitives/{kind}.md").exists():
                 types.setdefault(name, set()).add(kind)

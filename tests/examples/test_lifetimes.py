@@ -11,7 +11,7 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
-from tests.docs.test_snippets import LOCAL_URL, programs
+from tests.docs.test_snippets import GUIDE_URL, programs
 from tests.examples.test_frameworks import ROOT, UWSGI, Program, ask, until
 
 pytestmark = [
@@ -87,9 +87,9 @@ def test_a_primary_survives_a_kill_and_not_a_hang(start, cluster, tmp_path, monk
 
 def documented(marker):
     """Return the block of the manual's section on background jobs that contains the marker."""
-    page = (ROOT / "docs/frameworks.md").read_text().partition("\n## A job in one worker")[2]
+    page = (ROOT / "docs/guide/web.md").read_text().partition("\n## A job in one worker")[2]
     source = next(one.blocks[0][1] for one in programs("", page) if marker in one.blocks[0][1])
-    return source.replace(LOCAL_URL, repr(os.environ["FOLKMOOT_URL"]))
+    return source.replace(GUIDE_URL, repr(os.environ["FOLKMOOT_URL"]))
 
 
 DJANGO = """

@@ -33,13 +33,13 @@ def load(name, source):
 @pytest.fixture(scope="module")
 def manual():
     """The manual's tests, each with its application, imported once before any test starts."""
-    tests = blocks("testing.md", "Test a web application")
+    tests = blocks("guide/testing.md", "Test a web application")
     modules = {}
-    for heading, source in zip(["FastAPI and Starlette", "Flask"], tests, strict=True):
-        application = blocks("frameworks.md", heading)[0]
-        assert "folkmoot://127.0.0.1:7400" in application
+    for heading, source in zip(["Flask", "FastAPI and Starlette"], tests, strict=True):
+        application = blocks("guide/web.md", heading)[0]
+        assert "shared://./data" in application
         with pytest.MonkeyPatch.context() as patch:
-            app = load("app", application.replace("folkmoot://127.0.0.1:7400", URL))
+            app = load("app", application.replace("shared://./data", URL))
             patch.setitem(sys.modules, "app", app)
             modules[heading.split()[0]] = load("test_app", source)
     return modules

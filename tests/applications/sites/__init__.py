@@ -1,4 +1,4 @@
-"""One shop in three frameworks. Each extends an example with the recipes of docs/frameworks.md.
+"""One shop in three frameworks. Each extends an example with the recipes of docs/guide/web.md.
 
 A sale takes the next invoice number under a lock, and is published to a topic. Every worker follows
 that topic, and reads the price from a view. One elected worker runs a job.
