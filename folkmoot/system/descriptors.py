@@ -56,7 +56,8 @@ def _kept(limit: int) -> int:
 
 
 def _limit() -> int:
-    if sys.platform == "win32":
-        return UNLIMITED
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return UNLIMITED if soft == resource.RLIM_INFINITY else soft
+    if sys.platform != "win32":
+        soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        if soft != resource.RLIM_INFINITY:
+            return soft
+    return UNLIMITED

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -36,15 +35,17 @@ def file_system(path: str | os.PathLike[str]) -> str:
     return kinds.get(max(kinds, key=len, default=""), "unknown")
 
 
-def _mounts() -> Iterator[tuple[str, str]]:
+def _mounts() -> list[tuple[str, str]]:
+    found: list[tuple[str, str]] = []
     if sys.platform == "darwin":
         import psutil
 
-        yield from ((one.mountpoint, one.fstype) for one in psutil.disk_partitions(all=True))
+        found += [(one.mountpoint, one.fstype) for one in psutil.disk_partitions(all=True)]
     elif sys.platform != "win32":
         for line in MOUNTS.read_bytes().splitlines():
             _, escaped, kind, *_ = os.fsdecode(line).split(" ")
-            yield re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), escaped), kind
+            found.append((re.sub(r"\\([0-7]{3})", lambda one: chr(int(one[1], 8)), escaped), kind))
+    return found
 
 
 def is_read_only(path: Path) -> bool:

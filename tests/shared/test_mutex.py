@@ -45,7 +45,7 @@ def test_eight_spawned_processes_count_under_a_pickled_mutex(shared, tmp_path):
     assert path.read_text() == "160"
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
+@pytest.mark.skipif(sys.platform == "win32", reason="needs fork")
 def test_a_mutex_lasts_as_long_as_the_process_and_a_lock_does_not(shared):
     holder = shared.start("-c", HOLDER)
     assert holder.stdout.readline() == "holding\n"

@@ -13,6 +13,7 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.core.state.resource_directory import Directory
+from folkmoot.system import file_proof
 from folkmoot.system.process_proof import PROOF_FILE
 from tests.shared.conftest import wait_until
 from tests.shared.test_lifecycle import can_lock
@@ -67,7 +68,9 @@ def test_a_stalled_holder_keeps_its_lock_until_it_is_killed(shared):
         holder.send_signal(signal.SIGCONT)
         assert still_holds(holder, 'cluster.map("m").set("k", 1, fence=held)')
 
-        assert still_holds(holder, "ctypes.PyDLL(None).fork() or (os.read(0, 1), os._exit(0))")
+        # Only the proof of Linux can tell a process from a fork that ran no hooks.
+        forker = "os" if PROOF_FILE == file_proof.PROOF_FILE else "ctypes.PyDLL(None)"
+        assert still_holds(holder, f"{forker}.fork() or (os.read(0, 1), os._exit(0))")
         holder.kill()
         assert can_lock(cluster)
         assert "its process exited" in str(cluster.explain("held"))
@@ -177,7 +180,8 @@ def test_the_first_session_of_an_older_directory_gets_the_lifetime(shared):
 
 
 def test_without_a_proof_the_session_uses_heartbeats(shared, caplog):
-    (shared.path / PROOF_FILE).mkdir(parents=True)
+    (shared.path / ".shared").mkdir(parents=True)
+    (shared.path / PROOF_FILE).symlink_to("missing")
     for url in shared.url, "memory://":
         with folkmoot.sync.open(url, session_lifetime="process") as cluster:
             cluster.wait_ready(30)

@@ -144,7 +144,7 @@ async def _restart(scene: Scene, cluster: LocalCluster) -> None:
     scene.phase = "the killed server restarts"
     scene.say(f"starting node {server.node_id} again with its existing data")
     server.start()
-    with anyio.move_on_after(RECOVERY_TIMEOUT_S):
+    with anyio.move_on_after(READY_TIMEOUT_S + RECOVERY_TIMEOUT_S):
         while not _has_caught_up(scene, server.node_id):  # noqa: ASYNC110 - set by _look
             await anyio.sleep(0.05)
         scene.say(f"node {server.node_id} is back and has caught up", "green")

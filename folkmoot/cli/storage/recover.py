@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import math
+import os
 import shlex
 import sys
 from contextlib import ExitStack
@@ -103,7 +104,7 @@ def recover(
     from folkmoot.core.snapshot.new_cluster import RECOVERY_BUMP
 
     old, kinds = directory.resolve(), [load_machine(one) for one in machines]
-    if to is None and old.is_mount():
+    if to is None and os.path.ismount(old):
         raise click.UsageError(
             f"{directory} is a mount point: pass --to with a directory inside it"
         )

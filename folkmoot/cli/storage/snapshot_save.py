@@ -10,6 +10,7 @@ leaves that, which is no backup and may be removed.
 
 from __future__ import annotations
 
+import os
 import secrets
 import shutil
 import socket
@@ -336,7 +337,7 @@ def saved_offline(
 def _on_its_disk(directory: Path) -> Path:
     """Return the directory above this one; or itself, where that is on another disk."""
     real = directory.resolve()
-    return real if real.is_mount() else real.parent
+    return real if os.path.ismount(real) else real.parent
 
 
 def _copy(options: Options, file: SaveTarget, archive: Archive, writer: BackupWriter) -> None:
