@@ -439,7 +439,7 @@ def test_damage_in_the_log_before_the_snapshot_stops_no_rescue(tmp_path: Path) -
 def test_what_is_plain_stays_on_a_disk_of_its_own(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(Path, "is_mount", lambda path: path == directory)
+    monkeypatch.setattr("os.path.ismount", lambda path: path == directory)
     assert snapshot_save._on_its_disk(directory) == directory
 
 

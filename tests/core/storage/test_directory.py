@@ -125,7 +125,7 @@ def test_only_the_owner_may_look(tmp_path: Path) -> None:
 
 def test_no_handle_is_left_open(tmp_path: Path) -> None:
     def handles() -> int:
-        return len(os.listdir("/proc/self/fd"))
+        return len(os.listdir("/dev/fd"))
 
     before = handles()
     log = Log(DirectoryFiles(tmp_path))
