@@ -13,7 +13,7 @@ def test_any_order():
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from hashlib import sha256
 from random import Random
 from typing import Any
@@ -247,6 +247,19 @@ class MachineHarness:
         return taken
 
     # What the machine sees of it: `folkmoot.Context` says what each is.
+
+    def folkmoot_publish_all(
+        self, sessions: Sequence[int], kind: str, payloads: Sequence[object]
+    ) -> None:
+        """Publish several events of one kind. Internal to built-in machines.
+
+        Args:
+            sessions: The recipients, each once.
+            kind: The events' name.
+            payloads: Plain data for each event. There must be at least one.
+        """
+        for payload in payloads:
+            self.publish(sessions, kind, payload)
 
     def folkmoot_track_record(self) -> None:
         """Do nothing: `restart()` always reads the current state."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import pytest
 
 from folkmoot.core.config import LimitsConfig
@@ -22,6 +24,32 @@ def kinds(log: Log, client: Client) -> list[str]:
     session = log.mux.sessions.get(client.id)
     assert session is not None
     return [unpack(one)[1] for *_, events in session.events.after(0) for one in events]
+
+
+@pytest.mark.parametrize(
+    ("limits", "flood"),
+    [({}, 200_000), ({}, 15), ({"session_events_max": 16}, 99), ({"kept_bytes_max": 1 << 14}, 99)],
+)
+def test_a_bulk_write_leaves_the_same_state_as_key_by_key(monkeypatch, limits, flood):
+    """Earlier releases apply it key by key."""
+    monkeypatch.setattr("folkmoot.core.state.context.FLOOD_MAX", flood)
+
+    def states():
+        log, random = Log(LimitsConfig(**limits), Registry.of(BUILTIN_MACHINES)), Random(1)
+        clients = [log.client() for _ in range(3)]
+        m, context = clients[0].open("m", "map"), log.mux._frame.context
+        for _ in range(100):
+            where = random.choice([("prefix", ""), ("prefix", "a"), ("key", "b1")])
+            random.choice(clients).do(m, random.choice(["subscribe", "unsubscribe"]), *where)
+            keys = [random.choice("aaaaaaab") + str(n) for n in random.sample(range(12), 7)]
+            values = dict.fromkeys(keys, bytes(random.choice([0, 200])))
+            clients[0].do(m, "set_many", values, random.choice([0, -1, 5]))
+            yield log.mux.digest(), context.told, context.sent, log.mux.sessions.kept.size_bytes
+        log.restart()
+
+    in_bulk = [*states()]
+    monkeypatch.setattr("folkmoot.primitives.maps.map_machine.HISTORY_TYPES", ())
+    assert in_bulk == [*states()]
 
 
 @pytest.mark.parametrize("by_closing", [False, True])

@@ -16,8 +16,10 @@ from this entry on, and the entry leaves nothing of it behind (core/state/machin
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NoReturn, TypeVar, cast
+
+import msgpack
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics.audit import Audited
@@ -26,6 +28,7 @@ from folkmoot.core.protocol.choice import CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.protocol.event_kinds import ESCAPED
 from folkmoot.core.protocol.fault_record import Fault, bounded
 from folkmoot.core.protocol.levels import LEVEL_1_ITEMS_MAX, PROGRAM, Levels, level_of
+from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
 from folkmoot.core.state.answers import INT_MAX
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.events import KEPT, OF_SERVERS, PendingEvents, wrong_kind
@@ -441,6 +444,40 @@ class EntryContext(ReadContext):
         if told > TOLD_MAX:
             self.is_full = self.unsettled = True
 
+    def folkmoot_publish_all(
+        self, sessions: Sequence[int], kind: str, payloads: Sequence[object]
+    ) -> None:
+        """Publish several events. The state must be exactly what `publish` would leave."""
+        source = self.resource.id
+        self.publish(sessions, kind, payloads[0])
+        encode = msgpack.Packer().pack  # built-in machines need none of the checks of `pack`
+        events = [encode((source, kind, payload)) for payload in payloads[1:]]
+        size_bytes, count = weight_of_events(events), len(events) * len(sessions)
+        queues = [
+            one.events
+            for one in map(self._sessions.get, sessions)
+            if one and not one.is_lease and source not in one.events.lost and self._may_hear(one)
+        ]
+        kept = self._sessions.kept
+        is_within_limits = (
+            len(queues) == len(sessions)
+            and source not in self.flooded
+            and self.sent + count <= FLOOD_MAX
+            and kept.size_bytes + size_bytes * len(queues) <= kept.bytes_max
+            and all(one.count + len(events) <= self._count_max for one in queues)
+            and all(one.size_bytes + size_bytes <= self._bytes_max for one in queues)
+        )
+        if not is_within_limits:
+            for payload in payloads[1:]:
+                self.publish(sessions, kind, payload)
+            return
+        for queue in queues:
+            queue.extend(events, source, size_bytes)
+        self.publications[source] += [*sessions] * len(events)
+        self.sent += count
+        self._sent_by[source] += count
+        self.count_work(count)
+
     def _addressees(self, targets: Iterable[int]) -> list[int]:
         """Return the addressees of an event in order, with each lease's followers in its place."""
         found = sorted(targets) if isinstance(targets, (set, frozenset)) else list(targets)
@@ -767,6 +804,7 @@ class MachineContext:
         "clear_deadlines",
         "client_name",
         "folkmoot_provisional",
+        "folkmoot_publish_all",
         "folkmoot_track_record",
         "folkmoot_was_released",
         "fulfilled",
@@ -799,6 +837,7 @@ class MachineContext:
         self.folkmoot_was_released = entry.folkmoot_was_released
         self.folkmoot_provisional = entry.provisional
         self.folkmoot_track_record = entry.folkmoot_track_record
+        self.folkmoot_publish_all = entry.folkmoot_publish_all
         self.worked = entry.worked
         self.note = entry.note
         self.publish = entry.publish

@@ -79,6 +79,14 @@ class PendingEvents:
         self.size_bytes += size_bytes
         self.kept.size_bytes += size_bytes
 
+    def extend(self, events: list[bytes], source: int, size_bytes: int) -> None:
+        """Add droppable events of this total weight to the newest batch."""
+        self._indexes += [self.last] * len(events)
+        self._events += events
+        self._sources += [source] * len(events)
+        self.droppable += len(events)
+        self._weigh(-len(events), size_bytes)
+
     def retract(self, index: int, head: bytes, most: int) -> int:
         """Take back the last `most` events of the entry `index` whose bytes begin with `head`;
         return how many there were.

@@ -138,6 +138,18 @@ class Context(QueryContext, Protocol):
         """
         ...
 
+    def folkmoot_publish_all(
+        self, sessions: Sequence[int], kind: str, payloads: Sequence[object]
+    ) -> None:
+        """Publish several events of one kind. Internal to built-in machines.
+
+        Args:
+            sessions: The recipients, each once.
+            kind: The events' name.
+            payloads: Plain data for each event. There must be at least one.
+        """
+        ...
+
     def folkmoot_track_record(self) -> None:
         """Announce that the machine is about to set `has_record`. Internal to built-in machines."""
         ...

@@ -172,6 +172,18 @@ class HistoryMachine(SubscribedMachine):
         self._folkmoot_reported = 0, 0
         return 0
 
+    def _folkmoot_record_sets(self, context: Context, payloads: list[Any], size_bytes: int) -> None:
+        """Add the events of one write, which have this total size, to the history."""
+        if self._folkmoot_history is None:
+            return
+        index, time = context.index, context.time
+        changes = [(index, time, "set", payload) for payload in payloads[:-1]]
+        if self._folkmoot_history.add_all(changes, size_bytes):
+            self._folkmoot_record(context, "set", payloads[-1])
+            return
+        for payload in payloads:
+            self._folkmoot_record(context, "set", payload, sum(map(len, filter(None, payload))))
+
     def _folkmoot_record(
         self, context: Context, kind: str, payload: object = None, size_bytes: int = 0
     ) -> None:

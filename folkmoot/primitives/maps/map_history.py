@@ -85,6 +85,18 @@ class MapHistory:
         self._seal()
         return True
 
+    def add_all(self, changes: list[Change], size_bytes: int) -> bool:
+        """Record changes together, if they are no more than a block. Return whether they are.
+
+        A call of `add` must follow, which seals the block if it is full.
+        """
+        size_bytes += CHANGE_BYTES * len(changes)
+        if len(changes) > self._block_changes or size_bytes > self._block_bytes:
+            return False
+        self._open += changes
+        self._open_bytes += size_bytes
+        return True
+
     def note_restore(self, index: int) -> None:
         """Distrust the revisions between the backup's last change and the restore at `index`."""
         known = [self.start, self._floor, *(block[1] for block in self._blocks)]

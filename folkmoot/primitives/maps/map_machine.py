@@ -77,7 +77,7 @@ from folkmoot.primitives.maps._map_compaction import (
     owner_in,
     trimmed,
 )
-from folkmoot.primitives.maps.history_machine import HistoryMachine
+from folkmoot.primitives.maps.history_machine import HISTORY_TYPES, HistoryMachine
 from folkmoot.primitives.watching.subscription_table import MISSED
 
 KEEP = -1
@@ -336,6 +336,11 @@ class MapMachine(HistoryMachine):
         if count:
             context.retain(_item_count(values, ttl))
             context.worked(_item_count(values, ttl))
+        # Other types can override `_put`, and an overdue key has an event of its own.
+        has_overdue = self._uses_wall and any(self._is_expired(context, key) for key in values)
+        if count > 1 and self.type_name in HISTORY_TYPES and not has_overdue:
+            self._folkmoot_put_all(context, values, ttl)
+            return context.index
         for ordinal, (key, value) in enumerate(values.items()):
             if self._uses_wall and self._is_expired(context, key):
                 self._remove(context, key, "expired")
@@ -701,6 +706,40 @@ class MapMachine(HistoryMachine):
         if self._folkmoot_history is not None:
             size_bytes = len(key) + len(value) + len(before or b"")
             self._folkmoot_record(context, "set", (key, value, before), size_bytes)
+
+    def _folkmoot_put_all(self, context: Context, values: dict[str, bytes], ttl: int) -> None:
+        """Do what `_limit` and `_put` do for each key, with fewer calls."""
+        if ttl != KEEP and (ttl or self._expiries):
+            for ordinal, key in enumerate(values, len(values)):
+                self._limit(context, key, ttl, ordinal)
+        stored, versions, ordinals = self._values, self._versions, self._ordinals
+        before, parts = list(map(stored.get, values)), []
+        for key in values:
+            if key in ordinals:
+                parts.append((versions[key], ordinals[key]))
+            elif key in stored:
+                context.supersede(versions[key])
+            else:
+                self._keys.add(key)
+                self._size_bytes += len(key)
+        context.supersede_all((), parts)
+        stored.update(values)
+        versions.update(dict.fromkeys(values, context.index))
+        ordinals.update(zip(values, range(len(values)), strict=True))
+        del ordinals[next(iter(values))]
+        new_bytes, old_bytes = sum(map(len, values.values())), sum(map(len, filter(None, before)))
+        self._size_bytes += new_bytes - old_bytes
+        subscriptions = self._subscriptions
+        if not subscriptions and self._folkmoot_history is None:
+            return
+        payloads = list(zip(values, values.values(), before, strict=True))
+        if old_bytes > CLEAR_BYTES_MAX or not subscriptions.are_alike(values):
+            for payload in payloads:
+                if sessions := subscriptions.matching(payload[0]):
+                    context.publish(sessions, "set", [*payload])
+        elif sessions := subscriptions.matching(payloads[0][0]):
+            context.folkmoot_publish_all(sessions, "set", payloads)
+        self._folkmoot_record_sets(context, payloads, sum(map(len, values)) + new_bytes + old_bytes)
 
     def _check_room(self, context: Context, key: str) -> None:
         """Raise where the calling session cannot own a key."""

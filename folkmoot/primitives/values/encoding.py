@@ -216,10 +216,11 @@ class Values(Generic[V]):
             DecodeError: The bytes cannot be decoded.
         """
         try:
-            return cast("V", self._codecs[self._state.followed].decode(data))
+            value: V = self._codecs[self._state.followed].decode(data)
         except Exception as error:
             what = f"{len(data)} bytes cannot be decoded with codec {self.name}"
             raise DecodeError(f"{self._at(key)}: {what}: {error}") from error
+        return value
 
     def decode_among(self, key: str, data: bytes) -> V:
         """Return the decoded value, or an `Undecodable` if decoding fails.

@@ -80,7 +80,8 @@ class Feed(Request):
 
     def on_event(self, index: int, kind: str, payload: Any) -> None:
         """Pass an event to the watches that want it."""
-        self.index = max(self.index, index)
+        if index > self.index:
+            self.index = index
         if kind in ("resync", MISSED):
             for watch in self._watches.values():
                 watch.cut(is_unsubscribed=kind == "resync")

@@ -16,7 +16,7 @@ core/state/snapshot_freeze.py).
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any, ClassVar
 
 import attrs
@@ -200,10 +200,18 @@ class Subscriptions:
 
         It costs a search, and the subscribers that are found.
         """
+        if len(self._lengths) == 1 and not self._keys:
+            (length,) = self._lengths
+            return self._prefixes.get(key[:length], ())
         fitting = self._fitting(key)
         if not fitting:
             return ()
         return fitting[0] if len(fitting) == 1 else sorted(set().union(*fitting))
+
+    def are_alike(self, keys: Collection[str]) -> bool:
+        """Return True only if all these keys have the same subscribers."""
+        length = next(reversed(self._lengths), 0)
+        return min(keys)[:length] == max(keys)[:length] and self._keys.keys().isdisjoint(keys)
 
     def of_key(self, key: str) -> Sequence[int]:
         """Return who has set a filter for just this key. Not to be changed."""

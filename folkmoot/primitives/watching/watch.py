@@ -390,13 +390,15 @@ class Watch(Generic[C]):
             self._most_extra = 0
         if self._last_index == event.index:
             self._last_extra += 1
-            self._most_extra = max(self._most_extra, self._last_extra)
+            if self._last_extra > self._most_extra:
+                self._most_extra = self._last_extra
         else:
             self._last_index, self._last_extra = event.index, 0
         self._buffer.append(event)
         if len(self._buffer) > self._room + self._most_extra or self._size_bytes > self._bytes_max:
             self.cut()
-        self._wake()
+        elif self._waiter is not None:
+            self._wake()
 
     def cut(self, *, is_unsubscribed: bool = False) -> None:
         """Note that events are being missed, and stop buffering."""

@@ -31,7 +31,8 @@ from tests.tables import TABLES
 @pytest.mark.parametrize("kind", BUILTIN_MACHINES, ids=lambda kind: kind.type_name)
 def test_what_frees_is_marked_so_and_nothing_else(kind: type[Machine]) -> None:
     found = {name for name, operation in kind.commands.items() if operation.frees}
-    assert found == TABLES[kind.type_name].frees | (kind.commands.keys() & {"subscribe"})
+    sometimes = {"subscribe", *["folkmoot_configure"] * ("history" in kind.folkmoot_settings)}
+    assert found == TABLES[kind.type_name].frees | (kind.commands.keys() & sometimes)
 
 
 @pytest.mark.parametrize(
