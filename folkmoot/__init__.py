@@ -108,8 +108,6 @@ if TYPE_CHECKING:
     from folkmoot.core.types import ConnectionState, Consistency
     from folkmoot.node import Node
     from folkmoot.primitives.base.grant_proxy import Freed, Taken
-    from folkmoot.primitives.base.guarded_grant import Grant
-    from folkmoot.primitives.base.lease import Lease, LeaseInfo
     from folkmoot.primitives.coordination.barrier import Barrier
     from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
     from folkmoot.primitives.coordination.election import (
@@ -134,6 +132,8 @@ if TYPE_CHECKING:
     from folkmoot.primitives.data.set import Set
     from folkmoot.primitives.data.tree import Tree
     from folkmoot.primitives.data.value import Value
+    from folkmoot.primitives.grants.guarded_grant import Grant
+    from folkmoot.primitives.grants.lease import Lease, LeaseInfo
     from folkmoot.primitives.locking.lock import Granted, Lock, Lost, Released
     from folkmoot.primitives.locking.rate_limiter import RateLimiter
     from folkmoot.primitives.locking.read_write_lock import ReadWriteLock
@@ -346,7 +346,7 @@ _HOMES = {
     "FolkmootError": "folkmoot.core.errors",
     "Freed": "folkmoot.primitives.base.grant_proxy",
     "Gap": "folkmoot.primitives.watching.subscription",
-    "Grant": "folkmoot.primitives.base.guarded_grant",
+    "Grant": "folkmoot.primitives.grants.guarded_grant",
     "GrantLost": "folkmoot.core.errors",
     "Granted": "folkmoot.primitives.locking.lock",
     "Group": "folkmoot.primitives.coordination.group",
@@ -356,14 +356,14 @@ _HOMES = {
     "Latch": "folkmoot.primitives.coordination.latch",
     "Leader": "folkmoot.primitives.coordination.election",
     "LeadershipLost": "folkmoot.core.errors",
-    "Lease": "folkmoot.primitives.base.lease",
-    "LeaseInfo": "folkmoot.primitives.base.lease",
+    "Lease": "folkmoot.primitives.grants.lease",
+    "LeaseInfo": "folkmoot.primitives.grants.lease",
     "LeaseLost": "folkmoot.core.errors",
     "LimitExceeded": "folkmoot.core.errors",
     "LimitsConfig": "folkmoot.core.config",
     "List": "folkmoot.primitives.data.list",
     "Lock": "folkmoot.primitives.locking.lock",
-    "LockGrant": "folkmoot.primitives.base.guarded_grant",
+    "LockGrant": "folkmoot.primitives.grants.guarded_grant",
     "LockLost": "folkmoot.core.errors",
     "LockTimeout": "folkmoot.core.errors",
     "Lost": "folkmoot.primitives.locking.lock",

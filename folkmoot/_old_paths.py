@@ -60,7 +60,7 @@ _MOVES = {
     (".core.state", ".core.state.access"): ("policy policy_commands authorizer quotas"),
     (".primitives", ".primitives.base"): (
         "_topic_messages:retained "
-        "_acquire:acquire _grant_queue:grant_queue _guarded_grant:guarded_grant _held:grant_proxy "
+        "_grant_queue:grant_queue _held:grant_proxy "
         "_held_machine:grant_machine _options:options _proxy:proxy _waiting:waiting "
         "_waiting_machine:waiting_machine"
     ),
@@ -72,6 +72,10 @@ _MOVES = {
     (".primitives", ".primitives.data"): (
         "multi_map multi_map_machine set set_machine list list_machine tree tree_machine value "
         "value_machine counter counter_machine id_generator id_generator_machine"
+    ),
+    (".primitives", ".primitives.grants"): ("_acquire:acquire _guarded_grant:guarded_grant"),
+    (".primitives.base", ".primitives.grants"): (
+        "acquire call_origin claim guarded_grant lease lease_claim lease_state"
     ),
     (".primitives", ".primitives.locking"): (
         "lock lock_machine read_write_lock read_write_lock_machine semaphore semaphore_machine "

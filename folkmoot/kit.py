@@ -27,15 +27,15 @@ from folkmoot.core.state.machine import (
     query,
 )
 from folkmoot.core.state.signature import Between, Count, Key, Milliseconds, Request, Size, Value
-from folkmoot.primitives.base.call_origin import acquires
 from folkmoot.primitives.base.grant_machine import HeldMachine, SharedMachine
 from folkmoot.primitives.base.grant_proxy import Entered, Held, Shared, held_words
-from folkmoot.primitives.base.guarded_grant import Grant, Guarded
-from folkmoot.primitives.base.lease import Lease
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.base.waiting import Waiting
 from folkmoot.primitives.base.waiting_machine import WaitingMachine
+from folkmoot.primitives.grants.call_origin import acquires
+from folkmoot.primitives.grants.guarded_grant import Grant, Guarded
+from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.values.encoding import Values
 from folkmoot.primitives.watching.subscription_table import SubscribedMachine, WatchedMachine
 from folkmoot.primitives.watching.watch import Resync, Watch

@@ -17,7 +17,7 @@ PLANTED = {
     "replica": ("folkmoot/core/replica/serving/output.py", "folkmoot.core.replica.admin.status"),
     "primitives": ("folkmoot/primitives/base/proxy.py", "folkmoot.primitives.locking.lock"),
     "cli": ("folkmoot/cli/common/output.py", "folkmoot.cli.local.up"),
-    "gateway": ("folkmoot/gateway/leases.py", "folkmoot.primitives.base.claim"),
+    "gateway": ("folkmoot/gateway/leases.py", "folkmoot.primitives.grants.claim"),
     "clients": ("folkmoot/primitives/maps/map.py", "folkmoot.core.raft.log"),
     "client-state": ("folkmoot/core/client/client.py", "folkmoot.core.state.sessions"),
     "server": ("folkmoot/core/server/server.py", "folkmoot.core.session.retry"),

@@ -23,11 +23,10 @@ from folkmoot.core.runtime import real_time
 from folkmoot.core.session.claim_states import GRANTED
 from folkmoot.core.session.requests import Request
 from folkmoot.core.types import ConnectionState
-from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.drain import CLOSE, Pause, claims_among, drain, wait_while
-from folkmoot.primitives.grants.guard import is_running
 from folkmoot.transport import shelter
-from folkmoot.transport.backend import caller
+from folkmoot.transport.backend import caller, is_running
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, None]])
 

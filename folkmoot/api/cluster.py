@@ -57,15 +57,6 @@ from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.resources import check_name
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import ConnectionState, Duration, SessionLifetime
-from folkmoot.primitives.base.call_origin import acquires
-from folkmoot.primitives.base.lease import (
-    Lease,
-    LeaseInfo,
-    create_lease,
-    find_lease,
-    list_leases,
-    revoke_lease,
-)
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.coordination.barrier import Barrier
 from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
@@ -80,6 +71,15 @@ from folkmoot.primitives.data.multi_map import MultiMap
 from folkmoot.primitives.data.set import Set
 from folkmoot.primitives.data.tree import Tree
 from folkmoot.primitives.data.value import Value
+from folkmoot.primitives.grants.call_origin import acquires
+from folkmoot.primitives.grants.lease import (
+    Lease,
+    LeaseInfo,
+    create_lease,
+    find_lease,
+    list_leases,
+    revoke_lease,
+)
 from folkmoot.primitives.locking.lock import Lock
 from folkmoot.primitives.locking.locks import Locks
 from folkmoot.primitives.locking.rate_limiter import RateLimiter

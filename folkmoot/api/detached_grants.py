@@ -36,12 +36,12 @@ from folkmoot.core.protocol.lease_scope import LEASE_TTL_MAX_MS, LEASE_TTL_MIN_M
 from folkmoot.core.session.claim_states import Input
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.primitives.base.grant_machine import HeldMachine
-from folkmoot.primitives.base.guarded_grant import Grant, claim_of
-from folkmoot.primitives.base.lease import Lease, require_leases, state_of
-from folkmoot.primitives.base.lease_claim import LeaseClaim
 from folkmoot.primitives.coordination.election_machine import ElectionMachine
 from folkmoot.primitives.coordination.registry import Registration
 from folkmoot.primitives.coordination.registry_machine import RegistryMachine
+from folkmoot.primitives.grants.guarded_grant import Grant, claim_of
+from folkmoot.primitives.grants.lease import Lease, require_leases, state_of
+from folkmoot.primitives.grants.lease_claim import LeaseClaim
 from folkmoot.primitives.locking.semaphore import Semaphore
 from folkmoot.primitives.messaging.queue import Task, failure
 from folkmoot.primitives.messaging.queue_machine import QueueMachine

@@ -31,7 +31,7 @@ from folkmoot.core.session.claim_states import Input, State
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.resource_directory import OFFERED_MAX, Directory
 from folkmoot.core.types import Duration, seconds
-from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.drain import HAND_OVER, Pause, drain
 from folkmoot.primitives.grants.guard import HAND_OVER_FAILED, HANDED_OVER
 

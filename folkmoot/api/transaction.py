@@ -31,8 +31,8 @@ from folkmoot.core.errors import FolkmootError, NotDone, ResourceBroken, UsageEr
 from folkmoot.core.protocol.client_frames import REQUIRE
 from folkmoot.core.protocol.codec_record import CodecMismatch
 from folkmoot.core.runtime.wakeup import Waiter
-from folkmoot.primitives.base.guarded_grant import Grant, claim_of
 from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.grants.guarded_grant import Grant, claim_of
 from folkmoot.primitives.grants.transaction_release import release_in_transaction
 from folkmoot.primitives.messaging.topic import Consumer, Delivery
 from folkmoot.primitives.values.comparisons import Comparisons

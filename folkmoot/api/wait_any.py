@@ -29,9 +29,9 @@ from folkmoot.core.errors import (
 from folkmoot.core.protocol.choice import CHOICE, CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import Duration
-from folkmoot.primitives.base.confirmation import WaitDropped
-from folkmoot.primitives.base.guarded_grant import Grant
 from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.grants.confirmation import WaitDropped
+from folkmoot.primitives.grants.guarded_grant import Grant
 from folkmoot.transport.backend import ON_BEHALF_OF, caller
 
 if TYPE_CHECKING:

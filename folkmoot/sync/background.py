@@ -9,9 +9,9 @@ from typing import Protocol
 from folkmoot.core.client.background import BackgroundRetry, report_end
 from folkmoot.core.errors import FolkmootError
 from folkmoot.sync import thread
+from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.host_detection import detect_host
 from folkmoot.sync.lost import Lost
-from folkmoot.sync.proxy import ClusterBase
 
 _POLL_S = 0.25
 

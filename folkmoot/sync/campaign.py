@@ -21,10 +21,11 @@ from folkmoot.primitives.coordination import election
 from folkmoot.primitives.coordination._candidacy import Candidacy, Nomination, warn_unstarted
 from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.sync import background, thread
+from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grant import Term, finished_answer, run_under
 from folkmoot.sync.lease import Lease, async_lease
 from folkmoot.sync.lost import Lost
-from folkmoot.sync.proxy import ClusterBase, Proxy
+from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.statement import unless_left, watched
 from folkmoot.sync.workers import inheritance
 from folkmoot.sync.workers.preloading import after_uwsgi_fork, is_server_master

@@ -14,14 +14,16 @@ from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from functools import cache, wraps
 from typing import Any
 
-from folkmoot.primitives.base import grant_proxy, guarded_grant
+from folkmoot.primitives.base import grant_proxy
 from folkmoot.primitives.base.proxy import Proxy as AsyncProxy
 from folkmoot.primitives.base.proxy_recipe import Recipe, call_recipe, recipe_of
+from folkmoot.primitives.grants import guarded_grant
 from folkmoot.primitives.watching import callbacks, watch
 from folkmoot.sync.callbacks import Watchable
+from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grant import Entered, Guarded, obtain_all, release_through, thread_grant
 from folkmoot.sync.lease import async_argument
-from folkmoot.sync.proxy import ClusterBase, Proxy
+from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.reader import Watch
 from folkmoot.sync.thread import run_later
 

@@ -33,21 +33,22 @@ from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import LockTimeout, NotHeld, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base import grant_proxy as _held
-from folkmoot.primitives.base import guarded_grant as _guarded_grant
-from folkmoot.primitives.base.guarded_grant import WrongFunction, claim_of
-from folkmoot.primitives.base.lease_claim import retract
 from folkmoot.primitives.coordination import election
+from folkmoot.primitives.grants import guarded_grant as _guarded_grant
+from folkmoot.primitives.grants.guarded_grant import WrongFunction, claim_of
+from folkmoot.primitives.grants.lease_claim import retract
 from folkmoot.primitives.locking import locks
 from folkmoot.primitives.locking.lock import Lock
 from folkmoot.primitives.messaging import queue, schedule
 from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.sync import shutdown  # noqa: F401 - it stops the holders at exit
 from folkmoot.sync.blocks import Block, statement_frame, update_request
+from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.direct.calls import borrow
 from folkmoot.sync.direct.locks import DirectAcquire, DirectRelease
 from folkmoot.sync.holder import Holder
 from folkmoot.sync.lost import Lost
-from folkmoot.sync.proxy import ClusterBase, Proxy
+from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.statement import unless_left, watched
 from folkmoot.sync.thread import (
     Caller,

@@ -7,7 +7,7 @@ from types import TracebackType
 from folkmoot.api import hand_over
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Duration
-from folkmoot.sync.proxy import ClusterBase
+from folkmoot.sync.cluster import ClusterBase
 
 
 @instead({"async with": "with cluster.hand_over() as offer:"})

@@ -11,8 +11,8 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import GrantLost, UsageError
 from folkmoot.core.session.claim_states import GRANTED, State
 from folkmoot.core.session.requests import EXPIRED
-from folkmoot.primitives.base.guarded_grant import Grant, claim_of
 from folkmoot.primitives.grants.guard import ORDERLY, Guard, Role
+from folkmoot.primitives.grants.guarded_grant import Grant, claim_of
 from folkmoot.sync.blocks import Block
 from folkmoot.sync.lost import Lost
 from folkmoot.sync.thread import Caller, present_call, this_process

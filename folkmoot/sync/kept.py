@@ -11,7 +11,8 @@ from folkmoot.core.types import Duration
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.coordination import _ephemeral_entry, group, registry
 from folkmoot.primitives.watching.watch import Resync
-from folkmoot.sync.proxy import ClusterBase, enter
+from folkmoot.sync.cluster import ClusterBase
+from folkmoot.sync.proxy import enter
 from folkmoot.sync.reader import Watch
 from folkmoot.sync.statement import watched
 from folkmoot.sync.thread import this_process

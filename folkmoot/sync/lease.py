@@ -13,12 +13,13 @@ from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
 from folkmoot.core.session.claim_states import Input
 from folkmoot.core.types import Duration
-from folkmoot.primitives.base import lease as _lease
-from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.grants import lease as _lease
+from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.watching.callbacks import check_callback
+from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grant import Grant, Guarded
 from folkmoot.sync.lost import Lost
-from folkmoot.sync.proxy import ClusterBase, Proxy, queue_call
+from folkmoot.sync.proxy import Proxy, queue_call
 from folkmoot.sync.statement import unless_left, watched
 from folkmoot.sync.thread import is_in_loop, run_later, this_process
 

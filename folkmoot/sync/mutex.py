@@ -28,11 +28,12 @@ from folkmoot.core.errors import (
 from folkmoot.core.runtime import real_time
 from folkmoot.core.types import DURATION_MAX_S, Duration
 from folkmoot.primitives.locking.lock import Lock
+from folkmoot.sync.cluster import ClusterBase, Session
 from folkmoot.sync.custom import blocking_proxy
 from folkmoot.sync.grant import Grant, LockRequest, obtain
 from folkmoot.sync.mutex_hold import Gate, Hold
 from folkmoot.sync.process import Process
-from folkmoot.sync.proxy import ClusterBase, Proxy, Session
+from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.statement import unless_left, watched
 from folkmoot.sync.thread import evaluate, is_in_loop, this_caller, this_process
 from folkmoot.sync.workers.sharing import Member, copy_of

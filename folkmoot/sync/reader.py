@@ -17,7 +17,8 @@ from folkmoot.primitives.watching.subscription import Gap
 from folkmoot.primitives.watching.watch import Resync
 from folkmoot.sync.blocks import Block
 from folkmoot.sync.callbacks import Callback
-from folkmoot.sync.proxy import ClusterBase, Reader
+from folkmoot.sync.cluster import ClusterBase
+from folkmoot.sync.proxy import Reader
 from folkmoot.sync.thread import this_caller
 
 C = TypeVar("C")

@@ -15,7 +15,7 @@ import anyio
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.runtime import native, real_time
-from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.drain import (
     CLOSE,
     EXIT,
@@ -24,9 +24,9 @@ from folkmoot.primitives.grants.drain import (
     drain,
     wait_while,
 )
+from folkmoot.sync.cluster import open_sessions
 from folkmoot.sync.log_thread import LOG_WITHIN_S
 from folkmoot.sync.process import ON_START, Process, this_process
-from folkmoot.sync.proxy import open_sessions
 from folkmoot.sync.thread import run
 from folkmoot.transport import shelter
 

@@ -7,9 +7,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, ParamSpec, Self, TypeVar
 
 from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grant import Grant
 from folkmoot.sync.lease import async_argument
-from folkmoot.sync.proxy import ClusterBase, Proxy
+from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.reader import Consumer, Delivery
 from folkmoot.sync.thread import present_call
 

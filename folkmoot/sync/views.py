@@ -23,8 +23,8 @@ from folkmoot.primitives.maps.view_contents import (
 )
 from folkmoot.primitives.maps.view_follower import Follower
 from folkmoot.sync import thread
+from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.process import Process
-from folkmoot.sync.proxy import ClusterBase
 from folkmoot.system.processes import at_fork
 
 V = TypeVar("V")

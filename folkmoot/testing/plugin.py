@@ -155,7 +155,7 @@ def folkmoot_servers(
     They serve the whole run: after each test what it has made is deleted, and who was killed is
     started again.
     """
-    from folkmoot.sync.proxy import embedded_clusters
+    from folkmoot.sync.cluster import embedded_clusters
 
     own = [mark for mark in request.node.own_markers if mark.name == "folkmoot"]
     is_for_another = {"folkmoot_cluster", "folkmoot_simulation"} & set(request.fixturenames)

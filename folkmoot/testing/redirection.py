@@ -19,7 +19,8 @@ from folkmoot.api.surroundings import REDIRECTION
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.state.machine import Machine
 from folkmoot.node import Node
-from folkmoot.sync import proxy, thread, views
+from folkmoot.sync import thread, views
+from folkmoot.sync.cluster import _CLUSTERS, _OPEN
 from folkmoot.sync.workers import sharing
 from folkmoot.transport.tcp import TcpTransport
 
@@ -66,7 +67,7 @@ class _Server:
 @contextmanager
 def _temporary_sync_sessions() -> Iterator[None]:
     """Give each sync cluster a new session. Proxies follow it as they do after a fork."""
-    original = {cluster: cluster._session for cluster in proxy._CLUSTERS.copy()}
+    original = {cluster: cluster._session for cluster in _CLUSTERS.copy()}
     thread.run(sharing.retire_all)
     for cluster, session in original.items():
         if not session.is_closed:
@@ -75,7 +76,7 @@ def _temporary_sync_sessions() -> Iterator[None]:
     try:
         yield
     finally:
-        for cluster in proxy._CLUSTERS.copy():
+        for cluster in _CLUSTERS.copy():
             cluster.close()
             if cluster in original:
                 cluster._session = original[cluster]
@@ -100,7 +101,7 @@ def _restartable_async_clusters() -> Iterator[None]:
 
 def _warn_of_running_clusters() -> None:
     running: set[Cluster] = set(REDIRECTION.started.copy())
-    for cluster in running - {session.cluster for session in proxy._OPEN.copy()}:
+    for cluster in running - {session.cluster for session in _OPEN.copy()}:
         if cluster.client.is_running:
             text = (
                 f"{cluster!r} was started before this test, so it does not use "

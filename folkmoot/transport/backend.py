@@ -61,6 +61,15 @@ def running_task() -> object:
         raise _no_loop() from None
 
 
+def is_running(runner: object) -> bool:
+    """Return whether a task or thread has yet to end."""
+    if isinstance(runner, asyncio.Task):
+        return not runner.done()
+    if (coroutine := getattr(runner, "coro", None)) is not None:  # a task of trio
+        return getattr(coroutine, "cr_frame", True) is not None
+    return bool(getattr(runner, "is_alive", False))  # a thread of `folkmoot.sync`
+
+
 def is_stray_cancellation(error: BaseException) -> bool:
     """Whether this is asyncio's cancellation of something else than the task that runs."""
     if not isinstance(error, asyncio.CancelledError):

@@ -22,9 +22,9 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.core.client.observers import StateChanges
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
-from folkmoot.primitives.base.guarded_grant import Guarded
 from folkmoot.primitives.coordination.group import Membership
 from folkmoot.primitives.coordination.registry import Registration
+from folkmoot.primitives.grants.guarded_grant import Guarded
 from folkmoot.primitives.locking.locks import Locks
 from folkmoot.primitives.messaging.topic import Consumer, Messages
 from folkmoot.primitives.watching.watch import Watch

@@ -29,7 +29,7 @@ from folkmoot.core.diagnostics import reminder
 from folkmoot.integrations import celery as beat_module
 from folkmoot.integrations.apscheduler import only_one
 from folkmoot.node import Node
-from folkmoot.primitives.base.lease_state import _Background
+from folkmoot.primitives.grants.lease_state import _Background
 from folkmoot.sync import thread
 
 pytestmark = pytest.mark.e2e

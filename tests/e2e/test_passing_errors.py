@@ -8,7 +8,7 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
-from folkmoot.primitives.base.acquire import Acquisition
+from folkmoot.primitives.grants.acquire import Acquisition
 
 pytestmark = pytest.mark.e2e
 

@@ -16,14 +16,14 @@ from folkmoot.core.replica.applier import Applier
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.routing import Router
 from folkmoot.core.replica.serving.read_queue import PendingRead, ReadQueue
-from folkmoot.system import clocks
 from folkmoot.core.state import fencing
 from folkmoot.core.state.apply_results import Results
 from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import Session, SessionTable
-from folkmoot.primitives.base.claim import Claim as ClientClaim
 from folkmoot.primitives.base.grant_queue import Claim, GrantQueue, Tokens
+from folkmoot.primitives.grants.claim import Claim as ClientClaim
+from folkmoot.system import clocks
 from tests.planted.registry import Hidden, plants
 from tests.sim.watched import WatchedRaft
 

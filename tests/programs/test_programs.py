@@ -9,8 +9,8 @@ import pytest
 
 from folkmoot import Barrier, OperationTimeout, RateLimiter, SortedMap, Topic
 from folkmoot.core.session.resources import Targets
-from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.coordination._ephemeral_entry import _Member
+from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.maps.map_replay import ReplayWatch
 from folkmoot.primitives.messaging.queue import Task
 from folkmoot.primitives.watching.subscription import Subscription

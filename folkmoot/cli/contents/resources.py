@@ -105,7 +105,7 @@ def unlock(options: Options, lease_id: str | None, name: str) -> int:
 
 async def _release(cluster: Cluster, options: Options, lease_id: str, name: str) -> list[int]:
     """Release what a lease holds of one resource, and return the fencing tokens."""
-    from folkmoot.primitives.base.lease import state_of
+    from folkmoot.primitives.grants.lease import state_of
     from folkmoot.views.holders import KINDS, lock_of
 
     lease = await cluster.find_lease(lease_id, timeout=options.timeout)

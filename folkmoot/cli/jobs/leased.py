@@ -21,8 +21,8 @@ from folkmoot.core.errors import LeaseLost, OperationTimeout, OutcomeUnknown, Un
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
     from folkmoot.cli.common.running import Signals
-    from folkmoot.primitives.base.guarded_grant import Grant
-    from folkmoot.primitives.base.lease import Lease
+    from folkmoot.primitives.grants.guarded_grant import Grant
+    from folkmoot.primitives.grants.lease import Lease
 
 REQUEST_KEY = "command line"
 """Makes a repeated command continue with the lease's permit or read lock, and not take another."""
@@ -135,8 +135,8 @@ class LeasedJob:
         import anyio
 
         from folkmoot.cli.jobs import child
-        from folkmoot.primitives.base.guarded_grant import claim_of
         from folkmoot.primitives.grants.guard import TaskGuard
+        from folkmoot.primitives.grants.guarded_grant import claim_of
         from folkmoot.transport.backend import running_task
 
         claim, code, is_late = claim_of(grant), None, self._time_left_s(lease) <= 0

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
     from folkmoot.cli.common.running import Signals
     from folkmoot.core.config import ClientConfig
-    from folkmoot.primitives.base.guarded_grant import Grant, Guarded
-    from folkmoot.primitives.base.lease import Lease
+    from folkmoot.primitives.grants.guarded_grant import Grant, Guarded
+    from folkmoot.primitives.grants.lease import Lease
 
 DRIFT_MARGIN = 0.1
 """Part of the session's timeout that is kept for clock drift and scheduling, besides the grace."""

@@ -16,7 +16,7 @@ from folkmoot.views.units import duration
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
-    from folkmoot.primitives.base.lease import Lease
+    from folkmoot.primitives.grants.lease import Lease
 
 _NUMBER = Whole(1, 2**63 - 1)
 

@@ -1,7 +1,7 @@
 """The state table of a claim: a request for a lock, permits, a leadership, a job or a cursor.
 
-Pure: no I/O, no clock, no randomness. `primitives/base/claim.py` applies it. Each pair of state and
-input is either in `TRANSITIONS` or in `IGNORED`.
+Pure: no I/O, no clock, no randomness. `primitives/grants/claim.py` applies it. Each pair of state
+and input is either in `TRANSITIONS` or in `IGNORED`.
 """
 
 from __future__ import annotations

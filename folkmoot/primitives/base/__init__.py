@@ -3,10 +3,9 @@
     Proxy                     sends commands and queries
     Held, HeldMachine         grants that a session holds, ordered by a `GrantQueue`
     Waiting, WaitingMachine   commands that wait for a condition
-    Grant, Guarded            a grant in the client, and the block that its loss cancels
 
 Fencing tokens strictly increase. Custom machines inherit from these classes, so a change in their
 replicated behaviour requires a program feature level.
 
-Within `primitives`, it may import `watching`, `values` and the maps' expiry encoding.
+Within `primitives`, it may import `grants`, `watching`, `values` and the maps' expiry encoding.
 """

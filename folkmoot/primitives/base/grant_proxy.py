@@ -22,18 +22,18 @@ from folkmoot.core.diagnostics.usage_hints import left_elsewhere
 from folkmoot.core.errors import GrantLost, NotHeld, OperationTimeout, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base import grant_machine as _held_machine
-from folkmoot.primitives.base.acquire import (
+from folkmoot.primitives.base.grant_machine import HeldMachine, HeldState, SharedMachine
+from folkmoot.primitives.base.options import ReadOptions, time_to_live
+from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.grants.acquire import (
     Acquisition,
     held_by_caller,
     held_by_client,
 )
-from folkmoot.primitives.base.claim import Claim, ClaimKind
-from folkmoot.primitives.base.grant_machine import HeldMachine, HeldState, SharedMachine
-from folkmoot.primitives.base.guarded_grant import Grant, Guarded, claim_of
-from folkmoot.primitives.base.lease import Lease, state_of
-from folkmoot.primitives.base.lease_claim import LeaseRequest, obtain_for_lease, request_for
-from folkmoot.primitives.base.options import ReadOptions, time_to_live
-from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.grants.claim import Claim, ClaimKind
+from folkmoot.primitives.grants.guarded_grant import Grant, Guarded, claim_of
+from folkmoot.primitives.grants.lease import Lease, state_of
+from folkmoot.primitives.grants.lease_claim import LeaseRequest, obtain_for_lease, request_for
 from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import Resync, Watch
 

@@ -41,9 +41,9 @@ from folkmoot.core.session.claim_states import Input
 from folkmoot.core.session.requests import CLOSED, EXPIRED, Ending
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.base.grant_machine import HeldMachine
-from folkmoot.primitives.base.guarded_grant import Grant, claim_of
-from folkmoot.primitives.base.lease import Lease, wait_until_renewed
 from folkmoot.primitives.grants.guard import TaskGuard
+from folkmoot.primitives.grants.guarded_grant import Grant, claim_of
+from folkmoot.primitives.grants.lease import Lease, wait_until_renewed
 from folkmoot.primitives.watching.callbacks import Calls
 from folkmoot.transport.backend import caller, is_stray_cancellation, running_task
 

@@ -28,9 +28,9 @@ from folkmoot.core.protocol.codec_record import CodecMismatch
 from folkmoot.core.runtime import real_time
 from folkmoot.core.session.requests import Ending, Request
 from folkmoot.core.types import Duration, seconds
-from folkmoot.primitives.base.lease import Lease, state_of
 from folkmoot.primitives.coordination._leased_entry import LeasedEntry, generated_name
 from folkmoot.primitives.coordination.group_machine import GroupMachine
+from folkmoot.primitives.grants.lease import Lease, state_of
 from folkmoot.primitives.maps._modify_turns import turn
 from folkmoot.primitives.values.encoding import Encoded, Values
 

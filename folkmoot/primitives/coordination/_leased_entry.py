@@ -15,8 +15,8 @@ from folkmoot.core.client.resource import ResourceHandle, Undo
 from folkmoot.core.errors import ConditionFailed, NotHeld, OutcomeUnknown, SessionExpired
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.resource_directory import Directory
-from folkmoot.primitives.base.lease_state import LeaseState
 from folkmoot.primitives.coordination.group_machine import GroupMachine
+from folkmoot.primitives.grants.lease_state import LeaseState
 from folkmoot.primitives.maps._map_compaction import FOREVER
 from folkmoot.primitives.maps.map_machine import MINE
 from folkmoot.primitives.values.encoding import Encoded, Values

@@ -40,17 +40,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.session.requests import EXPIRED, Ending
 from folkmoot.core.types import Duration, integer
-from folkmoot.primitives.base.acquire import held_by_client
-from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.base.grant_proxy import held_words
-from folkmoot.primitives.base.guarded_grant import (
-    Grant,
-    Guarded,
-    call_with,
-    check_function,
-)
-from folkmoot.primitives.base.lease import Lease, lease_request, wait_until_renewed
-from folkmoot.primitives.base.lease_claim import obtain_claim
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.coordination._candidacy import Candidacy, Nomination, warn_unstarted
@@ -61,6 +51,16 @@ from folkmoot.primitives.coordination.election_machine import (
     Reign,
     Waiting,
 )
+from folkmoot.primitives.grants.acquire import held_by_client
+from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.grants.guarded_grant import (
+    Grant,
+    Guarded,
+    call_with,
+    check_function,
+)
+from folkmoot.primitives.grants.lease import Lease, lease_request, wait_until_renewed
+from folkmoot.primitives.grants.lease_claim import obtain_claim
 from folkmoot.primitives.values.encoding import Codec, CodecName, Encoded, Values
 from folkmoot.primitives.watching.callbacks import Watchable, check_callback
 from folkmoot.primitives.watching.watch import Resync, Watch

@@ -17,11 +17,11 @@ import attrs
 
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Consistency, Duration
-from folkmoot.primitives.base.lease import Lease
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.coordination._ephemeral_entry import EphemeralEntry
 from folkmoot.primitives.coordination._leased_entry import LeaseFollower
 from folkmoot.primitives.coordination.group_machine import GroupMachine
+from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_watch import MapChange
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values

@@ -15,10 +15,10 @@ from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import BadCommand, UsageError
 from folkmoot.core.types import Duration
-from folkmoot.primitives.base.lease import Lease
 from folkmoot.primitives.base.old_servers import lacks_query
 from folkmoot.primitives.base.options import ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.data.multi_map_machine import MultiMapMachine
+from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_types import plain_key
 from folkmoot.primitives.maps.map_watch import MapChange

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Any, Unpack
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Duration
-from folkmoot.primitives.base.lease import Lease
 from folkmoot.primitives.base.options import ReadOptions, Timestamp, WriteOptions
+from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_machine import KEEP
 from folkmoot.primitives.maps.map_watch import MapChange

@@ -16,10 +16,10 @@ from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ConditionFailed, FolkmootError, UsageError, partly_done
 from folkmoot.core.types import Consistency, integer
-from folkmoot.primitives.base.lease import Lease, acting_for
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.settings import requires_upgrade
 from folkmoot.primitives.data.tree_machine import NO_PARENT_ENDING, TreeMachine
+from folkmoot.primitives.grants.lease import Lease, acting_for
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map_listing import EVENTS
 from folkmoot.primitives.maps.map_machine import MINE, NOBODY

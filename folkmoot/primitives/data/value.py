@@ -10,8 +10,8 @@ from typing import Any, Generic, TypeVar, Unpack
 
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Duration
-from folkmoot.primitives.base.lease import Lease
 from folkmoot.primitives.base.options import Fence, ReadOptions, Timestamp, WriteOptions
+from folkmoot.primitives.grants.lease import Lease
 from folkmoot.primitives.maps._mapped import Mapped
 from folkmoot.primitives.maps.map import _UNSET, MODIFY_ATTEMPTS, Deletion, _Unset
 from folkmoot.primitives.maps.map_types import Entry

@@ -26,8 +26,8 @@ from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.claim_states import GRANTED
 from folkmoot.core.state.deadlock import NAMED_MAX
 from folkmoot.core.state.resource_directory import Directory
-from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.base.grant_machine import HeldMachine
+from folkmoot.primitives.grants.claim import Claim
 from folkmoot.transport.backend import ON_BEHALF_OF
 
 LINK_AFTER_S = 0.5

@@ -23,9 +23,9 @@ from folkmoot.core.errors import ClosedError
 from folkmoot.core.runtime import real_time
 from folkmoot.core.session.claim_states import GRANTED, Input, State
 from folkmoot.core.session.requests import CLOSED, Ending, Request
-from folkmoot.primitives.base.claim import Claim
-from folkmoot.primitives.grants.guard import HANDED_OVER, Guard, Role, is_running
-from folkmoot.transport.backend import caller
+from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.grants.guard import HANDED_OVER, Guard, Role
+from folkmoot.transport.backend import caller, is_running
 
 POLL_S = 0.01
 """Holders are polled, because a thread enters a block or ends without telling the event loop."""

@@ -7,7 +7,6 @@ function that runs in a thread. `sync/holder.py` has the thread's guard.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from enum import StrEnum, auto
 from typing import Any, Protocol
@@ -123,18 +122,9 @@ class TaskGuard(Guard):
     def enter(self, task: object) -> None:
         """Begin the block. The task's calls count as inside it from now on."""
         self.runner = task
-        self._claim.client.guarding.add(task, self._claim)
+        self._claim.client.guarding.setdefault(task, []).append(self._claim)
 
     def leave(self) -> None:
         """End the block."""
         self._claim.client.guarding.discard(self.runner, self._claim)
         Guard.leave(self)
-
-
-def is_running(runner: object) -> bool:
-    """Return whether a task or thread has yet to end."""
-    if isinstance(runner, asyncio.Task):
-        return not runner.done()
-    if (coroutine := getattr(runner, "coro", None)) is not None:  # a task of trio
-        return getattr(coroutine, "cr_frame", True) is not None
-    return bool(getattr(runner, "is_alive", False))  # a thread of `folkmoot.sync`

@@ -11,7 +11,7 @@ from folkmoot.core.errors import FolkmootError
 from folkmoot.core.protocol.client_frames import REQUIRE
 from folkmoot.core.session.claim_states import Input
 from folkmoot.core.session.requests import Ending
-from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.grants.claim import Claim
 
 
 async def release_in_transaction(client: Client, claim: Claim) -> None:

@@ -26,12 +26,12 @@ import attrs
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import LockLost, LockTimeout, WouldBlock
 from folkmoot.core.types import Duration, seconds
-from folkmoot.primitives.base.call_origin import acquires
 from folkmoot.primitives.base.grant_proxy import Entered, Party, claim_options, held_words
-from folkmoot.primitives.base.guarded_grant import Grant, Guarded
-from folkmoot.primitives.base.lease import Lease, lease_request
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.settings import read_settings, write_settings
+from folkmoot.primitives.grants.call_origin import acquires
+from folkmoot.primitives.grants.guarded_grant import Grant, Guarded
+from folkmoot.primitives.grants.lease import Lease, lease_request
 from folkmoot.primitives.locking.lock_machine import LockMachine, LockState
 from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import Resync, Watch

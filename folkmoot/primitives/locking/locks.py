@@ -27,19 +27,19 @@ from folkmoot.core.errors import (
 from folkmoot.core.protocol.client_frames import TOGETHER_MAX
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.types import Duration
-from folkmoot.primitives.base.acquire import (
+from folkmoot.primitives.base.options import time_to_live
+from folkmoot.primitives.base.timeouts import share_earlier
+from folkmoot.primitives.grants.acquire import (
     UNANSWERED,
     Acquisition,
     until_granted,
 )
-from folkmoot.primitives.base.call_origin import acquires
-from folkmoot.primitives.base.claim import Claim
-from folkmoot.primitives.base.confirmation import WaitDropped
-from folkmoot.primitives.base.guarded_grant import Grant
-from folkmoot.primitives.base.lease import Lease, lease_request
-from folkmoot.primitives.base.lease_claim import LeaseClaim, across_sessions
-from folkmoot.primitives.base.options import time_to_live
-from folkmoot.primitives.base.timeouts import share_earlier
+from folkmoot.primitives.grants.call_origin import acquires
+from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.grants.confirmation import WaitDropped
+from folkmoot.primitives.grants.guarded_grant import Grant
+from folkmoot.primitives.grants.lease import Lease, lease_request
+from folkmoot.primitives.grants.lease_claim import LeaseClaim, across_sessions
 from folkmoot.primitives.locking.lock_machine import LockMachine
 
 if TYPE_CHECKING:

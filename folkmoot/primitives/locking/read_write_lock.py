@@ -12,11 +12,11 @@ from __future__ import annotations
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import LockLost, LockTimeout
 from folkmoot.core.types import Duration
-from folkmoot.primitives.base.call_origin import acquires
 from folkmoot.primitives.base.grant_proxy import Shared, claim_options, held_words
-from folkmoot.primitives.base.guarded_grant import Grant, Guarded, claim_of
-from folkmoot.primitives.base.lease import Lease, lease_request
-from folkmoot.primitives.base.lease_claim import LeaseRequest
+from folkmoot.primitives.grants.call_origin import acquires
+from folkmoot.primitives.grants.guarded_grant import Grant, Guarded, claim_of
+from folkmoot.primitives.grants.lease import Lease, lease_request
+from folkmoot.primitives.grants.lease_claim import LeaseRequest
 from folkmoot.primitives.locking.read_write_lock_machine import ReadWriteLockMachine
 
 

@@ -16,14 +16,14 @@ from folkmoot.core.client.resource import Call
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import SemaphoreLost, SemaphoreTimeout, WouldBlock
 from folkmoot.core.types import Duration, integer
-from folkmoot.primitives.base.call_origin import acquires
-from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.base.grant_proxy import Entered, Shared, claim_options, held_words
-from folkmoot.primitives.base.guarded_grant import Grant, Guarded, claim_of
-from folkmoot.primitives.base.lease import Lease, lease_request
-from folkmoot.primitives.base.lease_claim import obtain_claim
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.settings import read_settings, write_settings
+from folkmoot.primitives.grants.call_origin import acquires
+from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.grants.guarded_grant import Grant, Guarded, claim_of
+from folkmoot.primitives.grants.lease import Lease, lease_request
+from folkmoot.primitives.grants.lease_claim import obtain_claim
 from folkmoot.primitives.locking.semaphore_machine import SemaphoreMachine
 
 

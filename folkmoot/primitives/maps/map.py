@@ -46,7 +46,6 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.state.signature import INDEX_MAX
 from folkmoot.core.types import Duration, integer, plain_scalar
-from folkmoot.primitives.base.lease import Lease, acting_for
 from folkmoot.primitives.base.old_servers import explain_expires_at, needing_entry_pages
 from folkmoot.primitives.base.options import (
     Fence,
@@ -57,6 +56,7 @@ from folkmoot.primitives.base.options import (
 )
 from folkmoot.primitives.base.proxy import Args, Proxy
 from folkmoot.primitives.base.settings import read_settings, write_settings
+from folkmoot.primitives.grants.lease import Lease, acting_for
 from folkmoot.primitives.maps._bulk_reads import EntryListing, KeyListing, Row
 from folkmoot.primitives.maps._key_wait import wait_for_key
 from folkmoot.primitives.maps._modify_turns import back_off, turn

@@ -6,7 +6,7 @@ comes again. So work is done at least once, and never forgotten. Of items with t
 next comes when the one before is done, in the order in which they were put.
 
 GUARDED CODE. The body under a task is cancelled before another worker can have the item, as under a
-lock (see `base/guarded_grant.py`).
+lock (see `grants/guarded_grant.py`).
 
 The machine behind it is in `queue_machine.py`.
 """
@@ -37,8 +37,11 @@ from folkmoot.core.errors import (
     text_of,
 )
 from folkmoot.core.types import Duration, check_text, integer, seconds
-from folkmoot.primitives.base.claim import UNUSED, Claim, ClaimKind, Outcome
-from folkmoot.primitives.base.guarded_grant import (
+from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.base.settings import read_settings, requires_upgrade, write_settings
+from folkmoot.primitives.grants.claim import UNUSED, Claim, ClaimKind, Outcome
+from folkmoot.primitives.grants.guarded_grant import (
     Grant,
     Guarded,
     WrongFunction,
@@ -46,11 +49,8 @@ from folkmoot.primitives.base.guarded_grant import (
     check_function,
     claim_of,
 )
-from folkmoot.primitives.base.lease import Lease, lease_request
-from folkmoot.primitives.base.lease_claim import obtain_claim
-from folkmoot.primitives.base.options import ReadOptions, WriteOptions
-from folkmoot.primitives.base.proxy import Proxy
-from folkmoot.primitives.base.settings import read_settings, requires_upgrade, write_settings
+from folkmoot.primitives.grants.lease import Lease, lease_request
+from folkmoot.primitives.grants.lease_claim import obtain_claim
 from folkmoot.primitives.messaging.queue_machine import NEXT_MAX, SIZE_MAX, QueueMachine, Told
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values
 

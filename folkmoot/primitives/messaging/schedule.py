@@ -26,16 +26,16 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.runtime import real_time
-from folkmoot.primitives.base.acquire import Acquisition
-from folkmoot.primitives.base.claim import Claim
 from folkmoot.primitives.base.grant_proxy import Held, Party, held_words
-from folkmoot.primitives.base.guarded_grant import (
+from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.grants.acquire import Acquisition
+from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.grants.guarded_grant import (
     Grant,
     WrongFunction,
     call_with,
     check_function,
 )
-from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
 
 if TYPE_CHECKING:

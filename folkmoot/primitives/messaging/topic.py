@@ -45,11 +45,11 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.session.claim_states import GRANTED
 from folkmoot.core.types import Duration, integer, plain_scalar, seconds
-from folkmoot.primitives.base.acquire import Acquisition, reentry_error
-from folkmoot.primitives.base.claim import Claim, ClaimKind
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.base.settings import read_settings, requires_upgrade, write_settings
+from folkmoot.primitives.grants.acquire import Acquisition, reentry_error
+from folkmoot.primitives.grants.claim import Claim, ClaimKind
 from folkmoot.primitives.grants.guard import Guard
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values

@@ -31,7 +31,7 @@ from folkmoot.sync.direct.exchange import RECEIVED, SENT, STEPS, Exchange
 
 if TYPE_CHECKING:
     from folkmoot.core.client.driver import SessionDriver
-    from folkmoot.primitives.base.claim import Claim
+    from folkmoot.primitives.grants.claim import Claim
     from folkmoot.transport.protocol_link import ProtocolLink
 
 REPLY_WAIT_MS = 25

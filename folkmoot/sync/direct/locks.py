@@ -19,9 +19,9 @@ from folkmoot.core.errors import ClosedError, GrantLost, OperationTimeout
 from folkmoot.core.session.claim_states import TRANSITIONS, Input, State
 from folkmoot.core.session.loan import Answer, NeedsLoop, Progress
 from folkmoot.core.types import Duration
-from folkmoot.primitives.base.acquire import Acquisition
-from folkmoot.primitives.base.claim import Claim
-from folkmoot.primitives.base.guarded_grant import Grant
+from folkmoot.primitives.grants.acquire import Acquisition
+from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.grants.guarded_grant import Grant
 from folkmoot.primitives.locking.lock import Lock
 from folkmoot.sync import thread
 from folkmoot.sync.direct.exchange import Exchange

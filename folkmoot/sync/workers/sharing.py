@@ -32,13 +32,13 @@ from folkmoot.core.session.claim_states import State
 from folkmoot.core.session.requests import CLOSED, Ending, Request
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import ConnectionState
-from folkmoot.primitives.base.claim import Claim
-from folkmoot.primitives.base.lease_state import LeaseState
 from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
+from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.drain import claims_among
+from folkmoot.primitives.grants.lease_state import LeaseState
 from folkmoot.primitives.watching.feed import Feed
 from folkmoot.sync import thread
-from folkmoot.sync.proxy import ClusterBase, Session
+from folkmoot.sync.cluster import ClusterBase, Session
 
 R = TypeVar("R")
 

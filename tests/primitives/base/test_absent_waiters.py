@@ -10,7 +10,7 @@ import folkmoot
 from folkmoot.core.replica.process_watch import ProcessWatch
 from folkmoot.core.replica.serving import sessions
 from folkmoot.core.state import machine
-from folkmoot.primitives.base.claim import Claim
+from folkmoot.primitives.grants.claim import Claim
 from folkmoot.testing import simulate
 from tests.history.test_recorder import passed, path  # noqa: F401 - a fixture
 from tests.thorough import scaled

@@ -16,7 +16,7 @@ from folkmoot.core.errors import (
     SessionExpired,
 )
 from folkmoot.core.session.requests import Ending
-from folkmoot.primitives.base.guarded_grant import Grant
+from folkmoot.primitives.grants.guarded_grant import Grant
 from folkmoot.primitives.locking.lock import Lock
 from tests.primitives.rig import Cluster, holder_and_waiters, lock, rig
 

@@ -16,7 +16,7 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.resource_directory import Directory
-from folkmoot.primitives.base.guarded_grant import claim_of
+from folkmoot.primitives.grants.guarded_grant import claim_of
 from folkmoot.testing import simulate
 from tests.refusals import refusing
 

@@ -13,7 +13,7 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.primitives.base.claim import Outcome
+from folkmoot.primitives.grants.claim import Outcome
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
 

@@ -33,9 +33,9 @@ from folkmoot.core.protocol.choice import CHOICE
 from folkmoot.core.session.claim_states import GRANTED, Input
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.types import ConnectionState, Duration, seconds
-from folkmoot.primitives.base.claim import Claim
-from folkmoot.primitives.base.confirmation import WaitDropped
 from folkmoot.primitives.base.timeouts import TimedWait
+from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.grants.confirmation import WaitDropped
 from folkmoot.primitives.grants.deadlock import held_by_sibling, wait_reported
 from folkmoot.transport.backend import caller
 

@@ -37,9 +37,9 @@ from folkmoot.core.protocol.lease_scope import LeaseScope
 from folkmoot.core.session.claim_states import GRANTED, Input, State
 from folkmoot.core.session.requests import EXPIRED, Ending
 from folkmoot.core.types import Duration, check_text, seconds
-from folkmoot.primitives.base.acquire import Acquisition
-from folkmoot.primitives.base.claim import UNUSED, Claim, ClaimKind, Outcome
-from folkmoot.primitives.base.lease_state import REVOKED, LeaseState
+from folkmoot.primitives.grants.acquire import Acquisition
+from folkmoot.primitives.grants.claim import UNUSED, Claim, ClaimKind, Outcome
+from folkmoot.primitives.grants.lease_state import REVOKED, LeaseState
 
 R = TypeVar("R")
 

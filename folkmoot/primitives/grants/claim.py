@@ -43,8 +43,8 @@ from folkmoot.core.session.claim_states import (
 )
 from folkmoot.core.session.requests import CLOSED, EXPIRED, Ending, Request
 from folkmoot.core.types import ConnectionState
-from folkmoot.primitives.base.confirmation import Confirmation, WaitDropped
 from folkmoot.primitives.base.timeouts import TimedWait
+from folkmoot.primitives.grants.confirmation import Confirmation, WaitDropped
 from folkmoot.primitives.grants.guard import Guard, Role
 from folkmoot.transport.backend import caller
 

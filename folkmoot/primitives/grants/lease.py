@@ -33,12 +33,12 @@ from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.leases.commands import LISTED_MAX
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import Duration, check_text, integer, seconds
-from folkmoot.primitives.base.claim import Claim, ClaimKind, Outcome
-from folkmoot.primitives.base.guarded_grant import Grant, Guarded
-from folkmoot.primitives.base.lease_claim import LeaseClaim, LeaseRequest, request_for
-from folkmoot.primitives.base.lease_state import RETRY_MAX_S, REVOKED, Client, LeaseState
 from folkmoot.primitives.base.options import WriteOptions
+from folkmoot.primitives.grants.claim import Claim, ClaimKind, Outcome
 from folkmoot.primitives.grants.guard import Guard
+from folkmoot.primitives.grants.guarded_grant import Grant, Guarded
+from folkmoot.primitives.grants.lease_claim import LeaseClaim, LeaseRequest, request_for
+from folkmoot.primitives.grants.lease_state import RETRY_MAX_S, REVOKED, Client, LeaseState
 
 _ID = re.compile(rf"lease-([1-9][0-9]{{0,17}})-([0-9a-f]{{{2 * LEASE_SECRET_BYTES}}})")
 
@@ -58,6 +58,9 @@ class LeaseInfo:
     """Its name in lists of holders and waiters."""
     identity: str
     """The identity that created it, or an empty string without TLS."""
+
+
+LeaseInfo.__module__ = "folkmoot"  # so that 0.5.0, which lacks this package, loads its pickles
 
 
 @instead(

@@ -30,8 +30,8 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.session.claim_states import State
-from folkmoot.primitives.base.call_origin import acquires
-from folkmoot.primitives.base.claim import Claim, Outcome
+from folkmoot.primitives.grants.call_origin import acquires
+from folkmoot.primitives.grants.claim import Claim, Outcome
 from folkmoot.primitives.grants.guard import Guard, TaskGuard
 from folkmoot.transport.backend import is_stray_cancellation, running_task
 
@@ -278,6 +278,8 @@ class Guarded(Generic[G]):
 
 class WrongFunction(UsageError):
     """`run` cannot call its function. Unlike what a job raises, that would be so each time."""
+
+    __module__ = "folkmoot.primitives.base.guarded_grant"  # so that 0.5.0 loads its pickles
 
 
 async def call_with(function: Callable[[G], Awaitable[R]], grant: G) -> R:
