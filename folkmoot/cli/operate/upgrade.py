@@ -64,7 +64,7 @@ def _confirm(options: Options, state: Mapping[str, Any], *, is_confirmed: bool) 
     if not is_confirmed:
         if not sys.stdin.isatty():
             raise click.UsageError("cannot prompt for confirmation here: pass --yes")
-        click.confirm("Finish the upgrade?", abort=True, err=True)
+        click.confirm("Finish the upgrade?", abort=True)
 
 
 async def _ready_leader(options: Options) -> tuple[MemberView, Mapping[str, Any]]:
