@@ -16,8 +16,10 @@ import sys
 from bisect import bisect_left, bisect_right
 from collections import deque
 from functools import partial
-from operator import itemgetter
+from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Literal, NamedTuple, Self, TypeVar, cast
+
+import msgpack
 
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.errors import BadCommand
@@ -28,7 +30,6 @@ from folkmoot.primitives.maps.map_history import Change
 from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.subscription_table import EVERYTHING, KEY, MISSED, Filter
 from folkmoot.primitives.watching.watch import Source, Watch
-from folkmoot.transport.codec import unpack
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -37,6 +38,7 @@ C = TypeVar("C")
 
 ALL = sys.maxsize
 _REVISION, _TIME = itemgetter(0), itemgetter(1)
+_SIZE = attrgetter("size_bytes")
 
 
 class ReplayPage(NamedTuple):
@@ -86,7 +88,9 @@ class Replay:
         if found is None:
             return None
         blocks, self._cursor = found
-        changes = [change for block in blocks for change in unpack(block)]
+        changes: list[Change] = []
+        for block in blocks:
+            changes += msgpack.unpackb(block, use_list=False)
         self._mean_bytes = sum(map(len, blocks)) // max(len(changes), 1)
         self._fetched += changes[bisect_right(changes, self._revision - inclusive, key=_REVISION) :]
         return index
@@ -198,4 +202,4 @@ class ReplayWatch(Watch[C]):
 
     def _refill(self, events: list[WatchEvent]) -> None:
         self._buffer = deque(events)
-        self._size_bytes = sum(event.size_bytes + self._overhead_bytes for event in events)
+        self._size_bytes = sum(map(_SIZE, events)) + self._overhead_bytes * len(events)

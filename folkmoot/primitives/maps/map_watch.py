@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 
 V = TypeVar("V")
 MapChange = Changed[V] | Deleted[V] | Resync[dict[str, V]]
+_SET_KEY, _SET_VALUE, _SET_OLD, _SET_REVISION = (
+    vars(Changed)[name].__set__ for name in Changed.__match_args__
+)
 
 
 class MapSource(Generic[V]):
@@ -43,15 +46,21 @@ class MapSource(Generic[V]):
 
     def change(self, event: WatchEvent) -> MapChange[V]:
         """Return what the reader of a watch gets."""
+        values = self.values
+        if event.kind == "set":
+            key, data, old = event.payload[0], event.payload[1], event.payload[-1]
+            # This is faster than the constructor of a frozen class.
+            changed: Changed[V] = object.__new__(Changed)
+            _SET_KEY(changed, key)
+            _SET_OLD(changed, None if old is None else values.decode_among(key, old))
+            _SET_VALUE(changed, values.decode_among(key, data))
+            _SET_REVISION(changed, event.index)
+            return changed
         if event.kind == "cleared":
             return Resync({}, event.index)
         key, old = event.payload[0], event.payload[-1]
-        was = None if old is None else self.values.decode_among(key, old)
-        if event.kind == "set":
-            value = self.values.decode_among(key, event.payload[1])
-            return Changed(key, value, was, event.index)
         reason = cast('Literal["removed", "expired", "left"]', event.kind)
-        return Deleted(key, cast("V", was), reason, event.index)
+        return Deleted(key, values.decode_among(key, old), reason, event.index)
 
     async def present(self, since: int, backlog: WatchBacklog) -> MapChange[V]:
         """Read the range at one index >= `since`."""

@@ -218,8 +218,7 @@ class Values(Generic[V]):
         try:
             value: V = self._codecs[self._state.followed].decode(data)
         except Exception as error:
-            what = f"{len(data)} bytes cannot be decoded with codec {self.name}"
-            raise DecodeError(f"{self._at(key)}: {what}: {error}") from error
+            raise DecodeError(self._cannot_decode(key, data, error)) from error
         return value
 
     def decode_among(self, key: str, data: bytes) -> V:
@@ -232,9 +231,14 @@ class Values(Generic[V]):
             data: The encoded bytes.
         """
         try:
-            return self.decode(key, data)
-        except DecodeError as error:
-            return cast("V", Undecodable(key, data, str(error)))
+            value: V = self._codecs[self._state.followed].decode(data)
+        except Exception as error:  # noqa: BLE001 - whatever a codec raises
+            return cast("V", Undecodable(key, data, self._cannot_decode(key, data, error)))
+        return value
+
+    def _cannot_decode(self, key: str, data: bytes, error: Exception) -> str:
+        what = f"{len(data)} bytes cannot be decoded with codec {self.name}"
+        return f"{self._at(key)}: {what}: {error}"
 
     def essence(self, data: bytes) -> bytes:
         """Return canonical bytes for comparing values. Undecodable data equals only itself.
