@@ -1,7 +1,8 @@
 """Choose the reader for a plain import file, and refuse a file whose format is in doubt.
 
 Without --format, text that is valid JSON or TOML is never read as anything else: scripts rely on
-those values. If it appears to be in another format that would give other values, it is refused.
+those values. If it appears to be in another format that would give other values, it is refused,
+or imported with a notice if it is a .env file that holds only strings.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ from folkmoot.cli.contents.import_source import (
     Notify,
     Source,
     json_members,
-    toml_members,
 )
+from folkmoot.cli.contents.import_toml import statements, toml_members
 from folkmoot.core.errors import UsageError
 
 _SUFFIXES = {
@@ -38,16 +39,21 @@ _SUFFIXES = {
     ".xml": "XML",
 }
 _JSON_ARRAY = re.compile(r"\[\s*[{\]]")
-_ASSIGNMENT = re.compile(r"\s*(?P<key>[\w.-]+)(?P<sign>\s*=\s*)(?P<value>.*?)\s*(#.*)?")
+_ASSIGNMENT = re.compile(r"\s*(?P<key>[\w.-]+)(?P<sign>\s*=\s*)(?P<value>[^#]*)(#.*)?")
+_SLOW_CHARACTERS = 4 << 20
 _AS_TOML = "or --format toml if the file is TOML"
 
 
 def read_members(
     source: Source, name: str, format_: str | None, notify: Notify
 ) -> Iterable[Member]:
-    """Return the keys and values of the file `name`. Raises UsageError, also while iterating."""
-    if format_ is not None:
-        return _READERS[format_](source, notify)
+    """Yield the keys and values of the file `name`. Raises UsageError."""
+    for member in _READERS[format_](source, notify) if format_ else _detect(source, name, notify):
+        source.report_line(member[0])
+        yield member
+
+
+def _detect(source: Source, name: str, notify: Notify) -> Iterable[Member]:
     named, head = _format_of_name(name), source.peek(256)
     if named != "yaml":
         if head.startswith("{") or (named == "json" and not head.startswith("[")):
@@ -58,20 +64,35 @@ def read_members(
                 "the file is a JSON array, not an object with keys: for the output of "
                 "`consul kv export`, pass --format consul",
             )
-    text = source.rest()
+    text = _whole_text(source, notify)
     if named == "yaml" and head.startswith("{"):
         members = None
         with suppress(UsageError):
             members = list(json_members(Source(io.BytesIO(text.encode()), lambda _: None)))
-        return _yaml(text) if members is None else unless_etcd(iter(members))
+        return _yaml(text, source) if members is None else unless_etcd(iter(members))
     try:
         members = list(toml_members(text))
     except UsageError as error:
         if named in ("yaml", "env"):
-            return _yaml(text) if named == "yaml" else _env(text)
+            return _yaml(text, source) if named == "yaml" else _env(text, notify)
         raise _not_toml(text, named, error) from None
     _check_is_toml(text, named, members, notify)
+    if named == "env" and (key := next(_differences_from_env(text, members), None)) is not None:
+        notify(
+            f"read as TOML, in which {key!r:.60} has another value than in a .env file: pass "
+            f"--format env, {_AS_TOML}"
+        )
     return members
+
+
+def _differences_from_env(text: str, members: list[Member]) -> Iterator[str]:
+    """Yield the keys of a TOML document that the .env reader would change or refuse."""
+    if find_spec("dotenv") is None:
+        return (key for _, key, value in members if "${" in str(value))
+    values: dict[str, str] = {}
+    with suppress(UsageError):  # keeps the values before the line that is refused
+        values.update(member[1:] for member in _env(text, lambda _: None))
+    return (key for _, key, value in members if values.get(key) != value)
 
 
 def _format_of_name(name: str) -> str | None:
@@ -80,16 +101,10 @@ def _format_of_name(name: str) -> str | None:
     return _SUFFIXES.get(path.suffix, "env" if is_env else None)
 
 
-def _statements(text: str) -> list[tuple[int, str]]:
-    """Return the numbered lines that are neither blank nor comments."""
-    lines = enumerate(text.split("\n"), 1)
-    return [(number, line.rstrip()) for number, line in lines if line.strip()[:1] not in "#"]
-
-
 def _not_toml(text: str, named: str | None, error: UsageError) -> UsageError:
     if named not in (None, "toml"):
         return _unsupported(named)
-    first = next((line for _, line in _statements(text)), "")
+    first = next((line for _, line in statements(text)), "")
     if re.match(r"---|%YAML|[^=\[]+:(\s|$)", first):
         return UsageError("the input looks like YAML: pass --format yaml")
     if named is None and re.match(r"(export\s+)?[\w.-]+=", first):
@@ -109,7 +124,7 @@ def _check_is_toml(text: str, named: str | None, members: list[Member], notify: 
     typed = [(line, key) for line, key, value in members if not isinstance(value, str)]
     if named in ("toml", "yaml") or not typed:
         return
-    lines = {number: _ASSIGNMENT.fullmatch(line) for number, line in _statements(text)}
+    lines = {number: _ASSIGNMENT.fullmatch(line) for number, line in statements(text)}
     found = {number: match for number, match in lines.items() if match}
     altered = [(number, match["key"]) for number, match in found.items() if _is_altered(match)]
     is_flat = len(found) == len(lines)
@@ -126,7 +141,7 @@ def _check_is_toml(text: str, named: str | None, members: list[Member], notify: 
 
 def _is_altered(assignment: re.Match[str]) -> bool:
     """Return whether TOML loses the spelling of a line, as with `a.b=1` or `version=1.10`."""
-    value = assignment["value"]
+    value = assignment["value"].rstrip()
     if "." in assignment["key"]:
         return True
     for convert in (int, float):
@@ -151,39 +166,32 @@ def _require(module: str, package: str, what: str) -> None:
         )
 
 
-def _yaml(text: str) -> Iterator[Member]:
+def _yaml(text: str, source: Source) -> Iterator[Member]:
     _require("yaml", "pyyaml", "YAML")
     from folkmoot.cli.contents.import_yaml import yaml_members
 
-    return yaml_members(text)
+    return yaml_members(text, source.report_line)
 
 
-def _env(text: str) -> Iterator[Member]:
+def _env(text: str, notify: Notify) -> Iterator[Member]:
     _require("dotenv", "python-dotenv", "a .env file")
-    from dotenv.parser import parse_stream
+    from folkmoot.cli.contents.import_env import env_members
 
-    for key, value, (written, line), is_invalid in parse_stream(io.StringIO(text, newline=None)):
-        statement = written.lstrip()
-        number = line + written[: len(written) - len(statement)].count("\n")
-        if is_invalid or (key is not None and value is None):
-            # The line is not quoted, because it may hold a secret.
-            raise LineError(number, "expected KEY=VALUE, with any quotes closed")
-        if key is None or value is None:
-            continue
-        if "${" in value and not statement.partition("=")[2].lstrip().startswith("'"):
-            raise LineError(
-                number,
-                f"{key!r:.60} refers to a variable, and import expands none: write the value "
-                "out, or put it in single quotes to keep the text",
-            )
-        yield number, key, value
+    return env_members(text, notify)
+
+
+def _whole_text(source: Source, notify: Notify) -> str:
+    text = source.rest()
+    if len(text) > _SLOW_CHARACTERS:
+        notify(f"parsing {len(text) >> 20} MiB in memory; JSON is streamed, and is faster")
+    return text
 
 
 _READERS: dict[str, Callable[[Source, Notify], Iterable[Member]]] = {
     "json": lambda source, _: json_members(source),
-    "toml": lambda source, _: toml_members(source.rest()),
-    "yaml": lambda source, _: _yaml(source.rest()),
-    "env": lambda source, _: _env(source.rest()),
+    "toml": lambda source, notify: toml_members(_whole_text(source, notify)),
+    "yaml": lambda source, notify: _yaml(_whole_text(source, notify), source),
+    "env": lambda source, notify: _env(_whole_text(source, notify), notify),
     "etcd": etcd_members,
     "consul": consul_members,
 }

@@ -1,23 +1,27 @@
-"""Readers for import files: decompression, decoding, and plain JSON and TOML with line numbers."""
+"""Readers for import files: decompression, decoding, and plain JSON with line numbers."""
 
 from __future__ import annotations
 
 import codecs
-import datetime
 import gzip
 import json
 import re
-import tomllib
 import zlib
+from array import array
 from collections.abc import Callable, Iterator
+from itertools import accumulate
 from typing import IO, Any, cast
 
 from folkmoot.core.errors import UsageError
 from folkmoot.primitives.values.json_form import DECODER
 
 CHUNK_BYTES = 1 << 16
-RECORD_CHARACTERS_MAX = 64 << 20
-"""Limits the memory that one line or value of a malformed file can take."""
+SIZE_MAX = 64 << 20
+"""The limit for a JSON value, a run of whitespace, or a whole file in another format."""
+_LARGE_SHARE = 16
+"""A JSON value beyond this fraction of the limit is measured before it is parsed."""
+_DEPTH_CHANGES = bytes.maketrans(b"[{]}", b"\1\1\xff\xff")
+_NOT_STRUCTURE = bytes(set(range(256)) - set(b'"[]{}'))
 _SPACE = re.compile(r"[ \t\r\n]*")
 _TOKEN_CHARACTERS_MAX = 16
 """A JSON token that is cut by the end of the buffer fails within this distance from it."""
@@ -42,6 +46,12 @@ class LineError(UsageError):
         super().__init__(f"line {line}: {problem}" if line else str(problem))
 
 
+def check_size(size: int, line: int, what: str) -> None:
+    """Raise LineError if `size` exceeds the limit."""
+    if size > SIZE_MAX:
+        raise LineError(line, f"{what} exceeds {SIZE_MAX >> 20} MiB: shorten or split it")
+
+
 class _Input:
     """A file whose first bytes can be inspected, even if it is a pipe."""
 
@@ -55,6 +65,9 @@ class _Input:
         self._position += len(data)
         self._on_progress(self._position)
         return data
+
+    def report(self, fraction: float) -> None:
+        self._on_progress(int(fraction * self._position))
 
 
 def _decompressed(file: _Input) -> Callable[[int], bytes]:
@@ -84,7 +97,9 @@ class Source:
 
     def __init__(self, file: IO[bytes], on_progress: Callable[[int], None]) -> None:
         self.line = 1
-        self._read = _decompressed(_Input(file, on_progress))
+        self._input = _Input(file, on_progress)
+        self._read = _decompressed(self._input)
+        self._size_bytes = self._line_count = self._reported_line = 0
         self._text, self._position = "", 0
         head = self._read(CHUNK_BYTES)
         if head.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)) or b"\0" in head[:2]:
@@ -95,9 +110,12 @@ class Source:
 
     def peek(self, count: int = 1) -> str:
         """Skip whitespace and return the next characters, or "" at the end."""
+        skipped, line = 0, self.line
         while True:
-            space = _SPACE.match(self._text, self._position)
-            self._advance(space.end() if space else self._position)
+            if space := _SPACE.match(self._text, self._position):
+                skipped += space.end() - self._position
+                check_size(skipped, line, "the whitespace")
+                self._advance(space.end())
             if len(self._text) - self._position >= count or not self._fill():
                 return self._text[self._position : self._position + count]
 
@@ -127,7 +145,7 @@ class Source:
                 value, end = DECODER.raw_decode(self._text, self._position)
             except json.JSONDecodeError as error:
                 may_continue = error.pos >= edge or error.msg.startswith("Unterminated string")
-                if may_continue and self._fill():
+                if may_continue and self._fill_value():
                     continue
                 line = self.line + self._text.count("\n", self._position, error.pos)
                 problem = f"invalid JSON: {error.msg.removesuffix(' at').removesuffix(' starting')}"
@@ -144,32 +162,54 @@ class Source:
                 raise LineError(self.line, "the value is nested too deeply") from None
             except ValueError as error:
                 raise LineError(self.line, error) from None
-            if end < edge or not self._fill():  # a number may continue in the next chunk
+            if end < edge or not self._fill_value():  # a number may continue in the next chunk
                 self._advance(end)
                 return value
 
     def rest(self) -> str:
         """Return the remaining text, padded so that it keeps its line numbers."""
-        while self._fill():
+        while self._size_bytes <= SIZE_MAX and self._fill(SIZE_MAX - self._size_bytes):
             pass
-        return "\n" * (self.line - 1) + self._text[self._position :]
+        check_size(self._size_bytes, 0, "the file, which is not JSON,")
+        text = "\n" * (self.line - 1) + self._text[self._position :]
+        self._text, self._position, self._line_count = "", 0, text.count("\n") + 1
+        return text
+
+    def report_line(self, line: int) -> None:
+        """Show how far the text that `rest` returned has been processed."""
+        if self._line_count and line > self._reported_line + self._line_count // 1000:
+            self._reported_line = line
+            self._input.report(min(1, line / self._line_count))
 
     def _advance(self, position: int) -> None:
         self.line += self._text.count("\n", self._position, position)
         self._position = position
 
-    def _fill(self) -> bool:
-        pending = len(self._text) - self._position
-        if pending > RECORD_CHARACTERS_MAX:
-            limit = f"{RECORD_CHARACTERS_MAX >> 20} MiB"
-            raise LineError(
-                self.line, f"a JSON value, or a file in another format, exceeds {limit}: split it"
-            )
-        chunk = self._read(max(CHUNK_BYTES, pending))
+    @property
+    def _pending(self) -> int:
+        return len(self._text) - self._position
+
+    def _fill_value(self) -> bool:
+        """Read more of an incomplete JSON value. Return False at the end of the file."""
+        before = self._pending
+        check_size(before, self.line, "the JSON value")
+        if before < SIZE_MAX // _LARGE_SHARE:
+            return self._fill(before)
+        # Parsed values can take 30 times the memory of their text.
+        start = self._size_bytes - before
+        while (room := start + SIZE_MAX - self._size_bytes) >= 0 and self._fill(room):
+            pass
+        if not _has_end(self._text, self._position):
+            check_size(self._size_bytes - start, self.line, "the JSON value")
+        return self._pending > before
+
+    def _fill(self, size_bytes: int = 0) -> bool:
+        chunk = self._read(max(CHUNK_BYTES, min(size_bytes, self._pending)))
         self._append(chunk)
         return bool(chunk)
 
     def _append(self, chunk: bytes) -> None:
+        self._size_bytes += len(chunk)
         try:
             text = self._decoder.decode(chunk, final=not chunk)
         except UnicodeDecodeError as error:
@@ -179,6 +219,21 @@ class Source:
             raise LineError(line, problem) from None
         if chunk:
             self._text, self._position = self._text[self._position :] + text, 0
+
+
+def _has_end(text: str, start: int) -> bool:
+    """Return whether the JSON string, array or object at `start` ends within the text."""
+    depth, quotes, escape = 0, 0, b""
+    for offset in range(start, len(text), CHUNK_BYTES):
+        chunk = (escape + text[offset : offset + CHUNK_BYTES].encode()).replace(b"\\\\", b"")
+        escape = b"\\" if chunk.endswith(b"\\") else b""
+        parts = chunk.replace(b'\\"', b"").translate(_DEPTH_CHANGES, _NOT_STRUCTURE).split(b'"')
+        changes = array("b", b"".join(parts[quotes % 2 :: 2]))
+        quotes += len(parts) - 1
+        if quotes > 1 if text[start] == '"' else -depth in accumulate(changes):
+            return True
+        depth += sum(changes)
+    return False
 
 
 def _has_trailing_comma(text: str, position: int) -> bool:
@@ -221,25 +276,3 @@ def json_members(source: Source) -> Iterator[Member]:
     for line, key in json_keys(source):
         yield line, key, source.value()
     source.expect_end()
-
-
-def toml_members(text: str) -> Iterator[Member]:
-    """Yield the top-level keys of a TOML document. Dates and times become ISO 8601 strings."""
-    try:
-        document = _without_dates(tomllib.loads(text + "\n"))
-    except (ValueError, RecursionError) as error:
-        raise UsageError(f"invalid TOML: {error}") from None
-    lines: dict[str, int] = {}  # tomllib reports no positions for valid input
-    for number, line in enumerate(text.split("\n"), 1):
-        if found := re.match(r"""[\s\[]*("[^"]*"|'[^']*'|[\w-]+)\s*[=.\]]""", line):
-            lines.setdefault(found[1].strip("\"'"), number)
-    for key, value in document.items():
-        yield lines.get(key, 0), key, value
-
-
-def _without_dates(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {key: _without_dates(item) for key, item in value.items()}
-    if isinstance(value, list):
-        return [_without_dates(item) for item in value]
-    return value.isoformat() if isinstance(value, datetime.date | datetime.time) else value

@@ -7,17 +7,20 @@ from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any
+from weakref import WeakSet
 
 import yaml  # noqa: TID251 - user data, not configuration
 
-from folkmoot.cli.contents.import_source import RECORD_CHARACTERS_MAX, LineError, Member
+from folkmoot.cli.contents.import_source import SIZE_MAX, LineError, Member
 
 ALIASED_NODES_MAX = 1_000_000
 """Limits what aliases may add to a document, since a few lines can expand exponentially."""
 _TAG, _PLAIN = "tag:yaml.org,2002:", "?"
+_MAPPING_TAGS = None, "!", _TAG + "map"
+_NOT_A_MAPPING = "the YAML document is not a mapping: write `key: value` lines"
 _CONSTANTS = {
     **dict.fromkeys(("", "~", "null", "Null", "NULL")),
     **dict.fromkeys(("true", "True", "TRUE"), True),
@@ -37,26 +40,46 @@ _resolve_old: Any = yaml.resolver.Resolver().resolve
 
 
 class _Loader(yaml.BaseLoader):
-    """Marks unquoted scalars instead of choosing their type."""
+    """Marks unquoted scalars instead of choosing their type, and reports its progress."""
+
+    def __init__(self, text: str, on_line: Callable[[int], None]) -> None:
+        super().__init__(text)
+        self._on_line = on_line
 
     def resolve(self, kind: Any, value: Any, implicit: Any) -> Any:
+        self._on_line(self.line)
         if kind is yaml.ScalarNode:
             return _PLAIN if implicit[0] else _TAG + "str"
         return _TAG + ("seq" if kind is yaml.SequenceNode else "map")
 
 
-def yaml_members(text: str) -> Iterator[Member]:
+def _top_level_pairs(loader: Any) -> Iterator[tuple[yaml.Node, yaml.Node]]:
+    """Yield one key and value at a time, since nodes take far more memory than their text."""
+    roots: list[tuple[Any, bool]] = []
+    while loader.check_node():
+        loader.get_event()  # the start of the document
+        root = loader.peek_event()
+        is_mapping = isinstance(root, yaml.MappingStartEvent) and root.tag in _MAPPING_TAGS
+        if getattr(root, "value", None) != "":
+            if roots:
+                raise _error(root, "a second YAML document starts here: import one at a time")
+            roots.append((root, is_mapping))
+        if is_mapping:
+            loader.get_event()
+            while not loader.check_event(yaml.MappingEndEvent):
+                yield loader.compose_node(None, None), loader.compose_node(None, None)
+        while not isinstance(loader.get_event(), yaml.DocumentEndEvent):
+            if isinstance(root, yaml.CollectionStartEvent) and not is_mapping:
+                raise _error(root, _NOT_A_MAPPING)
+    for root, is_mapping in roots:  # a syntax error after a scalar is the more useful one
+        if not is_mapping:
+            raise _error(root, _NOT_A_MAPPING)
+
+
+def yaml_members(text: str, on_line: Callable[[int], None] = lambda _: None) -> Iterator[Member]:
     """Yield the top-level keys of one YAML document. Keys and dates stay as they are written."""
     try:
-        nodes = [one for one in yaml.compose_all(text, _Loader) if one.value != ""]
-        if len(nodes) > 1:
-            raise _error(nodes[1], "a second YAML document starts here: import one at a time")
-        converter = _Converter()
-        for node in nodes:
-            if not isinstance(node, yaml.MappingNode) or node.tag != _TAG + "map":
-                raise _error(node, "the YAML document is not a mapping: write `key: value` lines")
-            for key, (key_node, value) in converter.fields(node).items():
-                yield key_node.start_mark.line + 1, key, value
+        yield from _Converter().members(_top_level_pairs(_Loader(text, on_line)))
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 0
         start = f" on line {error.context_mark.line + 1}" if error.context_mark else ""
@@ -83,15 +106,24 @@ class _Converter:
     """Turns the nodes of one document into plain data."""
 
     def __init__(self) -> None:
-        self._seen: set[yaml.Node] = set()
+        self._seen: WeakSet[yaml.Node] = WeakSet()
         self._aliased_nodes = self._aliased_characters = 0
 
-    def fields(self, node: yaml.MappingNode) -> dict[str, tuple[yaml.Node, Any]]:
-        """Return each key's node and value, including those that `<<` merges."""
-        merged: dict[str, tuple[yaml.Node, Any]] = {}
-        own: dict[str, tuple[yaml.Node, Any]] = {}
+    def members(self, pairs: Iterable[tuple[yaml.Node, yaml.Node]]) -> Iterator[Member]:
+        """Yield the members of the document, and then those that only `<<` supplies."""
+        merged: dict[str, Member] = {}
+        own = set()
+        for member in self._own_members(pairs, merged):
+            own.add(member[1])
+            yield member
+        yield from (member for key, member in merged.items() if key not in own)
+
+    def _own_members(
+        self, pairs: Iterable[tuple[yaml.Node, yaml.Node]], merged: dict[str, Member]
+    ) -> Iterator[Member]:
+        """Yield the members of a mapping, and add those that `<<` supplies to `merged`."""
         lines: dict[str, int] = {}
-        for key, item in node.value:
+        for key, item in pairs:
             if not isinstance(key, yaml.ScalarNode) or key.tag not in (_PLAIN, _TAG + "str"):
                 raise _error(key, "a key must be a string: put it in quotes")
             if key.tag == _PLAIN and key.value != key.value.strip():  # it looks like indentation
@@ -106,19 +138,20 @@ class _Converter:
             self._count(key)
             value = self._value(item)
             if (key.tag, name) != (_PLAIN, "<<"):
-                own[name] = key, value
+                yield lines[name], name, value
                 continue
             for base in reversed(value if isinstance(value, list) else [value]):
                 if not isinstance(base, dict):
                     raise _error(key, "`<<` takes a mapping or a list of mappings")
-                merged |= {field: (key, one) for field, one in base.items()}
-        return merged | own
+                merged |= {field: (lines[name], field, one) for field, one in base.items()}
 
     def _value(self, node: yaml.Node) -> Any:
         self._count(node)
         tag = node.tag.removeprefix(_TAG)
         if isinstance(node, yaml.MappingNode) and tag == "map":
-            return {key: value for key, (_, value) in self.fields(node).items()}
+            merged: dict[str, Member] = {}
+            own = [*self._own_members(node.value, merged)]
+            return {key: value for _, key, value in (*merged.values(), *own)}
         if isinstance(node, yaml.SequenceNode) and tag == "seq":
             return [self._value(item) for item in node.value]
         if isinstance(node, yaml.ScalarNode):
@@ -132,10 +165,7 @@ class _Converter:
             self._aliased_nodes += 1
             self._aliased_characters += len(node.value)
         self._seen.add(node)
-        if (
-            self._aliased_nodes > ALIASED_NODES_MAX
-            or self._aliased_characters > RECORD_CHARACTERS_MAX
-        ):
+        if self._aliased_nodes > ALIASED_NODES_MAX or self._aliased_characters > SIZE_MAX:
             raise _error(node, "aliases repeat this value too often: split the file")
 
 
@@ -182,5 +212,6 @@ def _is_old_number(text: str) -> bool:
     return _resolve_old(yaml.ScalarNode, text, (True, False)) in (_TAG + "int", _TAG + "float")
 
 
-def _error(node: yaml.Node, problem: str) -> LineError:
+def _error(node: Any, problem: str) -> LineError:
+    """Return an error at the line of a node or an event."""
     return LineError(node.start_mark.line + 1, problem)

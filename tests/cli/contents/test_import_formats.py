@@ -2,13 +2,14 @@
 
 import base64
 import gzip
+import io
 import json
 import lzma
 from pathlib import Path
 
 import pytest
 
-from folkmoot.cli.contents import import_formats, import_yaml, transfer
+from folkmoot.cli.contents import import_formats, import_source, import_yaml, transfer
 
 
 def b64(data):
@@ -70,6 +71,10 @@ def load(shell):
             {"A": "x y", "B": "${A}", "C": "1\n2", "D": "", "E": "1.10", "F": "a#b=c"},
         ),
         ("-", "A=1.10\nb.c=true", "--format env", {"A": "1.10", "b.c": "true"}),
+        (".env", 'A=x\nB="${A}/"\nC=${B}$A', "", {"A": "x", "B": "x/", "C": "x/$A"}),
+        (".env", "A='${B}'\nB=\nC=${A}${B}", "", {"A": "${B}", "B": "", "C": "${B}"}),
+        ("a.yaml", "a: 1\n<<: {a: 2, b: 2, c: 2}\nc: 3", "", {"a": 1, "b": 2, "c": 3}),
+        ("-", f'a = """\n{"a." * 1001}""" # {"." * 1001}', "", {"a": "a." * 1001}),
         ("a.YML", YAML, "", FROM_YAML),
         ("a.yaml", "{a: 1}", "", {"a": 1}),
         ("-", "a: 1\n---\n", "--format yaml", {"a": 1}),
@@ -124,7 +129,11 @@ def test_values(load, application, name, text, options, expected):
         ("a.env", "A=x\n\n\nA=y", "", "line 4: key 'A': this repeats the entry on line 1"),
         ("a.env", "A=x\nB", "", "line 2: expected KEY=VALUE"),
         ("a.env", 'A=x\nB="y', "", "line 2: expected KEY=VALUE"),
-        ("a.env", "A=x\nB=${A}", "", "single quotes"),
+        ("a.env", "A=x\nB=${PATH}", "", "line 2: 'B' refers to 'PATH'"),
+        ("a.env", "A=x\nB=${A:-y}", "", "single quotes"),
+        ("a.env", "A=x\nB=\\${A}", "", "single quotes"),
+        ("a.toml", 'a."=".' * 501 + "a = 1", "", "more than 1000 parts"),
+        ("a.yaml", "a", "", "not a mapping"),
         ("a.yaml", "a:\n  b: 1\n  b: 2", "", "line 3: the key 'b' is also on line 2"),
         ("a.yaml", "a: 1\n---\nb: 1", "", "second YAML document"),
         ("a.yaml", "- a", "", "not a mapping"),
@@ -174,6 +183,54 @@ def test_yaml_aliases_cannot_expand_without_limit(load, monkeypatch):
     monkeypatch.setattr(import_yaml, "ALIASED_NODES_MAX", 1000)
     levels = "".join(f"k{n + 1}: &k{n + 1} [*k{n}, *k{n}]\n" for n in range(12))
     assert "too often" in load("a.yaml", "k0: &k0 x\n" + levels, code=2)
+
+
+@pytest.mark.parametrize(
+    ("text", "notice"),
+    [
+        ('A="x"\nB="${A}"', "'B' has another value than in a .env file: pass --format env"),
+        ('A="x"\nB="${C}"', "'B' has another value"),
+        ('A="x"\nB="\\u00e9"', "'B' has another value"),
+        ("A=x\nB=pa$$w", "'B' is kept as text"),
+        ("A=\"x\"\nB='${A}'", ""),
+    ],
+)
+def test_other_readings_of_an_env_file_are_reported(load, shell, text, notice):
+    load(".env", text)
+    assert notice in shell.stderr if notice else "'B'" not in shell.stderr
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("blank.json", "\n" * 9000 + '{"a": 1}'),
+        ("blank.yaml", "\n" * 3000 + "a: " + "x" * 3000),
+        ("wide.env", "A=" + "é" * 3000),
+        ("doubling.env", "K0=x\n" + "".join(f"K{n + 1}=${{K{n}}}${{K{n}}}\n" for n in range(14))),
+        ("array.json", json.dumps({"a": [['"]]\\']] * 900})),
+        ("wide.json", '{"a": "' + "é" * 3000 + '"}'),
+    ],
+    ids=lambda one: one if len(one) < 20 else "",
+)
+def test_size_limit_counts_every_byte(load, monkeypatch, name, text):
+    monkeypatch.setattr(import_source, "SIZE_MAX", 4096)
+    monkeypatch.setattr(import_source, "CHUNK_BYTES", 7)
+    assert "exceeds" in load(name, gzip.compress(text.encode()), code=2)
+
+
+def test_size_limit_applies_to_each_json_value(load, monkeypatch, application):
+    monkeypatch.setattr(import_source, "SIZE_MAX", 4096)
+    monkeypatch.setattr(import_source, "CHUNK_BYTES", 7)
+    values = {f"k{n}": [{'"[\\': n}] * 250 if n % 3 else '["' * 1300 for n in range(9)}
+    load("-", json.dumps(values))
+    assert dict(application.map("m").items()) == values
+
+
+def test_yaml_is_parsed_one_key_at_a_time_with_progress():
+    data, reports = b"a:\n" + b"- 1\n" * 50 + b"b: 1\nc: [", []
+    source = import_source.Source(io.BytesIO(data), reports.append)
+    assert next(import_formats.read_members(source, "a.yaml", None, print)) == (1, "a", [1] * 50)
+    assert len(set(reports)) >= 50
 
 
 def test_what_a_dump_loses_is_reported(load, shell, application):

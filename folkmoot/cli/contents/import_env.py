@@ -1,0 +1,56 @@
+"""The reader for .env files. It expands the file's own variables, never the environment's."""
+
+from __future__ import annotations
+
+import io
+import re
+from collections.abc import Iterator
+
+from dotenv.parser import parse_stream
+
+from folkmoot.cli.contents.import_source import LineError, Member, Notify, check_size
+
+_REFERENCE = re.compile(r"(?<![\\$])\$\{([\w.-]+)\}|\$\{")
+"""Captures no name for defaults and escapes, on which the dialects of .env disagree."""
+_BARE_REFERENCE = re.compile(r"\$[$A-Za-z_]")
+
+
+def env_members(text: str, notify: Notify) -> Iterator[Member]:
+    """Yield the assignments, with each `${NAME}` outside single quotes expanded."""
+    values: dict[str, str] = {}
+    size_bytes, has_notified = len(text.encode()), False
+    for line, key, value, is_literal in _assignments(text):
+        if is_literal:
+            values[key] = value
+        else:
+            for reference in _REFERENCE.finditer(value):
+                if reference[1] not in values:
+                    raise _unresolved(line, key, reference[1])
+                size_bytes += len(values[reference[1]].encode())
+                check_size(size_bytes, line, "with its variables expanded, the file")
+            values[key] = _REFERENCE.sub(lambda found: values[found[1]], value)
+            if not has_notified and _BARE_REFERENCE.search(value):
+                has_notified = True
+                notify(f"the $ in {key!r:.60} is kept as text: only ${{NAME}} is expanded")
+        yield line, key, values[key]
+
+
+def _unresolved(line: int, key: str, name: str | None) -> LineError:
+    problem = "has a reference that is not a plain ${NAME}"
+    if name:
+        problem = f"refers to {name!r:.60}, which no earlier line defines"
+    advice = "write the value out, or put it in single quotes to keep the text"
+    return LineError(line, f"{key!r:.60} {problem}: {advice}")
+
+
+def _assignments(text: str) -> Iterator[tuple[int, str, str, bool]]:
+    """Yield each line number, key and value, and whether the value is in single quotes."""
+    for key, value, (written, line), is_invalid in parse_stream(io.StringIO(text, newline=None)):
+        statement = written.lstrip()
+        number = line + written[: len(written) - len(statement)].count("\n")
+        if is_invalid or (key is not None and value is None):
+            # The line is not quoted, because it may hold a secret.
+            raise LineError(number, "expected KEY=VALUE, with any quotes closed")
+        if key is None or value is None:
+            continue
+        yield number, key, value, statement.partition("=")[2].lstrip().startswith("'")

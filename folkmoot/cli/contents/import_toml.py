@@ -1,0 +1,67 @@
+"""The reader for TOML import files."""
+
+from __future__ import annotations
+
+import datetime
+import re
+import tomllib
+from collections.abc import Iterator
+from typing import Any
+
+from folkmoot.cli.contents.import_source import LineError, Member
+from folkmoot.core.errors import UsageError
+
+KEY_PARTS_MAX = 1000
+"""tomllib needs memory quadratic in the parts of a dotted key."""
+_TOKEN = re.compile(
+    r'"""[^"\\]*(?:(?:\\.|"(?!""))[^"\\]*)*"{0,5}'
+    r"|'{3}.*?(?:'{3,5}|\Z)"
+    r'|"[^"\\\n]*(?:\\.[^"\\\n]*)*"?'
+    r"|'[^'\n]*'?|#[^\n]*|(?P<dot>\.)|(?P<separator>[=,\n]+)",
+    re.DOTALL,
+)
+"""Matches strings and comments whole, so that their dots are not counted."""
+
+
+def statements(text: str) -> Iterator[tuple[int, str]]:
+    """Yield the numbered, stripped lines that are neither blank nor comments."""
+    number, position = 1, 0
+    for found in re.finditer(r"\S.*", text):
+        number += text.count("\n", position, found.start())
+        position = found.end()
+        if not found[0].startswith("#"):
+            yield number, found[0].rstrip()
+
+
+def _check_key_parts(text: str) -> None:
+    if all(line[0].count(".") < KEY_PARTS_MAX for line in re.finditer(r"\..*", text)):
+        return
+    parts = 1
+    for token in _TOKEN.finditer(text):
+        parts = 1 if token["separator"] else parts + bool(token["dot"])
+        if parts > KEY_PARTS_MAX:
+            line = text.count("\n", 0, token.start()) + 1
+            raise LineError(line, f"a TOML key has more than {KEY_PARTS_MAX} parts: flatten it")
+
+
+def toml_members(text: str) -> Iterator[Member]:
+    """Yield the top-level keys of a TOML document. Dates and times become ISO 8601 strings."""
+    _check_key_parts(text)
+    try:
+        document = _without_dates(tomllib.loads(text + "\n"))
+    except (ValueError, RecursionError) as error:
+        raise UsageError(f"invalid TOML: {error}") from None
+    lines: dict[str, int] = {}  # tomllib reports no positions for valid input
+    for number, line in statements(text):
+        if found := re.match(r"""[\s\[]*("[^"]*"|'[^']*'|[\w-]+)\s*[=.\]]""", line):
+            lines.setdefault(found[1].strip("\"'"), number)
+    for key, value in document.items():
+        yield lines.get(key, 0), key, value
+
+
+def _without_dates(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {key: _without_dates(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_without_dates(item) for item in value]
+    return value.isoformat() if isinstance(value, datetime.date | datetime.time) else value
