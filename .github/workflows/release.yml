@@ -64,3 +64,25 @@ jobs:
           name: docs
           path: site/
           if-no-files-found: error
+
+  clients:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: "20"
+      - run: npm install --prefix clients/typescript
+      - name: Pack both libraries
+        run: |
+          mkdir dist
+          npm pack ./clients/typescript --pack-destination dist
+          git archive --prefix=folkmoot-go/ --output dist/folkmoot-go.tar.gz HEAD:clients/go
+      - uses: actions/upload-artifact@v5
+        with:
+          name: clients
+          path: dist/
+          if-no-files-found: error

@@ -39,3 +39,24 @@ jobs:
         run: |
           python -m pip install '.[gateway,formats]' -r tests/platforms/requirements.txt
           python -m tests.platforms native
+
+  clients:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: "20"
+      - run: npm install --prefix clients/typescript
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: clients/go/go.mod
+          cache: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: sudo apt-get update && sudo apt-get install --yes nginx
+      - run: make test-long PYTHON=python ARGS="tests/clients tests/gateway/test_nginx.py"

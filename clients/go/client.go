@@ -8,6 +8,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -27,6 +28,7 @@ import (
 var (
 	ErrNotFound       = errors.New("folkmoot: not found")
 	ErrConflict       = errors.New("folkmoot: the version has changed")
+	ErrHeld           = errors.New("folkmoot: the lock is held")
 	ErrLost           = errors.New("folkmoot: the lease or grant is lost")
 	ErrOutcomeUnknown = errors.New("folkmoot: the write may have been applied")
 )
@@ -51,6 +53,7 @@ func (e *Error) Unwrap() error { return e.cause }
 func (e *Error) Is(target error) bool {
 	return target == ErrNotFound && e.Code == "not_found" ||
 		target == ErrConflict && e.Code == "condition_failed" ||
+		target == ErrHeld && e.Code == "not_granted" ||
 		target == ErrLost && (e.Status == http.StatusGone || e.Code == "fenced") ||
 		target == ErrOutcomeUnknown && e.Applied == "unknown"
 }
@@ -72,11 +75,16 @@ type Config struct {
 
 // Client sends requests to one gateway until that fails, and then to the next.
 type Client struct {
-	urls    []string
-	token   string
-	http    http.Client
+	*gateways
 	timeout time.Duration
-	current atomic.Uint32
+	label   string
+}
+
+// gateways is the state that a Client shares with those that WithLabel derives from it.
+type gateways struct {
+	addresses []*address
+	token     atomic.Pointer[string]
+	current   atomic.Uint32
 }
 
 // New returns a client. It does not connect.
@@ -84,19 +92,30 @@ func New(config Config) (*Client, error) {
 	if len(config.URLs) == 0 || config.Timeout < 0 {
 		return nil, errors.New("folkmoot: Config needs at least one URL, and no negative Timeout")
 	}
-	c := &Client{token: strings.TrimSpace(config.Token), timeout: cmp.Or(config.Timeout, 30*time.Second)}
+	c := &Client{gateways: &gateways{}, timeout: cmp.Or(config.Timeout, 30*time.Second)}
+	c.SetToken(config.Token)
+	client := httpClient(config.HTTPClient)
 	for _, text := range config.URLs {
 		u, err := url.Parse(text)
 		if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
 			return nil, fmt.Errorf("folkmoot: %q is not a gateway URL like http://127.0.0.1:7480", text)
 		}
-		c.urls = append(c.urls, strings.TrimRight(text, "/")+"/v1/")
+		a := &address{url: strings.TrimRight(text, "/") + "/v1/"}
+		a.link.Store(newLink(client))
+		c.addresses = append(c.addresses, a)
 	}
-	c.http = *cmp.Or(config.HTTPClient, http.DefaultClient)
-	// Following a redirect could turn a write into a GET that succeeds.
-	c.http.CheckRedirect = func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }
 	return c, nil
 }
+
+// SetToken replaces the access token. Held locks stay valid if the new token has the same identity.
+func (c *Client) SetToken(token string) {
+	token = strings.TrimSpace(token)
+	c.token.Store(&token)
+}
+
+// WithLabel returns a client whose locks and leases show this label to operators. It shares the
+// connections and the token of c.
+func (c *Client) WithLabel(label string) *Client { return &Client{c.gateways, c.timeout, label} }
 
 type request struct {
 	method, path  string
@@ -108,31 +127,55 @@ type request struct {
 
 // call sends a request until it succeeds or must not be repeated, and decodes the response.
 func call[T any](ctx context.Context, c *Client, r request) (T, error) {
+	result, _, err := timedCall[T](ctx, c, r)
+	return result, err
+}
+
+// timedCall is like call, and also returns when the last attempt was sent.
+func timedCall[T any](ctx context.Context, c *Client, r request) (T, time.Time, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
+	var untrusted certificateErrors
 	for failures := 0; ; failures++ {
-		result, err := attempt[T](ctx, c, r)
+		sent := time.Now()
+		result, err := attempt[T](ctx, c, c.route(c.current.Load()), r)
 		var e *Error
-		if !errors.As(err, &e) || !temporary(e) || e.Applied != "no" && !r.repeatable {
-			return result, err
+		if !errors.As(err, &e) || !temporary(e) || e.Applied != "no" && !r.repeatable || untrusted.persist(c, err) {
+			return result, sent, err
 		}
 		if !pause(ctx, failures) {
-			return result, fmt.Errorf("%w: %w", context.Cause(ctx), err)
+			return result, sent, fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}
 }
 
+// certificateErrors counts consecutive attempts that met an untrusted certificate.
+type certificateErrors int
+
+// persist records an error, and reports whether each address has had several chances.
+func (n *certificateErrors) persist(c *Client, err error) bool {
+	if *n++; !errors.As(err, new(*tls.CertificateVerificationError)) {
+		*n = 0
+	}
+	return int(*n) >= 4*len(c.addresses)
+}
+
 // attempt sends a request once. After a temporary error, the client moves to the next gateway.
-func attempt[T any](ctx context.Context, c *Client, r request) (result T, err error) {
-	gateway := c.current.Load()
+func attempt[T any](ctx context.Context, c *Client, via route, r request) (result T, err error) {
+	sent := time.Now()
 	limited, cancel := context.WithTimeout(ctx, cmp.Or(r.timeout, c.timeout/2))
 	defer cancel()
 	defer func() {
-		if temporary(err) && !errors.Is(ctx.Err(), context.Canceled) {
-			c.current.CompareAndSwap(gateway, gateway+1)
+		var e *Error
+		switch {
+		case !temporary(err) || errors.Is(ctx.Err(), context.Canceled):
+		case limited.Err() != nil && time.Since(sent) >= minSilence, errors.As(err, &e) && e.Code == "timeout":
+			c.abandon(via)
+		default:
+			c.leave(via)
 		}
 	}()
-	body, err := c.open(limited, gateway, r)
+	body, err := c.open(limited, via, r)
 	if err != nil {
 		return result, err
 	}
@@ -150,11 +193,11 @@ func attempt[T any](ctx context.Context, c *Client, r request) (result T, err er
 }
 
 // open returns the body of a successful response.
-func (c *Client) open(ctx context.Context, gateway uint32, r request) (io.ReadCloser, error) {
+func (c *Client) open(ctx context.Context, via route, r request) (io.ReadCloser, error) {
 	var body []byte
 	if r.body != nil {
 		var err error
-		if body, err = json.Marshal(r.body); err != nil {
+		if body, err = encode(r.body); err != nil {
 			return nil, fmt.Errorf("folkmoot: cannot encode the value: %w", err)
 		}
 	}
@@ -167,7 +210,7 @@ func (c *Client) open(ctx context.Context, gateway uint32, r request) (io.ReadCl
 		GetConn: func(string) { connecting.Store(true) },
 		GotConn: func(httptrace.GotConnInfo) { connecting.Store(false) },
 	})
-	target := c.urls[gateway%uint32(len(c.urls))] + r.path + "?" + query.Encode()
+	target := via.address.url + r.path + "?" + query.Encode()
 	req, err := http.NewRequestWithContext(ctx, r.method, target, bytes.NewReader(body))
 	if err != nil {
 		return nil, err
@@ -178,10 +221,11 @@ func (c *Client) open(ctx context.Context, gateway uint32, r request) (io.ReadCl
 	for name, value := range r.header {
 		req.Header.Set(name, value)
 	}
-	if c.token != "" {
-		req.Header.Set("Authorization", "Bearer "+c.token)
+	req.Header.Set("Prefer", "fail-fast")
+	if token := *c.token.Load(); token != "" {
+		req.Header.Set("Authorization", "Bearer "+token)
 	}
-	response, err := c.http.Do(req)
+	response, err := via.link.http.Do(req)
 	if err != nil {
 		return nil, r.failure(errors.Unwrap(err), !connecting.Load()) // without the URL's secret ID
 	}
@@ -191,7 +235,9 @@ func (c *Client) open(ctx context.Context, gateway uint32, r request) (io.ReadCl
 	defer response.Body.Close()
 	var problem Error
 	if json.NewDecoder(response.Body).Decode(&problem) != nil || problem.Applied == "" { // a proxy's
-		problem = *r.failure(errors.New("HTTP "+response.Status), true)
+		// Some proxies report a timeout or a cancellation after forwarding as 408 or 499.
+		refused := response.StatusCode/100 == 4 && response.StatusCode != 408 && response.StatusCode != 499
+		problem = *r.failure(errors.New("HTTP "+response.Status), !refused)
 		problem.Status = response.StatusCode
 	}
 	return nil, &problem
@@ -212,10 +258,12 @@ func (r request) with(name, value string) request {
 	return r
 }
 
-// pause backs off, with jitter. It returns false if ctx ends first.
-func pause(ctx context.Context, failures int) bool {
+// pause backs off. It returns false if ctx ends first.
+func pause(ctx context.Context, failures int) bool { return sleep(ctx, backoff(failures)) }
+
+func backoff(failures int) time.Duration {
 	limit := 10 * time.Millisecond << min(failures, 5)
-	return sleep(ctx, limit/2+rand.N(limit/2))
+	return limit/2 + rand.N(limit/2)
 }
 
 func sleep(ctx context.Context, d time.Duration) bool {

@@ -95,6 +95,21 @@ func TestCallersOfOneClientExcludeEachOther(t *testing.T) {
 	fails(t, err, ErrLost)
 }
 
+func TestTryLockLabelAndPrinting(t *testing.T) {
+	c, name := setup(t)
+	lock := must(c.WithLabel("report").TryLock(ctx, name, time.Minute))
+	defer lock.Release()
+	_, err := c.TryLock(ctx, name, time.Minute)
+	fails(t, err, ErrHeld)
+	state := must(call[struct {
+		Holder  struct{ Label string }
+		Waiting int
+	}](ctx, c, request{method: "GET", path: "locks/" + segment(name)}))
+	equal(t, fmt.Sprint(state), "{{report} 0}")
+	printed := fmt.Sprintf("%v %+v %#v %+v", lock, *lock, lock, lock.Lease)
+	equal(t, strings.Contains(printed, lock.id) || strings.Contains(printed, lock.Lease.id), false)
+}
+
 func TestHolderStopsBeforeItsSuccessorStarts(t *testing.T) {
 	c, name := setup(t)
 	server, mode := proxy(t)

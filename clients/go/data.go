@@ -2,6 +2,8 @@ package folkmoot
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"strconv"
 	"time"
@@ -10,14 +12,31 @@ import (
 type resource struct {
 	client *Client
 	path   string
+	codec  string
+	report *func(*DecodeError) // set by SkipUndecodable; a pointer keeps resources comparable
+}
+
+// skips reports an undecodable value, and returns true, if the reader wants to skip it.
+func (r resource) skips(err error) bool {
+	var e *DecodeError
+	if r.report == nil || !errors.As(err, &e) {
+		return false
+	}
+	if report := *r.report; report != nil {
+		report(e)
+	}
+	return true
 }
 
 func (r resource) get(suffix string) request {
-	return request{method: "GET", path: r.path + suffix}
+	return r.request("GET", suffix, nil, nil)
 }
 
-func (r resource) write(method, suffix string, body any, options []Option) request {
+func (r resource) request(method, suffix string, body any, options []Option) request {
 	req := request{method: method, path: r.path + suffix, body: body}
+	if r.codec != "" {
+		req = req.with("codec", r.codec)
+	}
 	for _, option := range options {
 		req = req.with(option.name, option.value)
 	}
@@ -52,28 +71,44 @@ type Item[T any] struct {
 
 // NewMap returns the map with this name.
 func NewMap[T any](c *Client, name string) Map[T] {
-	return Map[T]{resource{c, "maps/" + segment(name)}}
+	return Map[T]{resource{client: c, path: "maps/" + segment(name)}}
+}
+
+// WithCodec returns a copy that uses "msgpack", "json" or "bytes" instead of the recorded codec.
+func (m Map[T]) WithCodec(codec string) Map[T] {
+	m.codec = codec
+	return m
+}
+
+// SkipUndecodable returns a copy whose List and Watch skip a value that is not a T, instead
+// of failing. The error is passed to report, unless that is nil.
+func (m Map[T]) SkipUndecodable(report func(*DecodeError)) Map[T] {
+	m.report = &report
+	return m
 }
 
 // Get returns a key's value and version. For a missing key, it returns zeros and ErrNotFound.
 func (m Map[T]) Get(ctx context.Context, key string) (value T, version int64, err error) {
 	entry, err := call[struct {
-		Value   T
+		Value   json.RawMessage
 		Version int64
 	}](ctx, m.client, m.get("/keys/"+segment(key)))
-	return entry.Value, entry.Version, err
+	if err == nil {
+		value, err = decode[T](entry.Value, key, entry.Version)
+	}
+	return value, entry.Version, err
 }
 
 // Set sets a key and returns its new version.
 func (m Map[T]) Set(ctx context.Context, key string, value T, options ...Option) (int64, error) {
-	w, err := call[written](ctx, m.client, m.write("PUT", "/keys/"+segment(key), &value, options))
+	w, err := call[written](ctx, m.client, m.request("PUT", "/keys/"+segment(key), &value, options))
 	return w.Revision, err
 }
 
 // CompareAndSwap is like Set, but returns ErrConflict unless the key has this version.
 // Version 0 means that the key must not exist.
 func (m Map[T]) CompareAndSwap(ctx context.Context, key string, version int64, value T, options ...Option) (int64, error) {
-	r := m.write("PUT", "/keys/"+segment(key), &value, options)
+	r := m.request("PUT", "/keys/"+segment(key), &value, options)
 	r.header = map[string]string{"If-Match": fmt.Sprintf(`"%d"`, version)}
 	if version == 0 {
 		r.header = map[string]string{"If-None-Match": "*"}
@@ -84,7 +119,7 @@ func (m Map[T]) CompareAndSwap(ctx context.Context, key string, version int64, v
 
 // Delete deletes a key and reports whether it existed.
 func (m Map[T]) Delete(ctx context.Context, key string, options ...Option) (bool, error) {
-	w, err := call[written](ctx, m.client, m.write("DELETE", "/keys/"+segment(key), nil, options))
+	w, err := call[written](ctx, m.client, m.request("DELETE", "/keys/"+segment(key), nil, options))
 	return w.Deleted, err
 }
 
@@ -96,20 +131,36 @@ func (m Map[T]) List(ctx context.Context, prefix string) ([]Item[T], error) {
 func (m Map[T]) list(ctx context.Context, prefix, cursor string) (items []Item[T], err error) {
 	r := m.get("").with("prefix", prefix).with("limit", "1000")
 	for {
-		p, err := call[page[T]](ctx, m.client, r.with("cursor", cursor))
+		p, err := call[page](ctx, m.client, r.with("cursor", cursor))
 		if err != nil {
 			return nil, err
 		}
-		if items, cursor = append(items, p.Items...), p.Next; cursor == "" {
+		found, err := decodeItems[T](m.resource, p)
+		if err != nil {
+			return nil, err
+		}
+		if items, cursor = append(items, found...), p.Next; cursor == "" {
 			return items, nil
 		}
 	}
 }
 
+func decodeItems[T any](source resource, p page) ([]Item[T], error) {
+	items := make([]Item[T], 0, len(p.Items))
+	for _, item := range p.Items {
+		if value, err := decode[T](item.Value, item.Key, p.Revision); err == nil {
+			items = append(items, Item[T]{item.Key, value})
+		} else if !source.skips(err) {
+			return nil, err
+		}
+	}
+	return items, nil
+}
+
 // Watch yields "resync" with all Items that have this prefix, then "set" and "deleted" events.
 func (m Map[T]) Watch(ctx context.Context, prefix string) Events[T] {
 	rest := func(cursor string) ([]Item[T], error) { return m.list(ctx, prefix, cursor) }
-	return watch(ctx, m.client, m.get("/events").with("prefix", prefix), rest)
+	return watch(ctx, m.resource, m.get("/events").with("prefix", prefix), rest)
 }
 
 // Counter is a 64-bit integer that starts at 0.
@@ -117,7 +168,7 @@ type Counter struct{ resource }
 
 // NewCounter returns the counter with this name.
 func NewCounter(c *Client, name string) Counter {
-	return Counter{resource{c, "counters/" + segment(name)}}
+	return Counter{resource{client: c, path: "counters/" + segment(name)}}
 }
 
 // Get returns the value.
@@ -128,20 +179,20 @@ func (c Counter) Get(ctx context.Context) (int64, error) {
 
 // Add adds to the counter and returns the new value.
 func (c Counter) Add(ctx context.Context, by int64, options ...Option) (int64, error) {
-	r := c.write("POST", "/add", nil, options).with("by", strconv.FormatInt(by, 10))
+	r := c.request("POST", "/add", nil, options).with("by", strconv.FormatInt(by, 10))
 	w, err := call[written](ctx, c.client, r)
 	return w.Value, err
 }
 
 // Set sets the value.
 func (c Counter) Set(ctx context.Context, value int64, options ...Option) error {
-	_, err := call[written](ctx, c.client, c.write("PUT", "", value, options))
+	_, err := call[written](ctx, c.client, c.request("PUT", "", value, options))
 	return err
 }
 
 // Watch yields "resync" and "set" events. Each sets Value.
 func (c Counter) Watch(ctx context.Context) Events[int64] {
-	return watch[int64](ctx, c.client, c.get("/events"), nil)
+	return watch[int64](ctx, c.resource, c.get("/events"), nil)
 }
 
 // Topic delivers messages of type T to all subscribers.
@@ -149,21 +200,34 @@ type Topic[T any] struct{ resource }
 
 // NewTopic returns the topic with this name.
 func NewTopic[T any](c *Client, name string) Topic[T] {
-	return Topic[T]{resource{c, "topics/" + segment(name)}}
+	return Topic[T]{resource{client: c, path: "topics/" + segment(name)}}
+}
+
+// WithCodec returns a copy that uses "msgpack", "json" or "bytes" instead of the recorded codec.
+func (t Topic[T]) WithCodec(codec string) Topic[T] {
+	t.codec = codec
+	return t
+}
+
+// SkipUndecodable returns a copy whose subscriptions skip a value that is not a T, instead
+// of failing. The error is passed to report, unless that is nil.
+func (t Topic[T]) SkipUndecodable(report func(*DecodeError)) Topic[T] {
+	t.report = &report
+	return t
 }
 
 // Publish publishes a message and returns its revision.
 func (t Topic[T]) Publish(ctx context.Context, value T, options ...Option) (int64, error) {
-	w, err := call[written](ctx, t.client, t.write("POST", "/messages", &value, options))
+	w, err := call[written](ctx, t.client, t.request("POST", "/messages", &value, options))
 	return w.Revision, err
 }
 
 // Subscribe yields "ready", then a "message" for each new message. "resync" marks lost messages.
 func (t Topic[T]) Subscribe(ctx context.Context) Events[T] {
-	return watch[T](ctx, t.client, t.get("/events"), nil)
+	return watch[T](ctx, t.resource, t.get("/events"), nil)
 }
 
 // SubscribeSince starts with the retained messages after a revision, instead of "ready".
 func (t Topic[T]) SubscribeSince(ctx context.Context, revision int64) Events[T] {
-	return watch[T](ctx, t.client, t.get("/events").with("since", strconv.FormatInt(revision, 10)), nil)
+	return watch[T](ctx, t.resource, t.get("/events").with("since", strconv.FormatInt(revision, 10)), nil)
 }

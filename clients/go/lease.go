@@ -2,8 +2,10 @@ package folkmoot
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 )
@@ -33,31 +35,25 @@ type Lease struct {
 	renewal  string // the path that renews it
 	deadline time.Time
 	timer    *time.Timer
+	failure  error // the last one since a renewal succeeded
 }
 
 // NewLease creates a lease that ends ttl after its last renewal. ctx limits only the creation.
 func (c *Client) NewLease(ctx context.Context, ttl time.Duration) (*Lease, error) {
-	create := request{method: "POST", path: "leases", timeout: min(max(ttl/2, time.Second), c.timeout/2)}
-	limited, cancel := context.WithTimeout(ctx, c.timeout)
-	defer cancel()
-	for failures := 0; ; failures++ {
-		sent := time.Now()
-		v, err := attempt[validity](limited, c, create.with("ttl", seconds(ttl)))
-		if err == nil {
-			l := &Lease{client: c, id: v.ID, ttl: ttl, renewal: "leases/" + v.ID + "/renew"}
-			l.ctx, l.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
-			l.extend(sent, v)
-			go l.renew(sent, v)
-			return l, nil
-		}
-		if !temporary(err) {
-			return nil, err
-		}
-		if !pause(limited, failures) {
-			return nil, fmt.Errorf("%w: %w", context.Cause(limited), err)
-		}
+	create := request{method: "POST", path: "leases", repeatable: true, timeout: min(max(ttl/2, time.Second), c.timeout/2)}
+	v, sent, err := timedCall[validity](ctx, c, create.with("ttl", seconds(ttl)).with("label", c.label))
+	if err != nil {
+		return nil, err
 	}
+	l := &Lease{client: c, id: v.ID, ttl: ttl, renewal: "leases/" + v.ID + "/renew"}
+	l.ctx, l.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
+	l.extend(sent, v)
+	go l.keepRenewing(sent, v)
+	return l, nil
 }
+
+// Format prints the lease without its secret ID.
+func (l *Lease) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "Lease(ttl %v)", l.ttl) }
 
 // Context is cancelled on release, and before the cluster could end the lease. In the second
 // case, context.Cause matches ErrLost. Stop the work, and then call Release.
@@ -90,8 +86,12 @@ func (c leaseContext) Err() error            { c.lease.check(); return c.Context
 func (l *Lease) check() {
 	l.mu.Lock()
 	expired := !l.deadline.IsZero() && !time.Now().Before(l.deadline)
+	failure := l.failure
 	l.mu.Unlock()
-	if expired {
+	if expired && failure != nil {
+		// It is not wrapped: a renewal's ErrOutcomeUnknown must not be taken for a write's.
+		l.cancel(fmt.Errorf("%w: it could not be renewed in time; last error: %v", ErrLost, failure))
+	} else if expired {
 		l.cancel(fmt.Errorf("%w: it could not be renewed in time", ErrLost))
 	}
 }
@@ -109,24 +109,70 @@ func (l *Lease) extend(sent time.Time, v validity) {
 	}
 }
 
-func (l *Lease) renew(sent time.Time, v validity) {
-	// An attempt is short, so that there is time for another gateway if one hangs.
-	ctx, timeout := l.Context(), min(l.ttl/4, l.client.timeout/2)
-	for failures := 0; sleep(ctx, time.Until(sent.Add(duration(v.Waited+v.ValidFor/3)))); {
-		l.mu.Lock()
-		r := request{method: "POST", path: l.renewal, timeout: timeout}
-		l.mu.Unlock()
-		now := time.Now()
-		switch renewed, err := attempt[validity](ctx, l.client, r); {
-		case err == nil:
-			sent, v, failures = now, renewed, 0
+func (l *Lease) keepRenewing(sent time.Time, v validity) {
+	for sleep(l.Context(), time.Until(sent.Add(duration(v.Waited+v.ValidFor/3)))) {
+		if renewed := l.renew(); renewed != nil {
+			sent, v = renewed.sent, renewed.validity
 			l.extend(sent, v)
-		case errors.Is(err, ErrLost):
-			l.cancel(err)
-		default:
-			pause(ctx, failures)
-			failures++
 		}
+	}
+}
+
+// renewal is one attempt to renew a lease.
+type renewal struct {
+	via      route
+	sent     time.Time
+	validity validity
+	err      error
+}
+
+// renew returns the first attempt that succeeds, or nil if the lease ends. Attempts overlap,
+// because a load balancer can send several in a row to a gateway that hangs.
+func (l *Lease) renew() *renewal {
+	ctx, cancel := context.WithCancel(l.ctx)
+	defer cancel()
+	c, finished := l.client, make(chan *renewal)
+	timeout := min(l.ttl/4, c.timeout/2)
+	var pending []*renewal
+	next := time.After(0)
+	for turn, failures := c.current.Load(), 0; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-next:
+			one := &renewal{via: c.route(turn), sent: time.Now()}
+			pending, turn = append(pending, one), turn+1
+			next = time.After(max(timeout/8, 20*time.Millisecond))
+			go l.send(ctx, one, timeout, finished)
+		case one := <-finished:
+			l.mu.Lock()
+			l.failure = one.err
+			l.mu.Unlock()
+			position := slices.Index(pending, one)
+			if one.err == nil {
+				for _, overtaken := range pending[:position] {
+					c.abandon(overtaken.via)
+				}
+				return one
+			}
+			if errors.Is(one.err, ErrLost) {
+				l.cancel(one.err)
+			}
+			if pending = slices.Delete(pending, position, position+1); len(pending) == 0 {
+				next, failures = time.After(backoff(failures)), failures+1
+			}
+		}
+	}
+}
+
+func (l *Lease) send(ctx context.Context, one *renewal, timeout time.Duration, finished chan<- *renewal) {
+	l.mu.Lock()
+	r := request{method: "POST", path: l.renewal, timeout: timeout}
+	l.mu.Unlock()
+	one.validity, one.err = attempt[validity](ctx, l.client, one.via, r)
+	select {
+	case finished <- one:
+	case <-ctx.Done():
 	}
 }
 
@@ -139,21 +185,33 @@ type Grant struct {
 	id, fence string
 }
 
+// Format prints the grant without its secret ID.
+func (g Grant) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "Grant(token %d)", g.Token) }
+
 // Lock waits for a lock until ctx ends, and holds it until Release is called. If this process
 // dies, the lock is freed after ttl. Locks are not reentrant.
 func (c *Client) Lock(ctx context.Context, name string, ttl time.Duration) (*Grant, error) {
-	return c.acquire(ctx, request{path: "locks/" + segment(name) + "/acquire"}, ttl)
+	return c.acquire(ctx, c.lockRequest(name), ttl, (*Lease).await)
 }
 
-func (c *Client) acquire(ctx context.Context, r request, ttl time.Duration) (*Grant, error) {
-	r.method, r.timeout = "POST", pollTimeout
-	r = r.with("keep_place", "true").with("wait", seconds(pollWait))
+// TryLock is like Lock, but returns ErrHeld instead of waiting for another holder.
+func (c *Client) TryLock(ctx context.Context, name string, ttl time.Duration) (*Grant, error) {
+	return c.acquire(ctx, c.lockRequest(name), ttl, (*Lease).try)
+}
+
+func (c *Client) lockRequest(name string) request {
+	return request{method: "POST", path: "locks/" + segment(name) + "/acquire"}.with("label", c.label)
+}
+
+// acquire obtains a grant under a new lease, and starts again if that lease is lost first.
+func (c *Client) acquire(ctx context.Context, r request, ttl time.Duration,
+	obtain func(*Lease, context.Context, request) (*Grant, error)) (*Grant, error) {
 	for {
 		lease, err := c.NewLease(ctx, ttl)
 		if err != nil {
 			return nil, err
 		}
-		grant, err := lease.await(ctx, r.with("lease", lease.id))
+		grant, err := obtain(lease, ctx, r.with("lease", lease.id))
 		if err == nil {
 			return grant, nil
 		}
@@ -164,25 +222,42 @@ func (c *Client) acquire(ctx context.Context, r request, ttl time.Duration) (*Gr
 	}
 }
 
+func (l *Lease) grant(v validity) *Grant {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.renewal = "grants/" + v.ID + "/renew" // also notices a grant that was broken
+	return &Grant{Lease: l, Token: v.Token, id: v.ID, fence: v.Fence}
+}
+
+func (l *Lease) try(ctx context.Context, r request) (*Grant, error) {
+	r.repeatable = true
+	v, err := call[validity](ctx, l.client, r)
+	if err != nil {
+		return nil, err
+	}
+	if l.Context().Err() != nil {
+		return nil, ErrLost
+	}
+	return l.grant(v), nil
+}
+
 // await polls for a grant. Repeating the request with the same lease continues the same wait.
 func (l *Lease) await(ctx context.Context, r request) (*Grant, error) {
+	r.timeout = pollTimeout
+	r = r.with("keep_place", "true").with("wait", seconds(pollWait))
 	polling, cancel := context.WithCancel(l.ctx)
 	defer cancel()
 	defer context.AfterFunc(ctx, cancel)()
 	for failures := 0; ; failures++ {
-		v, err := attempt[validity](polling, l.client, r)
-		var e *Error
+		v, err := attempt[validity](polling, l.client, l.client.route(l.client.current.Load()), r)
 		switch {
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
 		case l.Context().Err() != nil:
 			return nil, ErrLost
 		case err == nil:
-			l.mu.Lock()
-			l.renewal = "grants/" + v.ID + "/renew" // also notices a grant that was broken
-			l.mu.Unlock()
-			return &Grant{Lease: l, Token: v.Token, id: v.ID, fence: v.Fence}, nil
-		case errors.As(err, &e) && e.Code == "not_granted":
+			return l.grant(v), nil
+		case errors.Is(err, ErrHeld):
 			failures = 0
 		case !temporary(err):
 			return nil, err
@@ -202,12 +277,25 @@ type Leader[T any] struct {
 
 // NewElection returns the election with this name.
 func NewElection[T any](c *Client, name string) Election[T] {
-	return Election[T]{resource{c, "elections/" + segment(name)}}
+	return Election[T]{resource{client: c, path: "elections/" + segment(name)}}
+}
+
+// WithCodec returns a copy that uses "msgpack", "json" or "bytes" instead of the recorded codec.
+func (e Election[T]) WithCodec(codec string) Election[T] {
+	e.codec = codec
+	return e
+}
+
+// SkipUndecodable returns a copy whose Watch skips a value that is not a T, instead
+// of failing. The error is passed to report, unless that is nil.
+func (e Election[T]) SkipUndecodable(report func(*DecodeError)) Election[T] {
+	e.report = &report
+	return e
 }
 
 // Campaign waits to become the leader, in the same way as Client.Lock. Release resigns.
 func (e Election[T]) Campaign(ctx context.Context, value T, ttl time.Duration) (*Grant, error) {
-	return e.client.acquire(ctx, request{path: e.path + "/campaign", body: &value}, ttl)
+	return e.client.acquire(ctx, e.request("POST", "/campaign", &value, nil), ttl, (*Lease).await)
 }
 
 // Proclaim changes the value that the leader publishes.
@@ -218,11 +306,19 @@ func (e Election[T]) Proclaim(ctx context.Context, term *Grant, value T) error {
 
 // Leader returns the leader, or nil if there is none.
 func (e Election[T]) Leader(ctx context.Context) (*Leader[T], error) {
-	state, err := call[Event[T]](ctx, e.client, e.get(""))
-	return state.Leader, err
+	state, err := call[Event[json.RawMessage]](ctx, e.client, e.get(""))
+	if err != nil || state.Leader == nil {
+		return nil, err
+	}
+	return decodeLeader[T](state.Leader, state.Leader.Token)
+}
+
+func decodeLeader[T any](raw *Leader[json.RawMessage], revision int64) (*Leader[T], error) {
+	value, err := decode[T](raw.Value, "", revision)
+	return &Leader[T]{raw.Token, value}, err
 }
 
 // Watch yields "resync", "elected", "proclaimed" and "vacant" events. Each sets Leader.
 func (e Election[T]) Watch(ctx context.Context) Events[T] {
-	return watch[T](ctx, e.client, e.get("/events"), nil)
+	return watch[T](ctx, e.resource, e.get("/events"), nil)
 }

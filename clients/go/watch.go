@@ -26,28 +26,29 @@ type Event[T any] struct {
 
 // Events is a stream that resumes on any gateway. If it missed changes, it yields "resync":
 // replace your state with that event's. It ends with an error if the context ends, the first
-// connection times out, or the gateway rejects it.
+// connection times out, the gateway rejects it, or a value is not a T (see DecodeError).
 type Events[T any] iter.Seq2[Event[T], error]
 
-type page[T any] struct {
-	Event[T]
+type page struct {
+	Event[json.RawMessage]
 	Next string
 }
 
 type stream[T any] struct {
-	client *Client
+	source resource
 	request
 	rest      func(cursor string) ([]Item[T], error) // lists a map's remaining pages
 	connected bool
 	failures  int
 }
 
-func watch[T any](ctx context.Context, c *Client, r request, rest func(string) ([]Item[T], error)) Events[T] {
+func watch[T any](ctx context.Context, source resource, r request, rest func(string) ([]Item[T], error)) Events[T] {
 	return func(yield func(Event[T], error) bool) {
-		s := stream[T]{client: c, request: r, rest: rest}
+		c, s := source.client, stream[T]{source: source, request: r, rest: rest}
+		var untrusted certificateErrors
 		for started := time.Now(); ; s.failures++ {
-			gateway := c.current.Load()
-			err := s.read(ctx, gateway, yield)
+			via := c.route(c.current.Load())
+			err := s.read(ctx, via, yield)
 			if err == nil {
 				return
 			}
@@ -56,23 +57,25 @@ func watch[T any](ctx context.Context, c *Client, r request, rest func(string) (
 			if ctx.Err() != nil {
 				err, retry = ctx.Err(), false
 			}
-			if !retry || !s.connected && time.Since(started) >= c.timeout {
+			if !retry || !s.connected && (time.Since(started) >= c.timeout || untrusted.persist(c, err)) {
 				yield(Event[T]{}, err)
 				return
 			}
-			c.current.CompareAndSwap(gateway, gateway+1)
+			c.leave(via)
 			pause(ctx, s.failures)
 		}
 	}
 }
 
 // read yields the events of one connection. It returns nil when the caller stops iterating.
-func (s *stream[T]) read(ctx context.Context, gateway uint32, yield func(Event[T], error) bool) error {
+func (s *stream[T]) read(ctx context.Context, via route, yield func(Event[T], error) bool) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	watchdog := time.AfterFunc(s.client.timeout/2, cancel)
+	defer context.AfterFunc(via.link.ctx, cancel)()
+	c := s.source.client
+	watchdog := time.AfterFunc(c.timeout/2, func() { c.abandon(via) })
 	defer watchdog.Stop()
-	body, err := s.client.open(ctx, gateway, s.request)
+	body, err := c.open(ctx, via, s.request)
 	if err != nil {
 		return err
 	}
@@ -91,7 +94,7 @@ func (s *stream[T]) read(ctx context.Context, gateway uint32, yield func(Event[T
 			fields[name] = value
 		} else if fields["data"] != "" {
 			event, err := s.decode(fields["event"], []byte(fields["data"]))
-			if err != nil || !yield(event, nil) {
+			if !s.source.skips(err) && (err != nil || !yield(event, nil)) {
 				return err
 			}
 			s.header, s.failures = map[string]string{"Last-Event-ID": fields["id"]}, 0
@@ -100,20 +103,29 @@ func (s *stream[T]) read(ctx context.Context, gateway uint32, yield func(Event[T
 	}
 }
 
-func (s *stream[T]) decode(kind string, data []byte) (Event[T], error) {
+func (s *stream[T]) decode(kind string, data []byte) (event Event[T], err error) {
 	if kind == "problem" {
 		problem := &Error{}
 		json.Unmarshal(data, problem) // if it is malformed, status 0 causes a reconnection
 		return Event[T]{}, problem
 	}
-	p := page[T]{Event: Event[T]{Kind: kind}}
+	var p page
 	if err := json.Unmarshal(data, &p); err != nil {
-		return p.Event, fmt.Errorf("folkmoot: cannot decode a %q event: %w", kind, err)
+		return event, fmt.Errorf("folkmoot: cannot decode a %q event: %w", kind, err)
 	}
-	if p.Next == "" {
-		return p.Event, nil
+	event = Event[T]{Kind: kind, Revision: p.Revision, Key: p.Key}
+	switch {
+	case p.Leader != nil:
+		event.Leader, err = decodeLeader[T](p.Leader, p.Revision)
+	case p.Items != nil:
+		event.Items, err = decodeItems[T](s.source, p)
+	default:
+		event.Value, err = decode[T](p.Value, p.Key, p.Revision)
+	}
+	if err != nil || p.Next == "" {
+		return event, err
 	}
 	items, err := s.rest(p.Next)
-	p.Items = append(p.Items, items...)
-	return p.Event, err
+	event.Items = append(event.Items, items...)
+	return event, err
 }

@@ -18,6 +18,8 @@ from folkmoot.gateway.state import Gateway
 from folkmoot.gateway.streams import failed_stream
 
 _PROBES = ("/healthz", "/readyz", "/metrics")
+_FAIL_FAST_S = 0.5
+"""How long a request with `Prefer: fail-fast` waits for a connection to the cluster."""
 _LISTS = {b"accept": b",", b"cookie": b";", b"if-match": b",", b"if-none-match": b","}
 _HOST = re.compile(r"(?:\[([0-9a-f:.]+)\]|([\w.-]+?)\.?)(?::[0-9]+)?", re.ASCII)
 
@@ -60,12 +62,15 @@ class Admission:
         authorization = headers.get(b"authorization", b"").decode("latin-1")
         if not authorization and b"cookie" in headers and self._dispatcher.is_stream(scope):
             authorization = stream_cookie.authorization_in(headers[b"cookie"])
-        client = await gateway.clients.client_for(authorization)
+        patience_s = _FAIL_FAST_S if b"fail-fast" in headers.get(b"prefer", b"") else None
+        client = await gateway.clients.client_for(authorization, patience_s)
         call = Call(gateway, client, headers, bytearray(), now, scope["state"][DISCONNECTED])
         client.requests += 1
         client.used_at = now
         try:
             await self._read_body(call, receive)
+            if patience_s is not None:
+                await client.wait_connected(patience_s)
             response = await self._dispatcher.respond(call, scope)
             await response(scope, receive, send)
         finally:

@@ -9,12 +9,13 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, TypeVar
 
+import anyio
 import attrs
 
 import folkmoot
 from folkmoot import ConnectionState
 from folkmoot.api.url import SCHEME, SECURE_SCHEME, with_scheme
-from folkmoot.gateway.problems import draining, overloaded, unauthorized
+from folkmoot.gateway.problems import disconnected, draining, overloaded, unauthorized
 from folkmoot.gateway.quota import Quota
 from folkmoot.gateway.settings import Settings
 from folkmoot.kit import Proxy
@@ -51,6 +52,13 @@ class Client:
     def is_closed(self) -> bool:
         """Whether it has stopped for good, as after a revocation."""
         return self.cluster.state is ConnectionState.CLOSED
+
+    async def wait_connected(self, patience_s: float) -> None:
+        """Raise Problem unless the session is connected within this time."""
+        try:
+            await self.cluster.wait_ready(patience_s)
+        except folkmoot.OperationTimeout:
+            raise disconnected() from None
 
     def keep_open(self, proxy: P) -> P:
         """Keep a resource open for a while. Dropping its last proxy costs a log entry."""
@@ -111,7 +119,7 @@ class ClientPool:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await asyncio.gather(*(one.cluster.close() for one in self._clients.values()))
 
-    async def client_for(self, authorization: str) -> Client:
+    async def client_for(self, authorization: str, patience_s: float | None = None) -> Client:
         """Return the client for an Authorization header. Count the request before any await."""
         if not self.needs_token:
             return self._clients[""]
@@ -119,7 +127,11 @@ class ClientPool:
             raise unauthorized(_MALFORMED if authorization else _MISSING)
         token = match[1]
         while (client := self._clients.get(token)) is None or client.is_closed:
-            await asyncio.shield(self._verifying.get(token) or self._start_verifying(token))
+            verifying = self._verifying.get(token) or self._start_verifying(token)
+            with anyio.move_on_after(patience_s) as scope:
+                await asyncio.shield(verifying)
+            if scope.cancelled_caught:
+                raise disconnected()
         return client
 
     def _start_verifying(self, token: str) -> asyncio.Task[None]:

@@ -159,6 +159,15 @@ def draining(applied: Applied = "no") -> Problem:
     return Problem(503, "draining", detail, applied=applied, retry_after=1)
 
 
+def disconnected() -> Problem:
+    """Return the problem for a request that will not wait for the cluster.
+
+    It closes the connection, so that a TCP load balancer can choose another gateway.
+    """
+    detail = "this gateway is not connected to the cluster: retry, or use another gateway"
+    return Problem(503, folkmoot.OperationTimeout.code, detail, headers={"Connection": "close"})
+
+
 def grant_lost(reason: str) -> Problem:
     """Return the problem for a grant that the caller does not hold."""
     return Problem(410, "grant_lost", f"{reason}; stop the work that it guarded")

@@ -1,6 +1,9 @@
-"""A load balancer without affinity: each request goes to the next gateway."""
+"""A load balancer without affinity, and a TCP relay that can be cut."""
 
 import itertools
+import select
+import socket
+import socketserver
 import threading
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException
@@ -40,5 +43,27 @@ def round_robin(ports):
         threading.Thread(target=server.serve_forever, args=[0.05]).start()
         try:
             yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()
+
+
+@contextmanager
+def relay(address):
+    """Yield an address that leads to `address`, and an event that makes it drop all data."""
+    host, port = address.rsplit(":", 1)
+    cut = threading.Event()
+
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self):
+            with suppress(OSError), socket.create_connection((host, int(port))) as far:
+                peers = {far: self.request, self.request: far}
+                while data := (source := select.select(peers, [], [])[0][0]).recv(1 << 16):
+                    if not cut.is_set():
+                        peers[source].sendall(data)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.05]).start()
+        try:
+            yield f"127.0.0.1:{server.server_address[1]}", cut
         finally:
             server.shutdown()

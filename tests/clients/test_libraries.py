@@ -1,8 +1,10 @@
 """The Go and TypeScript libraries, installed as their READMEs say, against real gateways."""
 
+import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -10,10 +12,14 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from anyio.from_thread import start_blocking_portal
 
 import folkmoot.sync
+from folkmoot.cli.local.processes import plan
+from folkmoot.primitives.values.json_form import from_form
 from folkmoot.testing.servers import three_servers
-from tests.clients.proxy import round_robin
+from tests.clients.proxy import relay, round_robin
+from tests.gateway.nginx import nginx
 from tests.gateway.support import process
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(180)]
@@ -83,9 +89,77 @@ def test_go(go, gateway):
 def test_typescript(typescript, gateway):
     project, library = typescript
     run("node test/client.test.js", library, FOLKMOOT_GATEWAY=gateway)  # `npm pack` compiled it
-    write_example("typescript", "ts", project / "main.mts", gateway)
-    compile_it = f"{TSC} --strict --skipDefaultLibCheck --module nodenext main.mts"
-    assert run(f"{compile_it} && node main.mjs", project) == "1n\n"
+    write_example("typescript", "ts", project / "main.ts", gateway)
+    compile_it = f"{TSC} --strict --skipDefaultLibCheck --module nodenext main.ts"
+    assert run(f"{compile_it} && node main.js", project) == "1n\n"
+
+
+def build(name, go, typescript):
+    """Return the commands of a program's Go and JavaScript versions."""
+    shutil.copy(HERE / f"{name}.go", go[0])
+    run(f"go build {name}.go", go[0])
+    return [go[0] / name], ["node", shutil.copy(HERE / f"{name}.mjs", typescript[0])]
+
+
+def test_three_languages_read_and_write_the_same_values(go, typescript, tmp_path):
+    vectors = json.loads((HERE / "vectors.json").read_bytes())
+    values = {f"{n:02}": from_form(one["form"]) for n, one in enumerate(vectors)}
+    url, programs = f"shared://{tmp_path}/data", build("copier", go, typescript)
+    with folkmoot.sync.open(url) as cluster, process(url) as (_, http):
+        cluster.map("python").set_many(values)
+        for language, program in zip(("go", "js"), programs, strict=True):
+            printed = subprocess.check_output([*program, str(http.base_url)], encoding="utf-8")
+            assert printed.splitlines() == [one[language] for one in vectors]
+            assert repr(dict(cluster.map(language).items())) == repr(values)
+
+
+@pytest.fixture
+def server():
+    """The address of a cluster's only server, so that a client has no other to move to."""
+    with start_blocking_portal() as portal:
+        node = portal.call(folkmoot.Node, folkmoot.NodeConfig(members=tuple(plan(1, 0))))
+        with portal.wrap_async_context_manager(node):
+            yield node.client_address
+
+
+@pytest.mark.skipif(not shutil.which("nginx"), reason="needs nginx")
+def test_one_bad_gateway_behind_nginx_costs_no_lock(go, typescript, server, tmp_path):
+    programs, ttl_s = build("holder", go, typescript), 10
+    with ExitStack() as stack:
+        enter = stack.enter_context
+        relayed, cut = enter(relay(server))
+        urls = f"folkmoot://{server}", f"folkmoot://{relayed}"
+        gateways = [enter(process(url)) for url in urls]
+        ports = [http.base_url.port for _, http in gateways]
+        proxy = f"https://127.0.0.1:{enter(nginx(tmp_path, ports))}"
+        trust = dict.fromkeys(("SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"), str(tmp_path / "ca.crt"))
+        holders = []
+        for program in programs:
+            command, pipe = [*program, proxy], subprocess.PIPE
+            untrusting = subprocess.run(
+                command, input="", capture_output=True, text=True, timeout=20
+            )
+            assert re.search("certificate.*applied: no", untrusting.stderr)
+            holders.append(
+                enter(subprocess.Popen(command, stdin=pipe, stdout=pipe, env=os.environ | trust))
+            )
+            stack.callback(holders[-1].kill)
+        assert [one.stdout.readline() for one in holders] == [b"holding\n"] * 2
+
+        for n, (url, port) in enumerate(zip(urls, ports, strict=True)):
+            gateways[n][0].terminate()
+            gateways[n][0].wait()
+            time.sleep(ttl_s / 5)  # so that a renewal finds it stopped
+            gateways[n] = enter(process(url, "--listen", f"127.0.0.1:{port}"))
+        gateways[0][0].send_signal(signal.SIGSTOP)
+        time.sleep(ttl_s)
+        gateways[0][0].send_signal(signal.SIGCONT)
+        cut.set()
+        time.sleep(ttl_s)
+
+        for name in (f"{language}{n}" for language in ("go", "js") for n in range(10)):
+            assert gateways[0][1].get(f"/v1/locks/{name}").json()["holder"], name
+        assert [(one.communicate()[0], one.returncode) for one in holders] == [(b"", 0)] * 2
 
 
 def increment_in_python(url):
@@ -103,9 +177,7 @@ def increment_in_python(url):
 def test_three_languages_lose_no_update_or_grant_when_the_leader_and_each_gateway_die(
     go, typescript
 ):
-    shutil.copy(HERE / "worker.go", go[0])
-    run("go build worker.go", go[0])
-    programs = [go[0] / "worker"], ["node", shutil.copy(HERE / "worker.mjs", typescript[0])]
+    programs = build("worker", go, typescript)
 
     with ExitStack() as stack:
         enter = stack.enter_context

@@ -227,6 +227,18 @@ async def test_transaction_applies_all_or_nothing(api):
     assert await api.cluster.queue("out").size() == 1
 
 
+async def test_request_can_decline_to_wait_for_the_cluster(node):
+    async with running(node.client_address, timeout_s=60) as api:
+        await api.cluster.wait_ready()
+        api.headers["Prefer"] = "fail-fast"
+        await api.ok("POST counters/c/add")
+        await node.stop()
+        await until(lambda: not api.gateway.clients.is_connected)
+        response = await api.do("POST counters/c/add")
+        assert problem(response) == (503, "timeout", "no")
+        assert response.headers["connection"] == "close"
+
+
 async def test_outage_is_reported_truthfully(node, monkeypatch):
     async with running(node.client_address, timeout_s=0.2) as api:
         await api.cluster.wait_ready()

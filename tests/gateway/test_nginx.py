@@ -1,16 +1,12 @@
 """The nginx configuration in the manual works in front of two gateways."""
 
-import re
 import shutil
-import subprocess
-from contextlib import AsyncExitStack, contextmanager
-from pathlib import Path
+from contextlib import AsyncExitStack
 from types import SimpleNamespace
 
 import pytest
 
-from folkmoot.cli.local.ports import free_ports
-from folkmoot.settings import certificates
+from tests.gateway.nginx import nginx
 from tests.gateway.support import Api, running, until
 
 pytestmark = [
@@ -19,33 +15,7 @@ pytestmark = [
     pytest.mark.skipif(not shutil.which("nginx"), reason="needs nginx"),
 ]
 
-MANUAL = Path(__file__).parents[2] / "docs" / "gateway.md"
 HOST = "gateway.example.com"
-
-
-@contextmanager
-def nginx(directory, gateway_ports):
-    """Run the manual's configuration on free ports. Yield the one that it listens on."""
-    (port,) = free_ports(1)
-    text = re.search(r"```nginx\n(.*?)```", MANUAL.read_text(), re.DOTALL)[1]
-    for old, new in zip((7480, 7481), gateway_ports, strict=True):
-        text = text.replace(f":{old};", f":{new};")
-    assert "listen 443 " in text
-    text = text.replace("listen 443 ", f"listen 127.0.0.1:{port} ")
-    certificates.make_authority(directory / "ca", "test")
-    issued, _ = certificates.issue(directory / "ca", "node", "1", hosts=["127.0.0.1"])
-    shutil.copytree(issued, directory, dirs_exist_ok=True)
-    kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    paths = "".join(f"{kind}_temp_path {directory}/{kind};" for kind in kinds)
-    (directory / "nginx.conf").write_text(
-        "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}\n"
-        f"http {{ access_log off; gzip on; gzip_types application/json; {paths}\n{text}}}"
-    )
-    with subprocess.Popen(["nginx", "-p", directory, "-c", directory / "nginx.conf"]) as child:
-        try:
-            yield port
-        finally:
-            child.kill()
 
 
 async def test_documented_configuration(node, tmp_path):
@@ -63,7 +33,7 @@ async def test_documented_configuration(node, tmp_path):
 
         grant = await api.ok("POST locks/jobs%2F8/acquire")
         for _ in range(2):
-            await api.ok(f"POST grants/{grant['id']}/renew")
+            await api.ok(f"POST grants/{grant['id']}/renew", {})
         await api.ok(f"DELETE grants/{grant['id']}")
 
         key = "maps/m/keys/https%3A%2F%2Fexample.com%2Fa"

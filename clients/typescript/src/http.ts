@@ -58,14 +58,26 @@ export interface Request extends CallOptions {
   /** Safe to send again if the outcome is unknown, as every GET is. */
   repeatable?: boolean;
   attemptMs?: number;
+  /** Its signal is routinely aborted, which therefore does not count against the gateway. */
+  expectsAbort?: boolean;
 }
+
+/** The path of one attempt. Streams reconnect when `link` is aborted. */
+export interface Route {
+  gateway: number;
+  link: AbortController;
+}
+
+/** A request that is aborted sooner says nothing about its connection. */
+const SILENCE_MIN_MS = 250;
 
 /** Sends requests to one gateway until that fails, and then to the next. */
 export class Transport {
   readonly timeoutMs: number;
   current = 0;
   readonly #urls: string[];
-  readonly #headers: Record<string, string>;
+  readonly #links: AbortController[];
+  #headers: Record<string, string> = {};
 
   constructor(urls: readonly string[], { token, timeoutMs = 30_000 }: ClientOptions) {
     if (urls.length === 0 || !urls.every((url) => /^https?:\/\//.test(url))) {
@@ -73,13 +85,33 @@ export class Transport {
     }
     if (!(timeoutMs > 0)) throw new RangeError(`timeoutMs must be positive, got ${timeoutMs}`);
     this.#urls = urls.map((url) => new URL(url).href.replace(/\/*$/, "/v1/"));
-    this.#headers = token ? { Authorization: `Bearer ${token.trim()}` } : {};
+    this.#links = urls.map(() => new AbortController());
     this.timeoutMs = timeoutMs;
+    this.setToken(token);
+  }
+
+  setToken(token: string | undefined): void {
+    this.#headers = token ? { Authorization: `Bearer ${token.trim()}` } : {};
+  }
+
+  route(turn = this.current): Route {
+    const gateway = turn % this.#urls.length;
+    return { gateway, link: this.#links[gateway]! };
+  }
+
+  /** Returns a function that throws an error once all gateways have repeatedly been untrusted. */
+  certificateCheck(): (error: FolkmootError) => void {
+    let count = 0;
+    return (error) => {
+      count = isUntrusted((error.cause as Error | undefined)?.cause) ? count + 1 : 0;
+      if (count >= 4 * this.#urls.length) throw error;
+    };
   }
 
   /** Sends a request until it succeeds or must not be repeated. */
   async call<T>(request: Request, limitMs = this.timeoutMs): Promise<{ body: T; sent: number }> {
     const end = performance.now() + limitMs;
+    const checkCertificate = this.certificateCheck();
     for (let failures = 0; ; failures++) {
       const sent = performance.now();
       const attemptMs = Math.min(request.attemptMs ?? Infinity, limitMs / 2, end - sent);
@@ -87,40 +119,54 @@ export class Transport {
         return { body: await this.attempt<T>(request, attemptMs), sent };
       } catch (error) {
         if (!isTemporary(error) || (error.applied !== "no" && !request.repeatable)) throw error;
+        checkCertificate(error);
         await pause(failures, request.signal);
         if (performance.now() >= end) throw error;
       }
     }
   }
 
-  async attempt<T>(request: Request, timeoutMs: number): Promise<T> {
-    const gateway = this.current;
+  async attempt<T>(request: Request, timeoutMs: number, route = this.route()): Promise<T> {
+    request.signal?.throwIfAborted();
+    const sent = performance.now();
     const scope = new Scope(request.signal).abortAfter(timeoutMs);
     try {
-      const response = await this.open(gateway, request, scope.signal);
+      const response = await this.open(route, request, scope.signal);
       const text = await response.text().catch((cause) => fail(request, cause));
       return (text ? JSON.parse(text) : undefined) as T;
     } catch (error) {
-      if (isTemporary(error)) this.leave(gateway);
+      if (request.expectsAbort && request.signal?.aborted) throw error;
+      const wasSilent = scope.signal.aborted && performance.now() - sent >= SILENCE_MIN_MS;
+      if (wasSilent || hasCode(error, "timeout")) this.abandon(route);
+      else if (isTemporary(error) || scope.signal.reason?.name === "TimeoutError") this.leave(route);
       throw error;
     } finally {
       scope.close();
     }
   }
 
-  leave(gateway: number): void {
+  /** Leaves a route, and moves its streams. `fetch` closes the connection of an aborted request. */
+  abandon(route: Route): void {
+    this.leave(route);
+    if (route.link.signal.aborted) return;
+    this.#links[route.gateway] = new AbortController();
+    route.link.abort(new Error("the gateway stopped responding"));
+  }
+
+  /** Sends later requests to the next gateway. */
+  leave({ gateway }: Route): void {
     if (this.current === gateway) this.current = (gateway + 1) % this.#urls.length;
   }
 
   /** Returns a successful response. */
-  async open(gateway: number, request: Request, signal: AbortSignal): Promise<Response> {
+  async open({ gateway }: Route, request: Request, signal: AbortSignal): Promise<Response> {
     const url = new URL(this.#urls[gateway] + request.path);
     for (const [name, value] of Object.entries(request.query ?? {})) {
       if (value !== undefined) url.searchParams.set(name, String(value));
     }
     const response = await fetch(url, {
       method: request.method,
-      headers: new Headers({ ...this.#headers, ...request.headers }),
+      headers: new Headers({ Prefer: "fail-fast", ...this.#headers, ...request.headers }),
       body: request.body ?? null,
       redirect: "manual", // following one could turn a write into a GET that succeeds
       signal,
@@ -134,7 +180,9 @@ export class Transport {
 
 export function fail(request: Request, cause: Error, status = 0): never {
   request.signal?.throwIfAborted();
-  const applied = request.method === "GET" || neverConnected(cause.cause) ? "no" : "unknown";
+  // Some proxies report a timeout or a cancellation after forwarding as 408 or 499.
+  const wasRefused = status >= 400 && status < 499 && status !== 408;
+  const applied = request.method === "GET" || wasRefused || neverConnected(cause.cause) ? "no" : "unknown";
   const detail = (cause.cause instanceof Error && cause.cause.message) || cause.message;
   throw new FolkmootError({ status, code: "network", detail, applied }, cause);
 }
@@ -143,23 +191,36 @@ export function fail(request: Request, cause: Error, status = 0): never {
 function neverConnected(cause: unknown): boolean {
   if (cause instanceof AggregateError) return cause.errors.every(neverConnected);
   const { syscall, code } = (cause ?? {}) as { syscall?: string; code?: string };
-  return syscall === "connect" || syscall === "getaddrinfo" || code === "UND_ERR_CONNECT_TIMEOUT";
+  return syscall === "connect" || syscall === "getaddrinfo" || code === "UND_ERR_CONNECT_TIMEOUT" || isUntrusted(cause);
+}
+
+function isUntrusted(cause: unknown): boolean {
+  const { code = "" } = (cause ?? {}) as { code?: string };
+  return /^(CERT_|ERR_TLS_CERT_|UNABLE_TO_(GET_ISSUER|VERIFY_LEAF))|SELF_SIGNED_CERT/.test(code);
 }
 
 export const TIMER_MAX_MS = 2 ** 31 - 1;
 
+/** The scopes of a signal share one listener, because Node warns about more than ten. */
+const followers = new WeakMap<AbortSignal, Set<Scope>>();
+
+function abortFollowers(this: AbortSignal): void {
+  for (const scope of followers.get(this) ?? []) scope.abort(this.reason);
+}
+
 /** Follows other signals until it is closed. `AbortSignal.any` leaks in Node 20. */
 export class Scope extends AbortController {
   #timer: ReturnType<typeof setTimeout> | undefined;
-  readonly #parents: (AbortSignal | undefined)[];
-  readonly #follow = (event: Event) => this.abort((event.target as AbortSignal).reason);
+  readonly #parents: AbortSignal[];
 
   constructor(...parents: (AbortSignal | undefined)[]) {
     super();
-    this.#parents = parents;
-    for (const parent of parents) {
-      if (parent?.aborted) this.abort(parent.reason);
-      parent?.addEventListener("abort", this.#follow);
+    this.#parents = parents.filter((parent) => parent != null);
+    for (const parent of this.#parents) {
+      if (parent.aborted) this.abort(parent.reason);
+      const scopes = followers.get(parent) ?? new Set<Scope>();
+      if (scopes.size === 0) parent.addEventListener("abort", abortFollowers);
+      followers.set(parent, scopes.add(this));
     }
   }
 
@@ -173,7 +234,11 @@ export class Scope extends AbortController {
 
   close(): void {
     this.abortAfter(Infinity).abort();
-    for (const parent of this.#parents) parent?.removeEventListener("abort", this.#follow);
+    for (const parent of this.#parents) {
+      const scopes = followers.get(parent)!;
+      scopes.delete(this);
+      if (scopes.size === 0) parent.removeEventListener("abort", abortFollowers);
+    }
   }
 }
 
@@ -186,20 +251,14 @@ export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
 
 /** Backs off, with jitter. */
 export function pause(failures: number, signal?: AbortSignal): Promise<void> {
-  return sleep(5 * 2 ** Math.min(failures, 5) * (1 + Math.random()), signal);
+  return sleep(backoffMs(failures), signal);
+}
+
+export function backoffMs(failures: number): number {
+  return 5 * 2 ** Math.min(failures, 5) * (1 + Math.random());
 }
 
 /** Encodes a name or key. URL parsers would remove "", "." and "..". */
 export function segment(name: string): string {
   return ["", ".", ".."].includes(name) ? `,${name}` : encodeURIComponent(name);
-}
-
-/** Like `JSON.stringify`, but rejects what that would silently change to null or nothing. */
-export function encode(value: unknown): string {
-  const text: string | undefined = JSON.stringify(value, (_, item) => {
-    if (typeof item !== "number" || Number.isFinite(item)) return item;
-    throw new TypeError(`${item} is not a JSON value: use null or a string`);
-  });
-  if (text === undefined) throw new TypeError(`${typeof value} is not a JSON value: use null`);
-  return text;
 }

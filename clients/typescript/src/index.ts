@@ -1,10 +1,12 @@
-import { Transport, segment, type ClientOptions } from "./http.js";
+import { Transport, hasCode, segment, type ClientOptions, type Request } from "./http.js";
 import { Lease, type Grant, type LeaseOptions } from "./lease.js";
 import { Counter, Election, SharedMap, Topic } from "./resources.js";
+import type { ValueOptions } from "./values.js";
 
 export { FolkmootError, type CallOptions, type ClientOptions } from "./http.js";
 export type { Grant, Lease, LeaseOptions } from "./lease.js";
 export type * from "./resources.js";
+export { DecodeError, type ValueOptions } from "./values.js";
 export type { Events } from "./watch.js";
 
 /** A client for one or more Folkmoot HTTP gateways. It connects on first use. */
@@ -15,10 +17,24 @@ export class Client {
     this.#transport = new Transport([urls].flat(), options);
   }
 
+  /** Replaces the access token. Held locks stay valid if the new token has the same identity. */
+  setToken(token: string): void {
+    this.#transport.setToken(token);
+  }
+
   /** Waits for a lock, and holds it until it is released. Locks are not reentrant. */
   lock(name: string, options: LeaseOptions = {}): Promise<Grant> {
-    const path = `locks/${segment(name)}/acquire`;
-    return Lease.acquire(this.#transport, { method: "POST", path }, options);
+    return Lease.acquire(this.#transport, lockRequest(name, options), options);
+  }
+
+  /** Like `lock`, but returns undefined instead of waiting for another holder. */
+  async tryLock(name: string, options: LeaseOptions = {}): Promise<Grant | undefined> {
+    try {
+      return await Lease.acquire(this.#transport, lockRequest(name, options), options, "try");
+    } catch (error) {
+      if (hasCode(error, "not_granted")) return undefined;
+      throw error;
+    }
   }
 
   /** Runs `work` under a lock. If the lock was lost before `work` returned, it throws. */
@@ -37,19 +53,23 @@ export class Client {
     return Lease.create(this.#transport, options);
   }
 
-  election<T = unknown>(name: string): Election<T> {
-    return new Election(this.#transport, `elections/${segment(name)}`);
+  election<T = unknown>(name: string, options: ValueOptions = {}): Election<T> {
+    return new Election(this.#transport, `elections/${segment(name)}`, options);
   }
 
-  map<T = unknown>(name: string): SharedMap<T> {
-    return new SharedMap(this.#transport, `maps/${segment(name)}`);
+  map<T = unknown>(name: string, options: ValueOptions = {}): SharedMap<T> {
+    return new SharedMap(this.#transport, `maps/${segment(name)}`, options);
   }
 
   counter(name: string): Counter {
     return new Counter(this.#transport, `counters/${segment(name)}`);
   }
 
-  topic<T = unknown>(name: string): Topic<T> {
-    return new Topic(this.#transport, `topics/${segment(name)}`);
+  topic<T = unknown>(name: string, options: ValueOptions = {}): Topic<T> {
+    return new Topic(this.#transport, `topics/${segment(name)}`, options);
   }
+}
+
+function lockRequest(name: string, { label }: LeaseOptions): Request {
+  return { method: "POST", path: `locks/${segment(name)}/acquire`, query: { label } };
 }

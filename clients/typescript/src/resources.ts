@@ -1,5 +1,6 @@
-import { encode, hasCode, segment, type CallOptions, type Request, type Transport } from "./http.js";
+import { hasCode, segment, type CallOptions, type Request, type Transport } from "./http.js";
 import { Lease, type Grant, type LeaseOptions } from "./lease.js";
+import { decode, encode, fromForm, skip, type ValueOptions } from "./values.js";
 import { watch, type Events } from "./watch.js";
 
 export interface WriteOptions extends CallOptions {
@@ -32,7 +33,7 @@ export type ElectionEvent<T> =
   | { type: "elected" | "proclaimed"; leader: Leader<T> }
   | { type: "vacant"; leader: null; cause: string };
 
-type Page<T> = { items: Item<T>[]; next: string | null };
+type Page<T> = { items: Item<T>[]; next: string | null; revision: number };
 type Reading = { value: number | { $int: string } };
 type Written = { revision: number };
 
@@ -41,26 +42,48 @@ abstract class Resource {
   constructor(
     /** @internal */ protected readonly transport: Transport,
     /** @internal */ protected readonly path: string,
+    /** @internal */ protected readonly values: ValueOptions = {},
   ) {}
 
   /** @internal */
   protected async send<R>(request: Request, { signal, fence }: WriteOptions): Promise<R> {
-    const query = { ...request.query, fence: fence?.fence };
+    const query = { ...request.query, codec: this.values.codec, fence: identifier("fence", fence, "fence") };
     const path = this.path + request.path;
     return (await this.transport.call<R>({ ...request, path, query, signal })).body;
   }
 
   /** @internal */
   protected events({ signal }: CallOptions, query: Request["query"] = {}): Request {
-    return { method: "GET", path: `${this.path}/events`, query, signal };
+    return { method: "GET", path: `${this.path}/events`, query: { ...query, codec: this.values.codec }, signal };
   }
+
+  /** @internal Decodes the value of an event or item in place. Returns undefined to skip it. */
+  protected decoded(data: any, revision: number = data.revision): any {
+    const owner = data.leader ?? data;
+    try {
+      if ("value" in owner) owner.value = decode(owner.value, this.values, revision, data.key);
+      return data;
+    } catch (error) {
+      return skip(error, this.values);
+    }
+  }
+}
+
+/** Returns what identifies a grant or lease. Ignoring a wrong type would leave a write unguarded. */
+function identifier(option: string, owner: Partial<Grant> | undefined, field: "fence" | "id"): string | undefined {
+  if (owner == null) return undefined;
+  if (typeof owner[field] === "string") return owner[field];
+  const source = field === "id" ? "lease()" : "lock() or campaign()";
+  throw new TypeError(`${option} has the wrong type (${typeof owner}): pass the awaited result of ${source}`);
 }
 
 /** Holds JSON values of type T. */
 export class SharedMap<T> extends Resource {
   async get(key: string, options: CallOptions = {}): Promise<{ value: T; version: number } | undefined> {
     try {
-      return await this.send({ method: "GET", path: `/keys/${segment(key)}` }, options);
+      const request = { method: "GET", path: `/keys/${segment(key)}` } as const;
+      const entry = await this.send<{ value: unknown; version: number }>(request, options);
+      return { ...entry, value: decode(entry.value, this.values, entry.version, key) };
     } catch (error) {
       if (hasCode(error, "not_found")) return undefined;
       throw error;
@@ -93,31 +116,32 @@ export class SharedMap<T> extends Resource {
 
   /** Returns the items in key order. It reads one page at a time. */
   list(options: PrefixOptions = {}): Promise<Item<T>[]> {
-    return this.#complete({ items: [], next: "" }, options);
+    return this.#complete({ items: [], next: "", revision: 0 }, options);
   }
 
   /** Yields "resync" with all items, and then each change. */
   watch(options: PrefixOptions = {}): Events<MapEvent<T>> {
     const request = this.events(options, { prefix: options.prefix });
     return watch(this.transport, request, async ({ next, ...event }) =>
-      next ? { ...event, items: await this.#complete({ ...event, next }, options) } : event,
+      event.items ? { ...event, items: await this.#complete({ ...event, next }, options) } : this.decoded(event),
     );
   }
 
   async #put(key: string, value: T, headers: Record<string, string>, options: SetOptions) {
-    const query = { ttl: options.ttlMs && options.ttlMs / 1000, lease: options.lease?.id };
+    const query = { ttl: options.ttlMs && options.ttlMs / 1000, lease: identifier("lease", options.lease, "id") };
     const request = { method: "PUT", path: `/keys/${segment(key)}`, query, headers } as const;
-    return (await this.send<Written>({ ...request, body: encode(value) }, options)).revision;
+    return (await this.send<Written>({ ...request, body: encode(value, this.values) }, options)).revision;
   }
 
-  async #complete({ items, next }: Page<T>, options: PrefixOptions): Promise<Item<T>[]> {
-    while (next !== null) {
-      const query = { prefix: options.prefix, cursor: next, limit: 1000 };
-      const page: Page<T> = await this.send({ method: "GET", path: "", query }, options);
-      items.push(...page.items);
-      next = page.next;
+  /** Decodes the items of a page, and of all that follow it. */
+  async #complete(page: Page<unknown>, options: PrefixOptions): Promise<Item<T>[]> {
+    const items: Item<T>[] = [];
+    for (;;) {
+      items.push(...page.items.flatMap((item) => this.decoded(item, page.revision) ?? []));
+      if (page.next === null) return items;
+      const query = { prefix: options.prefix, cursor: page.next, limit: 1000 };
+      page = await this.send({ method: "GET", path: "", query }, options);
     }
-    return items;
   }
 }
 
@@ -142,20 +166,20 @@ export class Counter extends Resource {
 }
 
 function integer({ value }: Reading): bigint {
-  return BigInt(typeof value === "number" ? value : value.$int);
+  return BigInt(fromForm(value));
 }
 
 /** Delivers JSON messages of type T to all subscribers. */
 export class Topic<T> extends Resource {
   /** Returns the message's revision. */
   async publish(value: T, options: WriteOptions = {}): Promise<number> {
-    const request = { method: "POST", path: "/messages", body: encode(value) } as const;
+    const request = { method: "POST", path: "/messages", body: encode(value, this.values) } as const;
     return (await this.send<Written>(request, options)).revision;
   }
 
   /** Yields new messages, or all retained ones after the revision `since`. */
   subscribe(options: CallOptions & { since?: number | undefined } = {}): Events<TopicEvent<T>> {
-    return watch(this.transport, this.events(options, { since: options.since }));
+    return watch(this.transport, this.events(options, { since: options.since }), (data) => this.decoded(data));
   }
 }
 
@@ -163,21 +187,22 @@ export class Topic<T> extends Resource {
 export class Election<T> extends Resource {
   /** Waits to become the leader. Release the term to resign. */
   async campaign(value: T, options: LeaseOptions = {}): Promise<Grant> {
-    const request = { method: "POST", path: `${this.path}/campaign`, body: encode(value) } as const;
-    return Lease.acquire(this.transport, request, options);
+    const request = { method: "POST", path: `${this.path}/campaign`, body: encode(value, this.values) } as const;
+    return Lease.acquire(this.transport, { ...request, query: { codec: this.values.codec } }, options);
   }
 
   /** Changes the value that the leader publishes. */
   async proclaim(term: Grant, value: T, { signal }: CallOptions = {}): Promise<void> {
     const path = `grants/${term.grantId}/value`;
-    await this.transport.call({ method: "PUT", path, body: encode(value), signal });
+    await this.transport.call({ method: "PUT", path, body: encode(value, this.values), signal });
   }
 
   async leader(options: CallOptions = {}): Promise<Leader<T> | null> {
-    return (await this.send<ElectionEvent<T>>({ method: "GET", path: "" }, options)).leader;
+    const { leader } = await this.send<ElectionEvent<T>>({ method: "GET", path: "" }, options);
+    return leader && { ...leader, value: decode(leader.value, this.values, leader.token) };
   }
 
   watch(options: CallOptions = {}): Events<ElectionEvent<T>> {
-    return watch(this.transport, this.events(options));
+    return watch(this.transport, this.events(options), (data) => this.decoded(data));
   }
 }

@@ -11,32 +11,35 @@ const SILENCE_MS = 40_000;
  */
 export type Events<E> = AsyncGenerator<E & { revision: number }, void, undefined>;
 
-/** `convert` turns an event's data into the event. If it fails temporarily, it is called again. */
+/** `convert` turns an event's data into the event, or undefined to skip it. A temporary failure is retried. */
 export async function* watch<E>(
   transport: Transport,
   request: Request,
-  convert: (data: any) => unknown = (data) => data,
+  convert: (data: any) => unknown,
 ): Events<E> {
   let giveUpAt = performance.now() + transport.timeoutMs;
   let headers = {};
+  const checkCertificate = transport.certificateCheck();
   for (let failures = 0; ; failures++) {
-    const gateway = transport.current;
-    const scope = new Scope(request.signal).abortAfter(transport.timeoutMs / 2);
+    const route = transport.route();
+    const scope = new Scope(request.signal, route.link.signal).abortAfter(transport.timeoutMs / 2);
     try {
-      const response = await transport.open(gateway, { ...request, headers }, scope.signal);
+      const response = await transport.open(route, { ...request, headers }, scope.signal);
       giveUpAt = Infinity;
       for await (const { id, event, data } of read(request, response, scope)) {
         if (event === "problem") throw new FolkmootError(JSON.parse(data));
-        yield (await convert({ ...JSON.parse(data), type: event })) as E & { revision: number };
+        const converted = await convert({ ...JSON.parse(data), type: event });
+        if (converted) yield converted as E & { revision: number };
         [headers, failures] = [{ "Last-Event-ID": id }, 0];
       }
     } catch (error) {
       if (!(isTemporary(error) || hasStatus(error, 429))) throw error;
       if (performance.now() >= giveUpAt) throw error;
+      if (giveUpAt < Infinity) checkCertificate(error);
     } finally {
       scope.close();
     }
-    transport.leave(gateway);
+    transport.leave(route);
     await pause(failures, request.signal);
   }
 }

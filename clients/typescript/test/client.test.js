@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
-import { once } from "node:events";
+import { getEventListeners, once } from "node:events";
 import http from "node:http";
 import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { inspect } from "node:util";
 import { Client } from "../dist/index.js";
 
 const gateway = process.env.FOLKMOOT_GATEWAY;
@@ -27,6 +28,13 @@ async function proxy(t) {
   await once(server.listen(0, "127.0.0.1"), "listening");
   t.after(() => server.close().closeAllConnections());
   return Object.assign(server, { mode: "", url: `http://127.0.0.1:${server.address().port}` });
+}
+
+async function serve(t, handler) {
+  const server = http.createServer(handler);
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close().closeAllConnections());
+  return `http://127.0.0.1:${server.address().port}`;
 }
 
 describe("with a gateway", { concurrency: true, timeout: 60_000 }, () => {
@@ -143,6 +151,80 @@ describe("with a gateway", { concurrency: true, timeout: 60_000 }, () => {
     assert.deepEqual(await next(), ["vacant", undefined]);
     watching.abort();
     await assert.rejects(next(), { name: "AbortError" });
+  });
+
+  it("renewals overlap, and a loss names the last error", async (t) => {
+    let renewals = 0;
+    const url = await serve(t, (request, response) => {
+      if (request.headers.authorization === "Bearer revoked") response.writeHead(401).end();
+      else if (!request.url.endsWith("/renew") || ++renewals > 4) response.end('{"id":"x","waited":0,"valid_for":3}');
+    });
+    const own = new Client(url);
+    const { signal } = await own.lease({ ttlMs });
+    await sleep(ttlMs, null, { signal });
+    own.setToken("revoked");
+    await once(signal, "abort");
+    assert.match(signal.reason.message, /last error: HTTP 401/);
+    assert.equal(signal.reason.cause.applied, "no");
+  });
+
+  it("a caller's timeout moves requests and streams", async (t) => {
+    const url = await serve(t, (_, response) => response.write('event: set\ndata: {"value":7}\n\n'));
+    const counter = new Client([url, gateway]).counter(unused());
+    const events = counter.watch({ signal: AbortSignal.timeout(20_000) });
+    assert.equal((await events.next()).value.value, 7n);
+    await assert.rejects(counter.get({ signal: AbortSignal.timeout(1000) }), { name: "TimeoutError" });
+    assert.equal(await counter.add(), 1n);
+    assert.equal((await events.next()).value.value, 1n);
+    await events.return();
+  });
+
+  it("try-lock, label, printing, and guards of the wrong type", async (t) => {
+    const [name, map] = [unused(), client.map(unused())];
+    const lock = await client.tryLock(name, { label: "report" });
+    t.after(() => lock.release());
+    assert.equal(await client.tryLock(name), undefined);
+    const { holder, waiting } = await (await fetch(`${gateway}/v1/locks/${encodeURIComponent(name)}`)).json();
+    assert.deepEqual([holder.label, waiting], ["report", 0]);
+    assert.doesNotMatch(JSON.stringify(lock) + inspect(lock), /grant-|lease-/);
+    for (const wrong of [lock.token, lock.fence, 0, {}, Promise.resolve(lock)]) {
+      for (const option of ["fence", "lease"]) await assert.rejects(map.set("k", 1, { [option]: wrong }), TypeError);
+    }
+    const writes = Array.from({ length: 12 }, () => map.set("k", 1, { fence: null, signal: lock.signal }));
+    assert.equal(getEventListeners(lock.signal, "abort").length, 1);
+    await Promise.all(writes);
+  });
+
+  it("a value is stored whole or refused", async () => {
+    const name = unused();
+    const map = client.map(name);
+    for (const [value, stored, lossless] of [
+      [{ at: new Date(0), no: undefined }, { at: "1970-01-01T00:00:00.000Z" }],
+      [Buffer.of(1), { type: "Buffer", data: [1] }],
+      [Buffer.of(1), { $bytes: "AQ==" }, true],
+      [{ $bytes: "AQ==" }, { $bytes: "AQ==" }],
+      [[Uint8Array.of(1), 1n, new Map([["a", 1]])], [{ $bytes: "AQ==" }, 1, { a: 1 }]],
+    ]) {
+      await client.map(name, { lossless }).set("k", value);
+      assert.deepEqual((await map.get("k")).value, stored);
+    }
+    for (const value of [new Set([1]), /a/, new Error(), Int16Array.of(1), new ArrayBuffer(1), [undefined]]) {
+      await assert.rejects(map.set("k", { value }), TypeError);
+    }
+  });
+
+  it("an undecodable value can be skipped", async () => {
+    const [name, skipped] = [unused(), []];
+    const raw = client.map(name, { codec: "bytes" });
+    await raw.set("a", Uint8Array.of(0xc1));
+    await assert.rejects(client.map(name, { lossless: true }).list(), { name: "DecodeError", key: "a" });
+    const events = client.map(name, { onUndecodable: (error) => skipped.push(error) }).watch();
+    assert.deepEqual((await events.next()).value.items, []);
+    const revision = await raw.set("b", Uint8Array.of(0xc1));
+    await raw.set("c", Uint8Array.of(3));
+    assert.equal((await events.next()).value.value, 3);
+    await events.return();
+    assert.match(skipped[1].message, new RegExp(`"b" at revision ${revision}`));
   });
 
   it("the token is sent", async (t) => {

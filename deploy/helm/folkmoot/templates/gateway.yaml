@@ -58,10 +58,11 @@ spec:
             httpGet: { scheme: {{ $scheme }}, port: http, path: /healthz }
             timeoutSeconds: 5
             failureThreshold: 6
-          readinessProbe:
+          readinessProbe: # removes a hung pod within 5 s, half of the default TTL
             httpGet: { scheme: {{ $scheme }}, port: http, path: /readyz }
-            periodSeconds: 3
-            timeoutSeconds: 5
+            periodSeconds: 1
+            timeoutSeconds: 2
+            failureThreshold: 2
           lifecycle:
             preStop: # keeps serving until the Service stops sending requests
               exec: { command: [sleep, "5"] }
