@@ -26,6 +26,7 @@ IGNORED = {
     *("subscribe", "unsubscribe", "withdraw", "group.send", "registry.send", "queue.limit"),
     *("queue.retry", "election.promote", "election.transfer", "barrier.abort", "barrier.reset"),
     *("queue.folkmoot_configure", "topic.folkmoot_configure"),
+    *(f"{kind}.folkmoot_configure" for kind in MODELS if MODELS[kind] is MODELS["map"]),
 }
 """Commands that need no case: they change nothing that the model keeps."""
 CHOICE = re.compile(r"\{\{(.*?) \|\| (.*?)\}\}")

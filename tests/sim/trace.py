@@ -131,7 +131,6 @@ SOMETIMES = (
     "resyncs",
     "changes replayed",
     "replays refused",
-    "replays with a resync",
     "linearizable reads",
     "lease reads",
     "leases valid",

@@ -29,7 +29,7 @@ COMMANDS = {
     "latch": _WATCH | {"count_down", "wait", "withdraw", "reset"},
     "list": _WATCH | {"insert", "set", "pop", "remove", "clear"},
     "lock": _GRANT | {"acquire", "break_lock", "folkmoot_configure"},
-    "map": _MAP,
+    "map": _MAP | {"folkmoot_configure"},
     "multi_map": _KEYS,
     "queue": {
         *("put", "take", "withdraw", "ack", "nack", "retry", "discard", "discard_dead"),
@@ -41,7 +41,7 @@ COMMANDS = {
     "schedule": _GRANT | {"fire", "begin", "forget"},
     "semaphore": _GRANT | {"acquire", "drain", "keep", "evict", "resize", "folkmoot_configure"},
     "set": _KEYS,
-    "sorted_map": _MAP | {"pop_end"},
+    "sorted_map": _MAP | {"pop_end", "folkmoot_configure"},
     "topic": {
         *("publish", "consume", "resume", "acknowledge", "withdraw", "delete_cursor"),
         *("folkmoot_configure", *_WATCH),

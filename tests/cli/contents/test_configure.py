@@ -37,7 +37,7 @@ def test_printed_settings_are_valid_input(configure, given, printed):
 def test_bad_input_changes_nothing(configure, tmp_path):
     with folkmoot.sync.open(tmp_path) as cluster:
         cluster.queue("q").configure(size=7)
-        cluster.map("m").set("k", 1)
+        cluster.value("m").set(1)
     for line, advice in {
         "q size=1 rate=2": "a queue has size, attempts",
         "q size": "expected SETTING=VALUE",

@@ -82,7 +82,7 @@ class ReplaysAreWhole(Checker):
         copy = before.values
         for _, kind, payload in new:
             if kind == MISSED:
-                self.world.trace.count("replays with a resync")
+                self.world.trace.count("replays refused")
                 return
             if kind == "cleared":
                 copy.clear()
