@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 import random
 import sys
 import time
@@ -92,4 +93,5 @@ async def _random_phase() -> None:
 
 
 if __name__ == "__main__":
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(message)s")
     asyncio.run(Worker(*sys.argv[1:3]).run(int(sys.argv[3]), sys.argv[4]))
