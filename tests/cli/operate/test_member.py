@@ -26,6 +26,7 @@ def view(index: int, commit_index: int, *, voter: bool, news: str = "") -> Clust
     """What the leader, member 1, says of the members: among them is 2."""
     rows = [
         {"node_id": n, "client_address": f"m{n}:1", "peer_address": f"m{n}:2", "match_index": 0}
+        | {"state": "probe"}
         for n in (1, 2)
     ]
     rows[0]["voter"], rows[1]["voter"] = True, voter
@@ -39,6 +40,7 @@ def view(index: int, commit_index: int, *, voter: bool, news: str = "") -> Clust
     status: dict[str, Any] = {
         "node_id": 1,
         "role": "leader",
+        "leader": 1,
         "term": 3,
         "commit_index": commit_index,
         "applied_index": commit_index,
