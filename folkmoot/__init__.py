@@ -6,7 +6,7 @@
         with cluster.lock("nightly").hold(timeout=5):
             print(cluster.counter("runs").add(1))
 
-`folkmoot.open()` is the same API for asyncio and trio, with `async with` and `await`.
+`folkmoot.open()` has the same primitives for asyncio and trio, with `async with` and `await`.
 
 Where to look next:
 

@@ -17,6 +17,7 @@ import attrs
 
 import folkmoot
 import folkmoot.integrations
+from folkmoot.core.diagnostics.internal_members import internal_members
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
 
 MODULES = ("folkmoot", "folkmoot.sync", "folkmoot.kit", "folkmoot.testing", "folkmoot.admin")
@@ -69,29 +70,11 @@ UNEXPORTED = {
 }
 """Names that users need but that are in no `__all__`, besides the primitives' record types."""
 SHARED_WITH_KIT = {"Guarded", "ReadOptions", "Watch", "WriteOptions"}
-INTERNAL = {
-    "Between": "under",
-    "Call": "is_plain outlives run_out",
-    "ClusterBase": "session run clean_up make",
-    "Count": "under",
-    "Grant": "guard body_ended error_of_loss is_of is_over_by",
-    "Guarded": "is_told",
-    "LimitsConfig": "read_bytes_max",
+MACHINE_INTERNALS = {
     "Machine": "commands settings has_record",
     "MachineHarness": " ".join({"choices", *dir(folkmoot.Context)} - {"epoch", "version"}),
-    "NodeConfig": "as_node member",
-    "Process": "pauses is_heard killed",
-    "Proxy": "configuration",
-    "ResourceHandle": "call_type",
-    "Size": "under",
-    "StateChanges": "add",
-    "StorageConfig": "log_room_bytes reserve_beside",
-    "Task": "load",
-    "TlsConfig": "check_token",
-    "Waits": "all",
-    "Watch": "take cut end",
 }
-"""Members without a leading underscore that only the library calls. Subclasses hide them too."""
+"""Omitted like members marked `@internal`, but left in `dir()`: custom machines can use them."""
 CONSTRUCTED = {
     "AdminApp",
     "HttpServer",
@@ -164,7 +147,9 @@ def entries() -> list[Entry]:
 
 def hidden_members(kind: type) -> set[str]:
     """Return the members of a class that the reference omits, other than private ones."""
-    hidden = {name for base in kind.__mro__ for name in INTERNAL.get(base.__name__, "").split()}
+    hidden = internal_members(kind)
+    for base in kind.__mro__:
+        hidden.update(MACHINE_INTERNALS.get(base.__name__, "").split())
     if folkmoot.Machine in kind.__mro__[1:]:
         hidden.update(dir(kind.__mro__[1]))  # overridden hooks are documented on the base class
     return {"of", *(name for name in hidden if not name.startswith("_"))}

@@ -47,6 +47,7 @@ from folkmoot.core.client.session_proofs import SessionProofs
 from folkmoot.core.client.stats import ClientStats, stats_of
 from folkmoot.core.config import ClientConfig, NodeConfig, StorageConfig
 from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     LockTimeout,
@@ -128,6 +129,7 @@ Names = list[str]
 Leases = list[LeaseInfo]
 
 
+@internal("again")
 @instead(
     {
         "with": "async with folkmoot.open() as cluster:",
@@ -1249,10 +1251,6 @@ class Cluster:
         """Return the arguments of `_described`. Equal ones give interchangeable clients."""
         machines = self._machines if self._shared_dir else ()  # it may have to start the server
         return tuple(self._addresses or ()), self._client.config, machines
-
-    def __dir__(self) -> Iterable[str]:
-        """Omit the method that only the package itself calls."""
-        return {*super().__dir__()} - {"again"}
 
     def __repr__(self) -> str:
         if self._addresses is not None:

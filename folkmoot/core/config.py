@@ -16,6 +16,7 @@ from typing import Any, get_args
 
 import attrs
 
+from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ConfigError
 from folkmoot.core.pickling import portable
@@ -135,6 +136,7 @@ class RaftConfig:
             )
 
 
+@internal("log_room_bytes", "reserve_beside")
 @portable
 @instead({})
 @attrs.frozen(kw_only=True)
@@ -204,6 +206,7 @@ class StorageConfig:
             )
 
 
+@internal("read_bytes_max")
 @portable
 @instead({})
 @attrs.frozen(kw_only=True)
@@ -366,6 +369,7 @@ class JoinConfig:
     """If false, join as a learner, which replicates the log and serves reads but does not vote."""
 
 
+@internal("check_token")
 @portable
 @instead({})
 @attrs.frozen(kw_only=True)
@@ -394,6 +398,7 @@ class TlsConfig:
             )
 
 
+@internal("as_node", "member")
 @portable
 @instead({})
 @attrs.frozen(kw_only=True)

@@ -23,11 +23,12 @@ from folkmoot.api.closing import Closing
 from folkmoot.api.surroundings import SURROUNDINGS
 from folkmoot.core.client.client import Client
 from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.errors import ClosedError, UsageError
 from folkmoot.core.session.requests import Request
 from folkmoot.core.types import ConnectionState
-from folkmoot.sync import thread
 from folkmoot.primitives.grants.claim import Claim
+from folkmoot.sync import thread
 from folkmoot.sync.direct.lender import Lane
 
 if TYPE_CHECKING:
@@ -204,6 +205,7 @@ def _refuse_in_simulation() -> None:
         )
 
 
+@internal("session", "run", "clean_up", "make")
 class ClusterBase:
     """A cluster as threads use it: started by its first use, or by `with`.
 

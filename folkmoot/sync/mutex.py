@@ -352,10 +352,6 @@ class ClusterWithMutexes(ClusterBase):
             mutex, {"mutex(timeout=)": "cluster.mutex(name).acquire(timeout=5)"}, raises=TypeError
         )
 
-    def __dir__(self) -> list[str]:
-        """Omit the methods that only the package itself calls."""
-        return sorted({*super().__dir__()} - {"clean_up", "make", "run", "session"})
-
     def close(self) -> None:
         """Close the session, release its grants and stop any embedded server. Idempotent.
 

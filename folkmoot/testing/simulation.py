@@ -34,6 +34,7 @@ from typing import Any, Generic, Self, TypeVar
 from folkmoot.api.surroundings import SURROUNDINGS, Surroundings
 from folkmoot.core.client.client import Client
 from folkmoot.core.config import ClientConfig, Member, NodeConfig, StorageConfig
+from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.errors import (
     Fenced,
     GrantLost,
@@ -101,6 +102,7 @@ class Network(MemoryNetwork):
         return travels_s * prod(factor for host, factor in self.slowed if host in (source, target))
 
 
+@internal("pauses", "is_heard", "killed")
 class Process(Generic[T]):
     """A simulated application process, returned by `Simulation.start()`.
 

@@ -63,4 +63,24 @@ def test_docstrings_list_exactly_the_parameters():
         listed = set(re.findall(r"^    \**(\w+): ", section, re.MULTILINE))
         if listed != inspect.signature(function).parameters.keys() - {"self"}:
             wrong.add(name)
-    assert sorted(wrong) == [], "fix their Args, or add them to INTERNAL in website/reference.py"
+    assert sorted(wrong) == [], "fix their Args, or mark them with @internal"
+
+
+@pytest.mark.anyio
+async def test_internal_members_exist_but_are_not_listed():
+    async with folkmoot.open("memory://") as cluster:
+        lock, queue = cluster.lock("lock"), cluster.queue("queue")
+        await queue.put(1)
+        async with lock as grant, queue.take() as task, lock.watch() as watch:
+            for value, public, hidden in [
+                (cluster, "lock", "again"),
+                (lock, "hold", "configuration"),
+                (grant, "check", "body_ended"),
+                (task, "fail", "load"),
+                (task, "token", "guard"),
+                (watch, "revision", "cut"),
+                (folkmoot.NodeConfig(), "members", "as_node"),
+            ]:
+                assert {public, hidden} & set(dir(value)) == {public}
+                assert {public, hidden} & reference.hidden_members(type(value)) == {hidden}
+                assert hasattr(value, hidden)

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Self
 
+from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import READER, instead
 from folkmoot.core.errors import OperationTimeout, UsageError
 from folkmoot.core.runtime.wakeup import Waiter
@@ -41,6 +42,7 @@ class ConnectionReady:
             self.waiter.set_exception(closed("was closed before it had a session"))
 
 
+@internal("add")
 @instead(READER)
 class StateChanges:
     """An async iterator over connection state changes, starting when it is entered.

@@ -29,6 +29,7 @@ import anyio
 from folkmoot.core.client.driver import SessionDriver
 from folkmoot.core.client.resource_recipe import ResourceRecipe
 from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import warn
 from folkmoot.core.errors import (
     ClosedError,
@@ -193,6 +194,7 @@ class Awaited:
             self.waiter.set_exception(self.error)
 
 
+@internal("is_plain", "outlives", "run_out")
 class Call(Awaited, Command, Generic[R]):
     """A command issued by `ResourceHandle.send()`."""
 
@@ -422,6 +424,7 @@ class Undo(Call[Any]):
         return False
 
 
+@internal("call_type")
 class ResourceHandle:
     """A handle for calling a state machine's commands and queries. See `Cluster.resource()`.
 

@@ -27,6 +27,7 @@ from typing import Annotated, Any, ClassVar, Protocol
 import attrs
 
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.errors import BadCommand, UsageError, text_of
 
 DURATION_MAX_MS = 1 << 50
@@ -51,6 +52,7 @@ class Bound(Protocol):
         ...
 
 
+@internal("under")
 @attrs.frozen
 class Between:
     """An `Annotated` constraint: a number from `least` to `most`, inclusive."""
@@ -64,6 +66,7 @@ class Between:
         return RangeCheck(self.least, self.most)
 
 
+@internal("under")
 @attrs.frozen
 class Size:
     """An `Annotated` constraint: a string or bytes of at most `most` bytes.
@@ -82,6 +85,7 @@ class Size:
         return SizeCheck(self.least, self.most)
 
 
+@internal("under")
 @attrs.frozen
 class Count:
     """An `Annotated` constraint on the maximum length of a list or dict."""

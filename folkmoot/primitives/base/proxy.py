@@ -12,6 +12,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, TypeVarTuple
 
 from folkmoot.core.client.resource import Operation, Owner
+from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import unknown_option
 from folkmoot.core.errors import UsageError
 from folkmoot.core.session.loan import DIRECT_CALL
@@ -30,6 +31,7 @@ R = TypeVar("R")
 Args = TypeVarTuple("Args")
 
 
+@internal("configuration")
 class Proxy:
     """Base class of the client-side objects that represent a resource."""
 

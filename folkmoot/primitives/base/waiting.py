@@ -13,6 +13,7 @@ import attrs
 
 from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline, Retry
 from folkmoot.core.client.resource import Call
+from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.errors import (
     FolkmootError,
     OperationTimeout,
@@ -35,6 +36,7 @@ Answer = tuple[Any, int]
 """What was waited for, and the revision at which it was so."""
 
 
+@internal("all")
 @attrs.frozen
 class Waits:
     """A waiter at a latch or barrier."""

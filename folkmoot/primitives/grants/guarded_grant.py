@@ -23,6 +23,7 @@ from weakref import ref
 
 from folkmoot.core.client.block_scope import BlockScope
 from folkmoot.core.client.resource import ResourceHandle
+from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import instead, left_elsewhere
 from folkmoot.core.errors import (
     GrantLost,
@@ -43,6 +44,7 @@ class Body(Protocol):
         """The grant has ended. Called from the session's loop; must not block or raise."""
 
 
+@internal("guard", "body_ended", "error_of_loss", "is_of", "is_over_by")
 @instead({"with": "async with grant:", "await": "await grant.release()"})
 class Grant:
     """Ownership of a lock, permits, leadership or a queue item, with a fencing token.
@@ -223,6 +225,7 @@ G = TypeVar("G", bound=Grant)
 R = TypeVar("R")
 
 
+@internal("is_told")
 @instead({"with": "async with ... as held:", "await": "async with ... as held:"})
 class Guarded(Generic[G]):
     """A single-use async context manager that acquires a grant and guards its block."""

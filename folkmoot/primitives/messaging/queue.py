@@ -23,6 +23,7 @@ import attrs
 
 from folkmoot.core.client.deadline import LAST_ANSWER_S, NO_DEADLINE, Deadline, Retry
 from folkmoot.core.client.resource import Call
+from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     ClosedError,
@@ -126,6 +127,7 @@ class QueueDescription:
     """The current limit on deliveries per item."""
 
 
+@internal("load")
 class Task(Grant, Generic[V]):
     """The grant for a queue item that is being processed.
 

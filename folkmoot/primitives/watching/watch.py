@@ -31,6 +31,7 @@ from anyio import CancelScope, sleep
 from anyio.lowlevel import cancel_shielded_checkpoint, checkpoint
 
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
+from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import READER, instead
 from folkmoot.core.errors import (
     ClosedError,
@@ -170,6 +171,7 @@ def _detach(feed: Feed, number: int, request: SubscribeRequest) -> None:
     feed.resource.client.requests.cancel(request)
 
 
+@internal("take", "cut", "end", "source")
 @instead(READER)
 class Watch(Generic[C]):
     """An async iterator over a resource's changes.
