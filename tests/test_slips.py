@@ -87,7 +87,7 @@ SLIPS = [
         "await c.map('m').get('k', at_least='3')",
         "at_least='3': expected a 64-bit integer of at least 0",
     ),
-    ("c.map('m').watch('k')", "keyword arguments: key=, prefix=, initial=, buffer="),
+    ("c.map('m').watch('k')", "keyword arguments: key=, prefix=, initial=, since=, buffer="),
     ("c.map('m').watch(buffer='x')", "buffer='x': expected a 64-bit integer of at least 1"),
     ("for change in c.map('m').watch(): pass", "`async for item in items:`"),
     ("n = c.counter('n'); n += 1", "`await counter.add(1)`"),

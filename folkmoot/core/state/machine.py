@@ -555,8 +555,13 @@ class Machine:
         """Return the settings in effect, if they can change. Internal to built-in machines."""
         return {}
 
+    @property
+    def folkmoot_has_large_record(self) -> bool:
+        """Whether `remainder()` has megabytes of byte strings. Internal to built-in machines."""
+        return False
+
     def folkmoot_created(self, index: int) -> None:
-        """Note the creation of the resource. Internal to built-in machines.
+        """Note the creation of the resource. Internal to configured built-in machines.
 
         Args:
             index: The log index that creates it.

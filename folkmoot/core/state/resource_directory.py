@@ -637,7 +637,8 @@ class Directory(LeaseCommands):
             context.heed(resource, CONSTRUCTOR)
             context.withhold()
             resource = new(self.types.new_machine(type_name, config))
-            resource.machine.folkmoot_created(resource.id)
+            if resource.machine.folkmoot_is_configured:
+                resource.machine.folkmoot_created(resource.id)
         except BaseException as error:
             self.add(resource)
             raise context.quarantine(resource, CONSTRUCTOR, error) from error

@@ -23,7 +23,7 @@ are asked to look at that machine at one entry (core/state/fault_votes.py).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKey, RecordKind, Trim
@@ -33,6 +33,7 @@ from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session
 from folkmoot.transport.codec import pack
 
+_BIN_32, _ARRAY_32 = b"\xc6", b"\xdd"
 _RECORD_BYTES = 64
 """What a record counts for beside its bytes, so that a slice also ends among tiny ones."""
 
@@ -246,7 +247,29 @@ def record_of(thing: Session | Resource, deadlines: Deadlines) -> bytes:
         return Session.encode(thing.snapshot())
     if thing.fault is not None:
         return pack([*thing.identity(), None, None, thing.fault.pack()])
+    if thing.machine.folkmoot_has_large_record:
+        return _large_record(thing)
     return pack([*thing.identity(), *_state(thing, deadlines)])
+
+
+def _large_record(resource: Resource) -> bytes:
+    """Encode a remainder of many megabytes with one copy, where `pack` would make six."""
+    state = [*_pieces(resource.machine.remainder())]
+    nil = pack(None)
+    head = pack([*resource.identity(), None, None]).removesuffix(2 * nil)
+    return b"".join([head, _BIN_32, sum(map(len, state)).to_bytes(4), *state, nil])
+
+
+def _pieces(value: object) -> Iterator[bytes]:
+    """Yield a value's msgpack encoding, without copying the byte strings in its lists."""
+    if isinstance(value, bytes):
+        yield from (_BIN_32, len(value).to_bytes(4), value)
+    elif isinstance(value, list | tuple):
+        yield from (_ARRAY_32, len(value).to_bytes(4))
+        for part in value:
+            yield from _pieces(part)
+    else:
+        yield pack(value)
 
 
 def _state(resource: Resource, deadlines: Deadlines) -> list[object]:

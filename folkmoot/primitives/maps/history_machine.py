@@ -131,6 +131,11 @@ class HistoryMachine(SubscribedMachine):
         """Return the settings in effect."""
         return dict(self._folkmoot_config) if self.type_name in HISTORY_TYPES else {}
 
+    @property
+    def folkmoot_has_large_record(self) -> bool:
+        """Whether the history exceeds a megabyte."""
+        return self._folkmoot_history is not None and self._folkmoot_history.size_bytes > 1 << 20
+
     def folkmoot_created(self, index: int) -> None:
         """Start the history."""
         if self._folkmoot_history is not None:

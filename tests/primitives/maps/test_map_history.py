@@ -211,13 +211,16 @@ def test_the_history_and_its_settings_survive_a_restart(tmp_path):
             assert next(changes) == folkmoot.Deleted("k", 1, "removed", deleted)
 
 
-def test_snapshots_follow_a_late_history_and_a_restore():
+@pytest.mark.parametrize("size", [1, 100_000])
+def test_snapshots_follow_a_late_history_and_a_restore(size):
     log = new_log()
     client = log.client()
     m = client.open("m", "map")
     log.restart()
     client.do(m, "folkmoot_configure", {"history": 100})
     log.restart()
+    for _ in range(8):
+        client.do(m, "set", "filler", bytes(size))
     kept = client.do(m, "set", "k", b"1", 0, -1, -1)
     log.restart()
     log.mux.index += 1000
