@@ -101,7 +101,7 @@ def test_a_withdrawal_that_meets_the_end_of_its_resource_hides_no_answer(
         else:
             monkeypatch.setattr(BarrierMachine, "tell", lambda *_: 1 / 0)
             with pytest.raises(end):
-                await b.barrier("b", parties=2).wait(timeout=0.5)
+                await b.barrier("b", parties=2).wait(timeout=0.1)
         busy.clear()
         with nullcontext() if has_passed else pytest.raises(end):
             assert await waiting == 0
