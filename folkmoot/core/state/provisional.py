@@ -23,18 +23,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from folkmoot.core.protocol.confirmation import (
     CONFIRMATION_LEVEL,
     PROMISING_ATTEMPT,
     is_promising,
 )
-from folkmoot.core.protocol.levels import PROGRAM, level_of
+from folkmoot.core.protocol.levels import PROGRAM, Levels, level_of
 
 if TYPE_CHECKING:
-    from folkmoot.core.state.context import EntryContext
     from folkmoot.core.state.deadlines import Deadlines
+    from folkmoot.core.state.resource import Resource
     from folkmoot.core.state.session_state import ClaimKey, Session
     from folkmoot.core.state.sessions import SessionTable
     from folkmoot.core.state.snapshot_freeze import Changes
@@ -42,6 +42,19 @@ if TYPE_CHECKING:
 AWAITED_MAX = 10_000
 """Provisional claims of one asker, which one entry may drop. Further promises are ignored."""
 _DROP_WORK = 10
+
+
+class _Entry(Protocol):
+    """The part of `EntryContext` that this module uses."""
+
+    resource: Resource
+    session: int
+    levels: Levels
+    folkmoot_attempt: int | None
+
+    def count_work(self, count: int) -> None: ...
+
+    def call_aside(self, resource: Resource, method: str, *args: object) -> bool: ...
 
 
 class _Request(NamedTuple):
@@ -58,7 +71,7 @@ class ProvisionalClaims:
     """
 
     def __init__(
-        self, context: EntryContext, sessions: SessionTable, changes: Changes, deadlines: Deadlines
+        self, context: _Entry, sessions: SessionTable, changes: Changes, deadlines: Deadlines
     ) -> None:
         self.sender = 0
         """The session that sent the current command, if that acts for a lease."""
