@@ -31,7 +31,7 @@ def test_a_relative_path_is_resolved_by_open(tmp_path, monkeypatch):
     monkeypatch.setenv("FOLKMOOT_URL", "shared://data")
     cluster = folkmoot.open()
     monkeypatch.chdir("/")
-    assert f"<Cluster shared://{tmp_path}/data," in repr(cluster.again())
+    assert f"<Cluster shared://{tmp_path / 'data'}," in repr(cluster.again())
     assert not list(tmp_path.iterdir())
 
 

@@ -50,7 +50,7 @@ def test_a_pipe_gets_a_line_for_each_thing(
     assert app.run(["log", "inspect", str(directory)]) == 0
     lines = [line.split("\t") for line in capsys.readouterr().out.splitlines()]
     fields = {line[0]: line[1] for line in lines if len(line) == 2}
-    assert fields["directory"] == str(directory)
+    assert fields["directory"] == str(directory).replace("\\", r"\\")
     assert {line[0] for line in lines if len(line) > 2} == {"segment", "snapshot"}
 
 

@@ -20,6 +20,7 @@ from tests.cli.directories import contents, small_cluster, write_directory
 from tests.cli.failing_shelf import LackingShelf
 from tests.core.members import REGISTRY, Members
 from tests.core.shelf import Tally
+import shlex
 
 LACKING = Registry.of([*BUILTIN_MACHINES, LackingShelf, Tally])
 SHELF = ["shelf", "shelf", 1, {}]
@@ -42,12 +43,12 @@ class Stopped:
     def quarantine(self, node_id: int) -> int:
         """Run the line that `folkmoot log check` prints, for one member."""
         line = command_line(str(self.directories[node_id]), self.index, self.resource_id, "'put'")
-        return app.run(line.split()[1:])
+        return app.run(shlex.split(line)[1:])
 
     def start(self, *, sound: int = 0) -> Members:
         """Start servers on these disks. On the member `sound` the machine does not fail."""
         disks = {
-            n: {name: data for name, (data, _) in contents(path).items() if name != "LOCK"}
+            n: {Path(name).as_posix(): data for name, (data, _) in contents(path).items() if name != "LOCK"}
             for n, path in self.directories.items()
         }
         world = Members(3, disks=disks, registry=LACKING)

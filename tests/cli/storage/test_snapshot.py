@@ -60,7 +60,7 @@ def test_a_stopped_members_snapshot_and_log_are_saved_and_nothing_there_changes(
     file, index, _ = captured.out.rstrip().split("\t")
     assert file == str(path)
     assert "the last 3 entries are from this member's log" in captured.err
-    assert stat.S_IMODE(path.stat().st_mode) == 0o600
+    assert os.name == "nt" or stat.S_IMODE(path.stat().st_mode) == 0o600
     after = {name: found for name, found in contents(directory).items() if name != "LOCK"}
     assert after == before
     assert sorted(one.name for one in path.parent.iterdir()) == ["backup", "node-1"]
@@ -211,7 +211,7 @@ def test_a_directory_is_made_of_it_for_its_configuration_only(
     assert sorted(one.name for one in directory.iterdir()) == [
         *("LOCK", "MANIFEST", "hard_state", "log", "prefix"),
     ]
-    assert stat.S_IMODE(directory.stat().st_mode) == 0o700
+    assert os.name == "nt" or stat.S_IMODE(directory.stat().st_mode) == 0o700
     store = LogStore.open(DirectoryFiles(directory), STORAGE, None)
     assert not store.identity.has_cluster, "its members agree on that when they start"
     store.close()
