@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from pathlib import Path
 
 import pytest
@@ -20,7 +21,6 @@ from tests.cli.directories import contents, small_cluster, write_directory
 from tests.cli.failing_shelf import LackingShelf
 from tests.core.members import REGISTRY, Members
 from tests.core.shelf import Tally
-import shlex
 
 LACKING = Registry.of([*BUILTIN_MACHINES, LackingShelf, Tally])
 SHELF = ["shelf", "shelf", 1, {}]
@@ -48,7 +48,11 @@ class Stopped:
     def start(self, *, sound: int = 0) -> Members:
         """Start servers on these disks. On the member `sound` the machine does not fail."""
         disks = {
-            n: {Path(name).as_posix(): data for name, (data, _) in contents(path).items() if name != "LOCK"}
+            n: {
+                Path(name).as_posix(): data
+                for name, (data, _) in contents(path).items()
+                if name != "LOCK"
+            }
             for n, path in self.directories.items()
         }
         world = Members(3, disks=disks, registry=LACKING)
