@@ -102,7 +102,8 @@ def main() -> int:
     if options.system == "portable":
         paths = ["shared"]
     else:
-        paths = SELECTION["smoke" if options.smoke else "applicable"]
+        is_windows = options.system == "windows" or sys.platform == "win32"
+        paths = SELECTION["smoke" if options.smoke else "windows" if is_windows else "applicable"]
         arguments += ["--suite", "quick"]
     arguments += more
     if not any(word.startswith("tests") for word in more):
