@@ -84,6 +84,16 @@ async def test_malformed_token_is_not_called_missing(secured):
     assert "s3cret" not in detail
 
 
+async def test_request_can_decline_to_wait_for_verification(cluster, tokens):
+    config = folkmoot.ClientConfig(tls=folkmoot.TlsConfig(directory=str(cluster.certificate)))
+    headers = {**bearer(tokens["ann"]), "Prefer": "fail-fast"}
+    with socket.socket() as down:
+        down.bind(("127.0.0.1", 0))
+        url = f"folkmoot://127.0.0.1:{down.getsockname()[1]}"
+        async with running(url, client=config, timeout_s=60) as api:
+            assert problem(await api.get("maps/open", headers=headers)) == (503, "timeout", "no")
+
+
 async def test_readiness_needs_a_server_but_no_token(cluster, node):
     config = folkmoot.ClientConfig(tls=folkmoot.TlsConfig(directory=str(cluster.certificate)))
     with socket.socket() as down, socket.create_server(("127.0.0.1", 0)) as silent:
