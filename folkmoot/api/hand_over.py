@@ -169,7 +169,8 @@ def parse_offer(offer: str) -> list[tuple[int, bytes]]:
     """Return the ID and secret of each session in an offer."""
     parts = [_OFFER.fullmatch(part) for part in str(offer).strip().split(".", 1)]
     if not all(parts):
-        raise UsageError(f"take_over({offer!r:.80}): pass the offer string from hand_over()")
+        shown = re.sub(r"[0-9a-fA-F]{12,}", "...", repr(offer))  # it may be most of a secret
+        raise UsageError(f"take_over({shown:.80}): pass the offer string from hand_over()")
     return [(int(part[1]), bytes.fromhex(part[2])) for part in parts if part]
 
 

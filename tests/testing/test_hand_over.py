@@ -7,6 +7,7 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.api.hand_over import parse_offer
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
@@ -163,3 +164,8 @@ def test_a_session_may_end_with_more_keys_than_a_watch_can_be_told_of() -> None:
             assert await other.map("m").get("precious") == 1
 
     simulate(main)
+
+
+def test_the_error_for_a_truncated_offer_hides_its_secret():
+    with pytest.raises(folkmoot.UsageError, match=r"take_over\('7-\.\.\.'\)"):
+        parse_offer("7-" + "a1" * 15)
