@@ -2,10 +2,11 @@
 
 import sys
 
+import anyio
 import attrs
 import pytest
 
-from folkmoot.primitives.grants.drain import CLOSE, HAND_OVER
+from folkmoot.primitives.grants.drain import CLOSE, HAND_OVER, drain
 from tests.programs import blocking, blocking_endings
 from tests.programs.plan import NESTED
 from tests.programs.run import Wrong, run
@@ -24,15 +25,16 @@ def ignoring_leases(policy):
     )
 
 
-async def wait_for_the_end(pause):
-    await pause._ended.wait()
+async def drain_slowly(*args):
+    await drain(*args)
+    await anyio.sleep_forever()
 
 
 EARLY = "did not wait|final write|the rival got"
 BUGS = {
     "close ignores leases": ("api.closing.CLOSE", ignoring_leases(CLOSE)),
     "hand-over ignores leases": ("api.hand_over.HAND_OVER", ignoring_leases(HAND_OVER)),
-    "inner blocks wait": ("primitives.grants.drain.Pause.wait_to_report", wait_for_the_end),
+    "close uses all its time": ("api.closing.drain", drain_slowly),
     "mutexes are bare": ("sync.holder.Holder.enter_mutex", nothing),
     "nothing is offered": ("api.hand_over.HandOver._stopped", lambda _: []),
 }
@@ -48,7 +50,7 @@ def plant(monkeypatch, bug):
     [
         ("close ignores leases", "close", EARLY),
         ("hand-over ignores leases", "hand over", EARLY),
-        ("inner blocks wait", "close", "did not wait|took 10"),
+        ("close uses all its time", "close", "took 10"),
     ],
 )
 def test_async_programs_notice(monkeypatch, bug, mishap, noticed):
@@ -71,7 +73,7 @@ def rival():
         ("close ignores leases", "lease", "close", EARLY),
         ("hand-over ignores leases", "leased", "hand_over", EARLY),
         ("mutexes are bare", "acquired_mutex", "close", EARLY),
-        ("nothing is offered", "campaign", "hand_over", "the heir got"),
+        ("nothing is offered", "block", "hand_over", "the heir got"),
     ],
 )
 def test_blocking_programs_notice(rival, monkeypatch, bug, form, ending, noticed):

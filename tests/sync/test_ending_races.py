@@ -8,6 +8,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
 
+import anyio
+import anyio.lowlevel
 import pytest
 
 import folkmoot
@@ -169,6 +171,18 @@ def test_a_loss_interrupts_a_call_in_a_function_inside_the_block(cluster, pool):
     assert entered.wait(WITHIN_S)
     cluster.close()
     assert results == [None]
+
+
+@pytest.mark.anyio
+async def test_a_lease_block_does_not_begin_while_the_session_closes():
+    async with folkmoot.open("memory://") as cluster, anyio.create_task_group() as tasks:
+        lease = await cluster.lease(30)
+        tasks.start_soon(cluster.close)
+        while cluster.client.is_running:
+            await anyio.lowlevel.checkpoint()
+        with pytest.raises(folkmoot.ClosedError):
+            async with lease:
+                pytest.fail("the block has begun")
 
 
 @pytest.mark.anyio

@@ -168,6 +168,7 @@ class Lease:
         async def obtain() -> Grant:
             await self._state.ensure_live(self._deadline(None))
             await self._state.client.stay()
+            self._state.client.check_running()  # no command is sent that would notice a close
             return Grant(_Keeper(self._state, renews=True))
 
         return Guarded(obtain, repr(self))
