@@ -27,12 +27,15 @@ export class Client {
     return Lease.acquire(this.#transport, lockRequest(name, options), options);
   }
 
-  /** Like `lock`, but returns undefined instead of waiting for another holder. */
-  async tryLock(name: string, options: LeaseOptions = {}): Promise<Grant | undefined> {
+  /**
+   * Like `lock`, but returns false instead of waiting for another holder.
+   * A write rejects false as its `fence`, whereas undefined would mean that it has none.
+   */
+  async tryLock(name: string, options: LeaseOptions = {}): Promise<Grant | false> {
     try {
       return await Lease.acquire(this.#transport, lockRequest(name, options), options, "try");
     } catch (error) {
-      if (hasCode(error, "not_granted")) return undefined;
+      if (hasCode(error, "not_granted")) return false;
       throw error;
     }
   }

@@ -183,7 +183,9 @@ describe("with a gateway", { concurrency: true, timeout: 60_000 }, () => {
     const [name, map] = [unused(), client.map(unused())];
     const lock = await client.tryLock(name, { label: "report" });
     t.after(() => lock.release());
-    assert.equal(await client.tryLock(name), undefined);
+    const busy = await client.tryLock(name);
+    assert.equal(busy, false);
+    await assert.rejects(client.counter(`${name}/count`).add(1, { fence: busy }), TypeError);
     const { holder, waiting } = await (await fetch(`${gateway}/v1/locks/${encodeURIComponent(name)}`)).json();
     assert.deepEqual([holder.label, waiting], ["report", 0]);
     assert.doesNotMatch(JSON.stringify(lock) + inspect(lock), /grant-|lease-/);
