@@ -25,7 +25,7 @@ LINES = [
     "counter c add 1; resource delete c; pub t hello; group g; registry r; latch l set 1",
     "lock x -- true; explain x; locks; semaphore s -n 1 -- true; elect e --once -- true",
     "queue put q job; queue work q --once -- true; bench --seconds 0.1 --tasks 1",
-    "access ls; token ls",
+    "access ls; token ls; upgrade finish",
     "set emptied k v; clear emptied; lease create --ttl 1; lease ls",
     "add tags red --kind set; codec tags; export tags; ids i next; value v set 1",
     "counter bounded add 1; configure bounded bounds=0,9",
@@ -79,7 +79,7 @@ def test_none_is_forgotten() -> None:
     below |= {"check"}  # in test_monitoring.py
     below |= {"doctor", "debug"}  # in test_doctor.py
     below |= {"gateway"}  # in tests/gateway/test_processes.py
-    local = {"demo", "log", "certs", "config", "completion", "version"}
+    local = {"demo", "console", "log", "certs", "config", "completion", "version"}
     assert not app.COMMANDS.keys() - tried - below - local, "add it to LINES"
 
 

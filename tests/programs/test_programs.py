@@ -105,6 +105,7 @@ def test_a_planted_bug_is_noticed(
     noticed: str,
 ) -> None:
     monkeypatch.setattr(owner, name, planted)
-    plan = attrs.evolve(BUSY, steps=(step,), mishaps=(mishap,))
+    rounds = 6 if mishap == "partition" else BUSY.rounds  # few partitions outlast a session
+    plan = attrs.evolve(BUSY, steps=(step,), mishaps=(mishap,), rounds=rounds)
     with pytest.raises(Wrong, match=noticed):
         [run(seed, plan) for seed in range(2, 22)]
