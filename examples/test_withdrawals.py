@@ -1,7 +1,7 @@
 """A test that finds what is wrong with how an application uses a lock.
 
     pytest examples/test_withdrawals.py                       both tests; the one finds the bug
-    pytest examples/test_withdrawals.py --folkmoot-seed=16    one schedule, again and again the same
+    pytest examples/test_withdrawals.py --folkmoot-seed=N     repeat the schedule of one seed
 
 Three workers take money from one account, under a lock. In a simulated cluster each of them is now
 and then stopped for some seconds, as by a garbage collector, a debugger, or a machine without

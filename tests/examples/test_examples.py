@@ -114,14 +114,16 @@ def test_the_readme_shows_the_example_that_it_runs() -> None:
 
 @pytest.mark.e2e
 def test_the_example_of_a_test_finds_the_bug() -> None:
-    """In a second: the schedule is known. With all of them it takes a quarter of a minute."""
-    done = subprocess.run(
-        [sys.executable, "-m", "pytest", EXAMPLES / "test_withdrawals.py", "--folkmoot-seed=16"],
-        capture_output=True,
-        text=True,
-        timeout=50,
-    )
-    assert "1 passed, 1 xfailed" in done.stdout, done.stdout + done.stderr
+    """One of its seeds shows the bug, and the fenced version passes under that seed."""
+
+    def run(*options):
+        command = [sys.executable, "-m", "pytest", EXAMPLES / "test_withdrawals.py", *options]
+        return subprocess.run(command, capture_output=True, text=True, timeout=100).stdout
+
+    report = run("--runxfail", "-k", "alone")
+    assert "AssertionError: a withdrawal is lost" in report
+    seed = re.findall(r"--folkmoot-seed[= ](\d+)", report)[-1]
+    assert "1 passed, 1 xfailed" in run(f"--folkmoot-seed={seed}")
 
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
