@@ -99,9 +99,10 @@ def test_a_withdrawal_that_meets_the_end_of_its_resource_hides_no_answer(
         if end is folkmoot.ResourceDeleted:
             await b.delete("b")
         else:
+            await anyio.sleep(0.3)  # else the followers would break at an earlier entry
             monkeypatch.setattr(BarrierMachine, "tell", lambda *_: 1 / 0)
             with pytest.raises(end):
-                await b.barrier("b", parties=2).wait(timeout=0.1)
+                await b.barrier("b", parties=2).wait(timeout=0.5)
         busy.clear()
         with nullcontext() if has_passed else pytest.raises(end):
             assert await waiting == 0

@@ -60,8 +60,14 @@ ENDINGS = {
 
 @pytest.mark.parametrize("form", ENDINGS)
 def test_a_finalizer_in_the_loop_frees_a_lock(cluster, form):
+    def is_free():
+        try:
+            return not cluster.mutex("x").locked()
+        except folkmoot.ResourceDeleted:  # the query overlapped the deletion
+            return form == "deletion"
+
     assert finalize_in_loop(ENDINGS[form](cluster)) is None
-    wait_until(lambda: not cluster.mutex("x").locked())
+    wait_until(is_free)
 
 
 def test_a_finalizer_in_the_loop_deletes_a_key_and_logs_a_failure(cluster, caplog):

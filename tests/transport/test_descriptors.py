@@ -51,7 +51,8 @@ def test_a_program_may_open_as_many_files_as_the_system_lets_it() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with allowed(min(soft, 200)):
         raise_limit()
-        assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] == hard
+        wanted = {hard, 10240} if hard == resource.RLIM_INFINITY else {hard}  # macOS has a cap
+        assert resource.getrlimit(resource.RLIMIT_NOFILE)[0] in wanted
 
 
 def test_the_log_goes_on_without_descriptors(tmp_path: Path) -> None:
