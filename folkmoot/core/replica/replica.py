@@ -399,6 +399,7 @@ class Replica:
 
         `told` is what it says of its machines in WELCOME.
         """
+        self.peer_handshake.regained(node_id, told)
         self.member_types.heard(node_id, told.get("types", {}), told.get("calls"))
         self.comparison.peer_up(node_id, told.get("types", {}))
         self.router.peer_up(node_id)

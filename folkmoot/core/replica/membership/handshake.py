@@ -338,6 +338,11 @@ class PeerHandshake:
         """The link to a member is down: it may say something else when it is back."""
         self.told.pop(node_id, None)
 
+    def regained(self, node_id: NodeId, told: Mapping[str, Any]) -> None:
+        """A link is up. Restore its greeting, if the end of the previous link was handled later."""
+        if "info" in told:
+            self.told.setdefault(node_id, MemberInfo.decode(*told["info"]))
+
     def members(self) -> _Members:
         """Return the members with what they say of themselves. The configuration lags behind that:
         a leader has to write it, and this server may first need a snapshot.

@@ -576,3 +576,16 @@ def test_who_left_long_ago_has_no_place_to_take() -> None:
     world.until(lambda: votes(world, *({1, 2, 3} - {gone})))
     with pytest.raises(BadCommand, match=f"there is no member {gone}"):
         world.join("p9:1", replaces=gone)
+
+
+def test_a_replaced_link_keeps_the_address_that_its_greeting_announced():
+    """A greeting is noted at once, but the end of the old link only in the next turn."""
+    world = Members()
+    world.start()
+    leader = world.elect().replica
+    moved = next(one.replica for one in world.up if one.replica is not leader)
+    info = attrs.evolve(moved.peer_handshake.own, peer_address="elsewhere:1")
+    leader.peer_handshake.told[moved.node_id] = info
+    leader.peer_down(moved.node_id)
+    leader.peer_up(moved.node_id, {"info": info.encode()})
+    assert leader.peer_handshake.members()[moved.node_id].peer_address == "elsewhere:1"
