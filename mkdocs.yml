@@ -144,7 +144,11 @@ nav:
       - limits.md
       - errors.md
       - configuration.md
+      - reference/all-settings.md
       - command-line.md
+      - reference/commands.md
+      - reference/metrics.md
+      - reference/alerts.md
       - Export and import: export.md
       - changelog.md
       - API: reference/index.md

@@ -1,7 +1,8 @@
 """Hooks of MkDocs: the pages that are made of something else than docs/.
 
 - Home is the README, with the table of all pages below it.
-- Each example, the reference (from the docstrings), CONTRIBUTING.md and CHANGELOG.md have a page.
+- Each example, CONTRIBUTING.md and CHANGELOG.md have a page.
+- The reference comes from docstrings, `--help`, and the settings, metrics and alerts themselves.
 - Links that lead out of docs/ lead to these pages.
 """
 
@@ -12,11 +13,20 @@ import re
 from pathlib import Path
 from typing import Any
 
-import reference  # MkDocs puts this directory on the path while it loads the hook
+import commands  # MkDocs puts this directory on the path while it loads the hook
+import reference
+import tables
 from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).parent.parent
 _COMMENT = re.compile(r"^<!-- (?:ci|snippet): .*?-->\n", re.M)
+_HELP = "`folkmoot COMMAND --help`"
+_GENERATED_FROM = {
+    "../folkmoot/core/config.py": "reference/all-settings.md",
+    "../folkmoot/admin/metrics.py": "reference/metrics.md",
+    "../deploy/monitoring/alerts.yml": "reference/alerts.md",
+}
+"""A link titled "Reference" leads to the source in the repository, and to this page on the site."""
 _STYLE = """\
 /* Leave room for comments at the end of code lines. */
 .md-grid { max-width: 82rem; }
@@ -52,6 +62,8 @@ def on_files(files: Files, config: Any) -> Files:
         "changelog.md": (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"),
         "wide.css": _STYLE,
         **reference.pages(),
+        **commands.pages(),
+        **tables.pages(),
     }
     rows = []
     for path in sorted((ROOT / "examples").glob("*.py")):
@@ -79,6 +91,10 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     if page.file.src_uri.startswith("primitives/"):
         link = rf"the [`\1` reference](../reference/{page.file.name}.md)"
         markdown = re.sub(r"`help\(folkmoot\.(\w+)\)`", link, markdown)
+    for source, generated in _GENERATED_FROM.items():
+        markdown = markdown.replace(f'({source} "Reference")', f"({generated})")
+    if page.file.src_uri == "command-line.md":
+        markdown = markdown.replace(_HELP, f"[{_HELP}](reference/commands.md)")
     up = "../" * page.file.src_uri.count("/")
     markdown = re.sub(r"\]\((?:\.\./)*examples/(\w+)\.py\)", rf"]({up}examples/\1.md)", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*examples\)", f"]({up}examples/index.md)", markdown)

@@ -1,4 +1,4 @@
-"""The metrics, and that alerts, dashboard and docs speak of those that there are."""
+"""The metrics, and that alerts and dashboard speak of those that there are."""
 
 from __future__ import annotations
 
@@ -62,24 +62,12 @@ async def found() -> dict[str, Any]:
         return node.server.replica.report.metrics(0)
 
 
-async def test_the_tables_in_the_docs(found: dict[str, Any], rewrite: bool) -> None:
-    tables = {"metrics": ["Metric | Type | Meaning"], "alerts": ["Alert | Meaning | Action"]}
-    for one in families(found):
-        name = one.name + "_total" * (one.type == "counter")
-        tables["metrics"].append(f"`{name}` | {one.type} | {one.documentation}")
-    for rule in RULES:
-        summary = re.sub("{{.*?}}", "X", rule["annotations"]["summary"])
-        tables["alerts"].append(
-            f"{rule['alert']} | {summary} | {rule['annotations']['description']}"
-        )
-    path = ROOT / "docs/monitoring.md"
-    page = path.read_text()
-    for name, (head, *rows) in tables.items():
-        table = "".join(f"| {row} |\n" for row in [head, "--- | --- | ---", *rows])
-        page = re.sub(rf"(?s)(<!-- {name}:.*?\n).*?(<!-- {name} end)", rf"\1\n{table}\n\2", page)
+async def test_names_and_types_are_stable(found: dict[str, Any], rewrite: bool) -> None:
+    listed = "".join(f"{one.name} {one.type}\n" for one in families(found))
+    path = ROOT / "tests/golden/metrics.txt"
     if rewrite:
-        path.write_text(page)
-    assert path.read_text() == page, "pytest tests/admin --rewrite; and rename no metric"
+        path.write_text(listed)
+    assert path.read_text() == listed, "pytest tests/admin --rewrite; and rename no metric"
 
 
 async def test_alerts_and_dashboard_use_what_there_is(found: dict[str, Any]) -> None:

@@ -1,66 +1,19 @@
 """The pages on the command line and the configuration say what is there."""
 
-import ast
-import json
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 from folkmoot.cli.app import COMMANDS
 from folkmoot.cli.common.exits import ExitCode
-from folkmoot.core import config
 from folkmoot.settings.config_sources import SETTINGS
+from website.tables import settings_page
 
 DOCS = Path(__file__).parent.parent.parent / "docs"
-BEGIN, END = (
-    "<!-- settings: `pytest tests/cli --rewrite` writes them -->\n",
-    "<!-- settings end -->\n",
-)
 
 
-def meanings() -> dict[tuple[str, str], str]:
-    """The strings below the fields in core/config.py; one below two of a kind is for both."""
-    found: dict[tuple[str, str], str] = {}
-    tree = ast.parse(Path(config.__file__).read_text())
-    for owner in (node for node in tree.body if isinstance(node, ast.ClassDef)):
-        fields: list[str] = []
-        for node in owner.body:
-            if isinstance(node, ast.AnnAssign):
-                assert isinstance(node.target, ast.Name)
-                fields.append(node.target.id)
-            elif isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant) and fields:
-                text = " ".join(str(node.value.value).split()).replace("|", "\\|")
-                found |= {
-                    (owner.name, field): text for field in fields if field[:8] == fields[-1][:8]
-                }
-                fields = []
-    return found
-
-
-def settings_tables() -> Iterator[str]:
-    texts = meanings()
-    tables = {}
-    for setting in SETTINGS.values():
-        tables.setdefault(setting.path.rpartition(".")[0], []).append(setting)
-    for table, settings in tables.items():
-        yield f"\n### {f'`[{table}]`' if table else 'At the top of the file'}\n\n"
-        yield "| setting | default | meaning |\n|---|---|---|\n"
-        for setting in settings:
-            given = "" if setting.default in (None, ()) else f" `{json.dumps(setting.default)}`"
-            text = texts.get((setting.owner.__name__, setting.field.name))
-            assert text, f"{setting.path}: below it core/config.py needs a sentence"
-            yield f"| `{setting.path}` |{given} | {text} |\n"
-    yield "\n"
-
-
-def test_every_setting_is_listed_with_default_and_meaning(rewrite: bool) -> None:
-    path = DOCS / "configuration.md"
-    before, _, rest = path.read_text().partition(BEGIN)
-    _, _, after = rest.partition(END)
-    page = before + BEGIN + "".join(settings_tables()) + END + after
-    if rewrite:
-        path.write_text(page)
-    assert path.read_text() == page, "a setting has changed: pytest tests/cli --rewrite"
+def test_every_setting_is_listed_with_default_and_meaning() -> None:
+    listed = re.findall(r"^\| `(\S+)` \|.*\| \S.* \|$", settings_page(), re.M)
+    assert sorted(listed) == sorted(setting.path for setting in SETTINGS.values())
 
 
 def test_every_exit_code_is_listed() -> None:

@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 import folkmoot
+from folkmoot.cli.app import COMMANDS
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
-from website import reference
+from website import commands, reference, tables
 
 PAGES = reference.pages()
 
@@ -42,6 +43,20 @@ def test_every_integration_is_documented():
     modules = (Path(folkmoot.__file__).parent / "integrations").glob("[a-z]*")
     expected = {f"folkmoot.integrations.{path.stem}" for path in modules}
     assert set(names_on("reference/integrations.md")) == expected
+
+
+def test_every_command_is_documented():
+    [page] = commands.pages().values()
+    assert re.findall(r"^### folkmoot (\S+)\n\n```text\nUsage: ", page, re.M) == list(COMMANDS)
+    assert "Usage: folkmoot snapshot save " in page
+
+
+def test_every_metric_and_alert_is_documented():
+    metrics = (Path(__file__).parents[1] / "golden/metrics.txt").read_text()
+    listed = re.findall(r"^\| `(\w+?)(?:_total)?` \| (\w+) \| \S", tables.metrics_page(), re.M)
+    assert listed == re.findall(r"(\w+) (\w+)", metrics)
+    alerts = re.findall(r"- alert: (\w+)", tables.ALERTS.read_text())
+    assert re.findall(r"^\| `(\w+)`", tables.alerts_page(), re.M) == alerts
 
 
 def documented_functions():

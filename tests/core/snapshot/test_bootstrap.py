@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 from typing import Any
 
 import attrs
@@ -19,9 +18,9 @@ from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.scratch_copy import OverlayFiles
 from folkmoot.core.types import NodeId
 from tests.core.members import REGISTRY, STORAGE, Members, finish
+from website.tables import settings_page
 
 SMALL = LimitsConfig(value_bytes_max=100)
-SETTINGS = Path(__file__).parents[3] / "docs" / "configuration.md"
 
 
 def with_a_large_value() -> Members:
@@ -104,5 +103,5 @@ def test_a_limit_that_0_1_0_kept_as_a_float_is_read() -> None:
 
 
 def test_what_is_documented_as_replicated_is_what_members_compare() -> None:
-    documented = re.findall(r"\| `limits\.(\w+)` \| \S+ \| Replicated\.", SETTINGS.read_text())
+    documented = re.findall(r"\| `limits\.(\w+)` \| \S+ \| Replicated\.", settings_page())
     assert set(documented) == set(replicated_limits(LimitsConfig()))
