@@ -157,6 +157,23 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
 
     Create one with `cluster.map(name)`. A key's version is the revision at which it was last set.
     In results with several values, one that cannot be decoded appears as an `Undecodable`.
+
+    Keys that are due together expire in batches: 200,000 take a second or two.
+
+    `expires_at` follows the leader's clock to about 0.1 s, and a clock change takes effect within
+    three heartbeats. A time in the past expires the key immediately. A number below 1,000,000,000
+    (September 2001) raises `UsageError`, because it is probably a duration or a date. Simulated
+    wall time starts in 1970, so pass a `datetime` in a simulation.
+
+    Reads and writes of a specific key treat it as absent once its `expires_at` has passed.
+    Listings, sizes, views, `MultiMap.get()` and a sorted map's ordered operations include it until
+    its batch is removed. That is noticeable if over 800 keys expire together, and the history
+    checker can report it as a violation.
+
+    A session can own 10,000 keys, and watch 10,000 keys and prefixes. Watched prefixes can have 128
+    characters each, and 64 distinct lengths per session. `get_many()` and `delete_many()` take
+    1 MiB of keys. `set_many()` takes 1 MiB (about 30,000 short keys), and can cause up to 50,000
+    watch events.
     """
 
     def as_dict(self) -> MapDict[V]:
@@ -510,6 +527,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         stored fields that your class lacks are lost unless you pass `keep_unknown=True`. If the
         function raises, nothing is written.
 
+        Each retry follows a short random delay.
+
         Args:
             key: The key.
             function: Takes the current value or `None`, and returns the new value or `DELETE`. It
@@ -556,6 +575,9 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
     def entry(self, key: str, **options: Unpack[ReadOptions]) -> Entry[V] | None:
         """Return a key's value, version and TTL, or `None` if the key is absent.
 
+        The TTL is the time remaining as of the latest log entry, which can be a few seconds old on
+        an idle cluster.
+
         Args:
             key: The key.
             **options: Read options: `consistency`, `at_least` and `timeout`.
@@ -567,6 +589,8 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
 
     def get_many(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> dict[str, V]:
         """Read several keys as of a single revision.
+
+        More than 256 KiB of values are read in pages, like a listing.
 
         Args:
             keys: The keys to read.
@@ -637,6 +661,13 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         """Change the history of a map or sorted map for all clients, until it is deleted.
 
         Changes beyond the new limits are dropped, oldest first. Omitted settings stay as they are.
+
+        A new history starts empty. It can hold up to 1,000,000 changes and 64 MiB. A change takes
+        its key, its old and new values, and about 20 bytes.
+
+        The history counts towards quotas, and is part of backups but not of exports. A map with a
+        history is never removed as idle. Each compaction copies it, which pauses a server for about
+        0.1 s at 64 MiB.
 
         Args:
             history: Number of recent changes to retain. 0 turns the history off.
@@ -774,6 +805,9 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
 
         The values and versions are those of a single revision. The TTLs are read along the way.
 
+        In a listing of several pages, the TTL is 0 for a key that has been deleted since that
+        revision.
+
         Args:
             prefix: Include only keys that start with this string.
             start: The inclusive lower bound on keys.
@@ -841,6 +875,11 @@ class Map(Watchable, Proxy[_map.Map[V]], Generic[V]):
         follow: bool = False,
     ) -> Watch[MapChange[V]]:
         """Watch for changes. Iteration raises `ResourceDeleted` if the map is deleted.
+
+        With `since`, the watch also starts with a `Resync` if the revision is in the future or
+        older than the map, if a restore may have discarded it because it follows the map's last
+        change in the backup, or if a bulk deletion caused a `Resync` for live watches. The history
+        retains a write whole or not at all.
 
         Args:
             key: Watch only this key.
@@ -915,6 +954,18 @@ class Lock(Watchable, Entered[_lock.Lock]):
     Create one with `cluster.lock(name)` and hold it with `with lock as held`. Waiters are
     served in FIFO order. The lock is not reentrant. Threads can share one object, and they exclude
     each other just as separate clients do.
+
+    A lock allows 10,000 waiters, of which `describe()` lists the first 1,000. `lock_delay` can be
+    at most 24 hours.
+
+    Deadlock detection has these limits:
+
+    - It misses cycles that involve a bare `acquire()`, `wait_any()`, a wait for another task or
+      thread, a mutex that another thread of the process holds or awaits, or shrinking a semaphore.
+    - On `shared://`, a cycle that mixes mutexes with other grants is found after half a second.
+      Such a wait lists a temporary lock named `folkmoot-wait/...`.
+    - The search stops after 1,000 tasks or threads, the first 1,000 waiters of a resource, or about
+      40 resources with long queues.
     """
 
     def hold(
@@ -965,6 +1016,11 @@ class Lock(Watchable, Entered[_lock.Lock]):
 
         When the TTL expires, the next waiter gets the lock once the guarded block has exited, or
         immediately if the grant was never entered.
+
+        `release()` needs no grant in the task or thread that made this call, even if
+        `asyncio.wait_for` or `shield` wrapped it. The grant can also be passed to another task or
+        thread to release, so a second `acquire()` logs a warning and waits. If that times out while
+        the first grant is still held, the error is both a `LockTimeout` and a `UsageError`.
 
         Args:
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
@@ -1140,6 +1196,8 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
     Create one with `cluster.read_write_lock(name)`. Requests are served in FIFO order, so readers
     cannot starve a writer. The lock is not reentrant and cannot be upgraded: requesting it
     inside its own block raises `UsageError`.
+
+    In `describe()`, readers have `part == 1`. The lock allows 10,000 holders and 10,000 waiters.
     """
 
     def read(
@@ -1309,6 +1367,9 @@ class ReadWriteLock(Watchable, Proxy[_read_write_lock.ReadWriteLock]):
     def downgrade(self, grant: Grant | None = None, *, timeout: Duration | None = None) -> None:
         """Atomically convert a write lock to a read lock with the same token.
 
+        `fence=grant` checks that the grant is held, not that it is a write grant, so it still
+        passes afterwards. If a write with that token may be in flight, release the lock instead.
+
         Args:
             grant: The grant, or `None` for the one that the calling thread acquired.
             timeout: Seconds to wait for the response. `None` means no limit.
@@ -1413,6 +1474,8 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
     Create one with `cluster.semaphore(name, permits=3)`. Requests are served in FIFO order, so a
     large waiting request blocks later, smaller ones. A thread can hold several grants. If it waits
     for permits that it holds under `with`, it gets `Deadlock`.
+
+    `with semaphore` holds one permit. A semaphore allows 10,000 holders and 10,000 waiters.
     """
 
     def hold(
@@ -1586,6 +1649,8 @@ class Semaphore(Watchable, Entered[_semaphore.Semaphore]):
         Holders keep their permits, so the number held can temporarily exceed the new size. A waiter
         that requested more permits than the new size raises `SemaphoreLost`.
 
+        That error has the cause `"resized"`. A new request for that many raises `LimitExceeded`.
+
         Args:
             permits: The new size. With 0, no further permits are granted.
             timeout: Seconds to wait for the response. `None` means no limit.
@@ -1690,6 +1755,12 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
     Create one with `cluster.election(name)`. Candidates are elected by priority, then in FIFO
     order. Each can publish a value, such as its address. A value that encodes to zero bytes is read
     back as `None`.
+
+    If `promote()`, `transfer_to()`, `evict()` or `proclaim()` raises `OutcomeUnknown`, check
+    `describe()` before you retry.
+
+    An election allows 10,000 waiting candidates and 4 MB of candidate data, counting 400 bytes plus
+    the value for each. `describe()` lists the first 1,000.
     """
 
     def lead(
@@ -1704,6 +1775,10 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
 
         Entering behaves like `acquire()` and raises the same errors. Leaving resigns. If leadership
         is lost, the grant's `lost` event is set.
+
+        `LeadershipLost.cause` is `"expired"`, `"evicted"`, `"transferred"`, `"resigned"`,
+        `"handed over"`, `"deleted"` or `"closed"`. A candidate that is still waiting gets
+        `ResourceDeleted` if the election is deleted, and `SessionClosed` if the client is closed.
 
         Args:
             value: A value that other clients can read, such as this candidate's address.
@@ -1783,6 +1858,10 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
         queue. It does so after `resign()`, eviction, session expiry, an outage or a full disk.
         Exceptions from the function propagate unless the loss of leadership caused them.
 
+        The call ends with an error if the election is deleted or the client is closed. If the
+        function raises an unrelated exception while it is being stopped, that becomes the
+        `__cause__` of a `LeadershipLost`.
+
         Args:
             function: Called with the `Term`.
             value: A value that other clients can read, such as this candidate's address.
@@ -1809,6 +1888,12 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
         on_lost: Callable[[Term[V]], object] | None = None,
     ) -> Campaign[V]:
         """Create a candidate that runs beside the application, and rejoins after each loss.
+
+        If `on_elected` returns, the candidate remains the leader. After an exception, it rejoins
+        with a delay that doubles from 1 to 30 seconds. `sys.exit()` ends the campaign.
+
+        After a resignation, transfer or close, the successor is elected only when both functions
+        have returned.
 
         Args:
             value: A value that other clients can read, such as this candidate's address.
@@ -1989,7 +2074,14 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
     }
 )
 class Counter(Watchable, Proxy[_counter.Counter]):
-    """An atomic 64-bit integer with optional bounds. Create one with `cluster.counter(name)`."""
+    """An atomic 64-bit integer with optional bounds. Create one with `cluster.counter(name)`.
+
+    A bounded or configured counter exists until it is deleted. Any other is removed when it is 0
+    and unused.
+
+    A counter allows 10,000 waiters, and 100 distinct ranges that have both `at_least` and
+    `at_most`.
+    """
 
     @property
     def revision(self) -> int:
@@ -2153,6 +2245,12 @@ class Latch(Watchable, Proxy[_latch.Latch]):
     Create one with `cluster.latch(name, count=3)`. Only one client needs to supply the count, and
     others can count down before it does. A latch with a count of 1 acts as a gate: `count_down()`
     opens it and `reset(1)` closes it.
+
+    The count comes from a client that passes `count=` and calls `wait()` or `count_down()`, or from
+    `reset()`. Waiters are released when it reaches 0, even if the latch is reset immediately.
+
+    A latch allows 10,000 waiters and 10,000 keys. Keys count towards a byte quota. An exhausted
+    quota also rejects `reset()`; delete the latch instead.
     """
 
     def count_down(
@@ -2245,6 +2343,11 @@ class Barrier(Watchable, Proxy[_barrier.Barrier]):
     """A reusable barrier at which a fixed number of parties wait for each other.
 
     Create one with `cluster.barrier(name, parties=3)`. Each waiting thread is one party.
+
+    A crashed party counts until its session expires. A round can complete in that interval, even
+    with the party's own restarted process, and then no live party has its position.
+
+    A barrier allows 10,000 waiters.
     """
 
     def wait(self, *, timeout: Duration | None = None) -> int:
@@ -2316,6 +2419,8 @@ class DoubleBarrier(Watchable, Proxy[_double_barrier.DoubleBarrier]):
     Create one with `cluster.double_barrier(name, parties=3)` and use `with barrier`. Each thread is
     one party. A party whose block raises, or whose session ends, leaves without waiting for the
     others.
+
+    A crashed party counts as present until its session expires.
     """
 
     def enter(self, *, timeout: Duration | None = None) -> None:
@@ -2445,12 +2550,24 @@ class Group(Watchable, Proxy[_group.Group[V]], Generic[V]):
 
     Create one with `cluster.group(name)`. A member is removed when its session ends, and rejoins
     automatically if its client opens a new session.
+
+    If its name has been taken meanwhile, it logs a warning and waits. Until it has rejoined,
+    `is_listed` is false, `share()` returns no keys and `assign()` omits it.
+
+    Deleting the group removes all members, but does not notify or interrupt their blocks. A session
+    can have 10,000 members in a group.
     """
 
     def join(
         self, value: V, *, name: str = "", timeout: Duration | None = 0, lease: Lease | None = None
     ) -> Membership[V]:
         """Join the group for a `with` block, or with `obtain()`.
+
+        A process that restarts under a fixed name should pass a `timeout` longer than the session
+        timeout, to wait for its old session to expire.
+
+        With `lease`, the rules of `Registry.register()` apply. Every client that reads `messages()`
+        for the member receives its messages.
 
         Args:
             value: The value that other clients see for this member.
@@ -2488,6 +2605,8 @@ class Group(Watchable, Proxy[_group.Group[V]], Generic[V]):
         The result depends only on the keys and member names. Shares differ in size by at most one.
         When a member joins or leaves, its share moves, along with some other keys to keep the
         balance.
+
+        With 64 keys per member, up to 1.5 shares move. With two keys per member, several can move.
 
         Args:
             keys: The keys to distribute, such as partition or shard names.
@@ -2798,6 +2917,8 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
     A value is identified by a digest of its non-default fields. You can add fields with constant or
     empty defaults to its class. After any other change, `contains()` and `remove()` no longer match
     older values.
+
+    The limits of `Map` apply.
     """
 
     def put(
@@ -2880,6 +3001,8 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
     def delete(self, key: str, **options: Unpack[WriteOptions]) -> int:
         """Remove all values of a key. Not atomic above 1,000 values: see `Map.delete_prefix()`.
 
+        It is not allowed in a transaction.
+
         Args:
             key: The key, a string without NUL characters.
             **options: Write options: `fence` and `timeout`.
@@ -2923,6 +3046,9 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
 
     def keys(self, *, prefix: str = "", **options: Unpack[ReadOptions]) -> list[str]:
         """Return the sorted keys that have at least one value.
+
+        Values are not transferred, unless there are over 4,096 keys (or 256 KiB of them) and the
+        cluster is busy.
 
         Args:
             prefix: Include only keys that start with this string.
@@ -3007,6 +3133,14 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
 
     Create one with `cluster.queue(name)`. Each item has one worker at a time, and is delivered
     again if that worker fails or its session ends.
+
+    A lost session uses one of the item's attempts, even if the item was still in flight. It uses
+    none if the worker may have been dead before the delivery: if it had been silent for half its
+    session timeout, or if the delivery came within one session timeout of a server election that
+    the session survived.
+
+    A queue holds 100,000 items unless you set `size=`. It allows 10,000 items in progress and
+    10,000 waiting consumers, and keeps the newest 10,000 dead letters.
     """
 
     def put(
@@ -3275,7 +3409,18 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
     }
 )
 class RateLimiter(Proxy[_rate_limiter.RateLimiter]):
-    """A rate limit shared by all clients. Create one with `cluster.rate_limiter(name, rate=10)`."""
+    """A rate limit shared by all clients. Create one with `cluster.rate_limiter(name, rate=10)`.
+
+    A waiter whose process stalls may be late by 0.1 s or by the time that its permits take to
+    accrue, whichever is longer. Beyond that it reserves again. The tolerance doubles with each
+    miss, so a busy process still makes progress.
+
+    Such lateness, or a delayed response from the server, can bring calls closer together than the
+    rate allows. The long-term rate is not affected.
+
+    A limiter tracks 1,000 gaps left by cancelled reservations. Beyond that, some cancelled permits
+    go unused.
+    """
 
     def acquire(self, count: int = 1, *, timeout: Duration | None = None) -> None:
         """Reserve permits and wait until they are available.
@@ -3354,6 +3499,13 @@ class Schedule(Proxy[_schedule.Schedule]):
 
     Create one with `cluster.schedule(name, cron)`. An occurrence is not retried if its process
     crashes.
+
+    If a process fails before it starts the job, another runs it. The occurrence can be lost if the
+    call is interrupted, or its session expires, while it records the start.
+
+    If the clients' clocks differ, the fastest decides. If one was far ahead, nothing runs until
+    that time or until you call `forget()`. In zones that shift by half an hour (Lord Howe Island),
+    an expression with `*` for the hour can skip an occurrence at the change.
     """
 
     @property
@@ -3370,6 +3522,9 @@ class Schedule(Proxy[_schedule.Schedule]):
         ends_on_error: bool = False,
     ) -> None:
         """Run the job forever. Call this in every process that is able to run it.
+
+        If the schedule is deleted, this raises `ResourceDeleted` at the next occurrence. Closing
+        the client raises `ClosedError` or `SessionClosed`.
 
         Args:
             function: Called with a `Firing` for each occurrence that this process wins.
@@ -3451,6 +3606,8 @@ class Registry(Watchable, Proxy[_registry.Registry]):
 
     Create one with `cluster.registry(name)`. An instance is removed when its session ends, and is
     registered again if its client opens a new session.
+
+    Entries that cannot be decoded are skipped.
     """
 
     def register(
@@ -3463,6 +3620,10 @@ class Registry(Watchable, Proxy[_registry.Registry]):
         lease: Lease | None = None,
     ) -> Registration:
         """Register a service instance for a `with` block, or with `obtain()`.
+
+        With `lease`, repeating `obtain()` replaces the metadata and marks the instance healthy. An
+        update raises `NotHeld` if the instance was removed, and `LeaseLost` if the lease has ended.
+        A block removes the instance at its end, but does not renew the lease.
 
         Args:
             service: The service name.
@@ -3499,6 +3660,8 @@ class Registry(Watchable, Proxy[_registry.Registry]):
 
     def pick(self, service: str, **options: Unpack[ReadOptions]) -> Instance | None:
         """Choose a healthy instance by round robin, starting at a random one for each object.
+
+        On one registry object, this takes constant time while the service is unchanged.
 
         Args:
             service: The service name.
@@ -3597,7 +3760,10 @@ class Registry(Watchable, Proxy[_registry.Registry]):
     }
 )
 class Set(Watchable, Proxy[_set.Set]):
-    """A sorted set of strings with optional TTLs. Create one with `cluster.set(name)`."""
+    """A sorted set of strings with optional TTLs. Create one with `cluster.set(name)`.
+
+    The limits of `Map` apply, with elements as keys.
+    """
 
     def add(
         self,
@@ -3610,6 +3776,9 @@ class Set(Watchable, Proxy[_set.Set]):
         **options: Unpack[WriteOptions],
     ) -> bool:
         """Add an element. An existing element keeps its TTL and owner.
+
+        If two sessions add the same owned element, it is removed when the session that added it
+        first ends.
 
         Args:
             element: The element.
@@ -3919,7 +4088,10 @@ class SortedMap(Map[V], Generic[V]):
     }
 )
 class Tree(Watchable, Proxy[_tree.Tree[V]], Generic[V]):
-    """A hierarchy of values addressed by path. Create one with `cluster.tree(name)`."""
+    """A hierarchy of values addressed by path. Create one with `cluster.tree(name)`.
+
+    The limits of `Map` apply. A recursive delete can remove at most 1,000 descendants.
+    """
 
     def create(
         self,
@@ -4386,6 +4558,13 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
     """A publish/subscribe topic with ordered messages, retention and durable cursors.
 
     Create one with `cluster.topic(name)`. All readers see messages in the same order.
+
+    A topic allows 10,000 cursors and 10,000 waiting consumers. Cursors retain at most 100,000
+    messages, or `count` if that is higher.
+
+    Deleting a topic or cursor raises `ResourceDeleted` in its readers. But a subscriber that is
+    between sessions continues with the next topic of that name, and a consumer that is just
+    acquiring its cursor recreates it.
     """
 
     @property
@@ -4533,6 +4712,8 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
         Messages beyond the new limits are dropped, oldest first. Cursors hold unacknowledged
         messages against `count`, as usual. Omitted settings stay as they are.
 
+        The servers drop 2,000 messages at a time.
+
         Args:
             count: Number of recent messages to retain.
             bytes: Maximum total size of the retained messages.
@@ -4551,6 +4732,8 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
 
     def describe(self, **options: Unpack[ReadOptions]) -> TopicDescription:
         """Return the topic's retention, subscriber count and cursor positions.
+
+        The slowest cursors come first.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.

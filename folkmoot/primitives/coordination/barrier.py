@@ -67,6 +67,11 @@ class Barrier(Waiting, Watchable):
     """A reusable barrier at which a fixed number of parties wait for each other.
 
     Create one with `cluster.barrier(name, parties=3)`. Each waiting task is one party.
+
+    A crashed party counts until its session expires. A round can complete in that interval, even
+    with the party's own restarted process, and then no live party has its position.
+
+    A barrier allows 10,000 waiters.
     """
 
     @staticmethod

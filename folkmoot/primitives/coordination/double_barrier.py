@@ -85,6 +85,8 @@ class DoubleBarrier(Waiting, Watchable):
     Create one with `cluster.double_barrier(name, parties=3)` and use `async with barrier`. Each
     task is one party. A party whose block raises, or whose session ends, leaves without waiting for
     the others.
+
+    A crashed party counts as present until its session expires.
     """
 
     _abandon = DoubleBarrierMachine.abandon

@@ -293,7 +293,10 @@ class Campaign(Generic[V]):
         return await self._election.leader(**options)
 
     async def resign(self) -> None:
-        """End the current term, if any, and rejoin the queue. Waits for the functions to return."""
+        """End the current term, if any, and rejoin the queue. Waits for the functions to return.
+
+        A sole candidate is elected again.
+        """
         await self._candidacy.resign()
 
     async def close(self) -> None:
@@ -354,6 +357,12 @@ class Election(Proxy, Watchable, Generic[V]):
     Create one with `cluster.election(name)`. Candidates are elected by priority, then in FIFO
     order. Each can publish a value, such as its address. A value that encodes to zero bytes is read
     back as `None`.
+
+    If `promote()`, `transfer_to()`, `evict()` or `proclaim()` raises `OutcomeUnknown`, check
+    `describe()` before you retry.
+
+    An election allows 10,000 waiting candidates and 4 MB of candidate data, counting 400 bytes plus
+    the value for each. `describe()` lists the first 1,000.
     """
 
     _words = held_words("leadership of", LeadershipLost, ElectionTimeout, _token)
@@ -386,6 +395,10 @@ class Election(Proxy, Watchable, Generic[V]):
 
         Entering behaves like `acquire()` and raises the same errors. Leaving resigns. If leadership
         is lost, the block is cancelled.
+
+        `LeadershipLost.cause` is `"expired"`, `"evicted"`, `"transferred"`, `"resigned"`,
+        `"handed over"`, `"deleted"` or `"closed"`. A candidate that is still waiting gets
+        `ResourceDeleted` if the election is deleted, and `SessionClosed` if the client is closed.
 
         Args:
             value: A value that other clients can read, such as this candidate's address.
@@ -460,6 +473,10 @@ class Election(Proxy, Watchable, Generic[V]):
         does so after `resign()`, eviction, session expiry, an outage or a full disk. Exceptions
         from the function propagate unless the loss of leadership caused them.
 
+        The call ends with an error if the election is deleted or the client is closed. If the
+        function raises an unrelated exception while it is being stopped, that becomes the
+        `__cause__` of a `LeadershipLost`.
+
         Args:
             function: Called with the `Term`.
             value: A value that other clients can read, such as this candidate's address.
@@ -499,6 +516,12 @@ class Election(Proxy, Watchable, Generic[V]):
         on_lost: Callable[[Term[V]], object] | None = None,
     ) -> Campaign[V]:
         """Create a candidate that runs beside the application, and rejoins after each loss.
+
+        If `on_elected` returns, the candidate remains the leader. After an exception, it rejoins
+        with a delay that doubles from 1 to 30 seconds. `sys.exit()` ends the campaign.
+
+        After a resignation, transfer or close, the successor is elected only when both functions
+        have returned.
 
         Args:
             value: A value that other clients can read, such as this candidate's address.

@@ -110,6 +110,12 @@ class Group(Mapped[V], Watchable, Generic[V]):
 
     Create one with `cluster.group(name)`. A member is removed when its session ends, and rejoins
     automatically if its client opens a new session.
+
+    If its name has been taken meanwhile, it logs a warning and waits. Until it has rejoined,
+    `is_listed` is false, `share()` returns no keys and `assign()` omits it.
+
+    Deleting the group removes all members, but does not notify or interrupt their blocks. A session
+    can have 10,000 members in a group.
     """
 
     def __init__(
@@ -128,6 +134,12 @@ class Group(Mapped[V], Watchable, Generic[V]):
         self, value: V, *, name: str = "", timeout: Duration | None = 0, lease: Lease | None = None
     ) -> Membership[V]:
         """Join the group for an `async with` block, or with `obtain()`.
+
+        A process that restarts under a fixed name should pass a `timeout` longer than the session
+        timeout, to wait for its old session to expire.
+
+        With `lease`, the rules of `Registry.register()` apply. Every client that reads `messages()`
+        for the member receives its messages.
 
         Args:
             value: The value that other clients see for this member.
@@ -165,6 +177,8 @@ class Group(Mapped[V], Watchable, Generic[V]):
         The result depends only on the keys and member names. Shares differ in size by at most one.
         When a member joins or leaves, its share moves, along with some other keys to keep the
         balance.
+
+        With 64 keys per member, up to 1.5 shares move. With two keys per member, several can move.
 
         Args:
             keys: The keys to distribute, such as partition or shard names.

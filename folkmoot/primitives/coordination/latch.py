@@ -60,6 +60,12 @@ class Latch(Waiting, Watchable):
     Create one with `cluster.latch(name, count=3)`. Only one client needs to supply the count, and
     others can count down before it does. A latch with a count of 1 acts as a gate: `count_down()`
     opens it and `reset(1)` closes it.
+
+    The count comes from a client that passes `count=` and calls `wait()` or `count_down()`, or from
+    `reset()`. Waiters are released when it reaches 0, even if the latch is reset immediately.
+
+    A latch allows 10,000 waiters and 10,000 keys. Keys count towards a byte quota. An exhausted
+    quota also rejects `reset()`; delete the latch instead.
     """
 
     _waits_by = ("wait",)

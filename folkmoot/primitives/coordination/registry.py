@@ -85,6 +85,8 @@ class Registry(Mapped[Instance], Watchable):
 
     Create one with `cluster.registry(name)`. An instance is removed when its session ends, and is
     registered again if its client opens a new session.
+
+    Entries that cannot be decoded are skipped.
     """
 
     def __init__(self, resource: ResourceHandle) -> None:
@@ -103,6 +105,10 @@ class Registry(Mapped[Instance], Watchable):
         lease: Lease | None = None,
     ) -> Registration:
         """Register a service instance for an `async with` block, or with `obtain()`.
+
+        With `lease`, repeating `obtain()` replaces the metadata and marks the instance healthy. An
+        update raises `NotHeld` if the instance was removed, and `LeaseLost` if the lease has ended.
+        A block removes the instance at its end, but does not renew the lease.
 
         Args:
             service: The service name.
@@ -191,6 +197,8 @@ class Registry(Mapped[Instance], Watchable):
 
     async def pick(self, service: str, **options: Unpack[ReadOptions]) -> Instance | None:
         """Choose a healthy instance by round robin, starting at a random one for each object.
+
+        On one registry object, this takes constant time while the service is unchanged.
 
         Args:
             service: The service name.

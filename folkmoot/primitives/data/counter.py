@@ -89,7 +89,14 @@ CounterChange = Counted | Resync[int]
     }
 )
 class Counter(Waiting, Watchable):
-    """An atomic 64-bit integer with optional bounds. Create one with `cluster.counter(name)`."""
+    """An atomic 64-bit integer with optional bounds. Create one with `cluster.counter(name)`.
+
+    A bounded or configured counter exists until it is deleted. Any other is removed when it is 0
+    and unused.
+
+    A counter allows 10,000 waiters, and 100 distinct ranges that have both `at_least` and
+    `at_most`.
+    """
 
     _waits_by = ("wait_for",)
 

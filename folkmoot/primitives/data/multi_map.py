@@ -49,6 +49,8 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
     A value is identified by a digest of its non-default fields. You can add fields with constant or
     empty defaults to its class. After any other change, `contains()` and `remove()` no longer match
     older values.
+
+    The limits of `Map` apply.
     """
 
     async def put(
@@ -124,6 +126,8 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
     async def delete(self, key: str, **options: Unpack[WriteOptions]) -> int:
         """Remove all values of a key. Not atomic above 1,000 values: see `Map.delete_prefix()`.
 
+        It is not allowed in a transaction.
+
         Args:
             key: The key, a string without NUL characters.
             **options: Write options: `fence` and `timeout`.
@@ -168,6 +172,9 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
 
     async def keys(self, *, prefix: str = "", **options: Unpack[ReadOptions]) -> list[str]:
         """Return the sorted keys that have at least one value.
+
+        Values are not transferred, unless there are over 4,096 keys (or 256 KiB of them) and the
+        cluster is busy.
 
         Args:
             prefix: Include only keys that start with this string.

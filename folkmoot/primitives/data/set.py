@@ -35,7 +35,10 @@ if TYPE_CHECKING:
     }
 )
 class Set(Mapped[bytes], Watchable):
-    """A sorted set of strings with optional TTLs. Create one with `cluster.set(name)`."""
+    """A sorted set of strings with optional TTLs. Create one with `cluster.set(name)`.
+
+    The limits of `Map` apply, with elements as keys.
+    """
 
     def __init__(self, resource: ResourceHandle) -> None:
         super().__init__(resource, bytes, codec="bytes")
@@ -51,6 +54,9 @@ class Set(Mapped[bytes], Watchable):
         **options: Unpack[WriteOptions],
     ) -> bool:
         """Add an element. An existing element keeps its TTL and owner.
+
+        If two sessions add the same owned element, it is removed when the session that added it
+        first ends.
 
         Args:
             element: The element.

@@ -49,7 +49,10 @@ V = TypeVar("V")
     }
 )
 class Tree(Mapped[V], Watchable, Generic[V]):
-    """A hierarchy of values addressed by path. Create one with `cluster.tree(name)`."""
+    """A hierarchy of values addressed by path. Create one with `cluster.tree(name)`.
+
+    The limits of `Map` apply. A recursive delete can remove at most 1,000 descendants.
+    """
 
     async def create(
         self,

@@ -109,6 +109,18 @@ class Lock(Entered, Watchable):
     Create one with `cluster.lock(name)` and hold it with `async with lock as held`. Waiters are
     served in FIFO order. The lock is not reentrant. Tasks can share one object, and they exclude
     each other just as separate clients do.
+
+    A lock allows 10,000 waiters, of which `describe()` lists the first 1,000. `lock_delay` can be
+    at most 24 hours.
+
+    Deadlock detection has these limits:
+
+    - It misses cycles that involve a bare `acquire()`, `wait_any()`, a wait for another task or
+      thread, a mutex that another thread of the process holds or awaits, or shrinking a semaphore.
+    - On `shared://`, a cycle that mixes mutexes with other grants is found after half a second.
+      Such a wait lists a temporary lock named `folkmoot-wait/...`.
+    - The search stops after 1,000 tasks or threads, the first 1,000 waiters of a resource, or about
+      40 resources with long queues.
     """
 
     _words = held_words("lock", LockLost, LockTimeout)
@@ -172,6 +184,11 @@ class Lock(Entered, Watchable):
 
         When the TTL expires, the next waiter gets the lock once the guarded block has exited, or
         immediately if the grant was never entered.
+
+        `release()` needs no grant in the task or thread that made this call, even if
+        `asyncio.wait_for` or `shield` wrapped it. The grant can also be passed to another task or
+        thread to release, so a second `acquire()` logs a warning and waits. If that times out while
+        the first grant is still held, the error is both a `LockTimeout` and a `UsageError`.
 
         Args:
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.

@@ -79,7 +79,18 @@ class _Acquiring(Call[Any]):
     }
 )
 class RateLimiter(Proxy):
-    """A rate limit shared by all clients. Create one with `cluster.rate_limiter(name, rate=10)`."""
+    """A rate limit shared by all clients. Create one with `cluster.rate_limiter(name, rate=10)`.
+
+    A waiter whose process stalls may be late by 0.1 s or by the time that its permits take to
+    accrue, whichever is longer. Beyond that it reserves again. The tolerance doubles with each
+    miss, so a busy process still makes progress.
+
+    Such lateness, or a delayed response from the server, can bring calls closer together than the
+    rate allows. The long-term rate is not affected.
+
+    A limiter tracks 1,000 gaps left by cancelled reservations. Beyond that, some cancelled permits
+    go unused.
+    """
 
     @staticmethod
     def configuration(rate: int, per: Duration = 1, burst: int | None = None) -> dict[str, int]:

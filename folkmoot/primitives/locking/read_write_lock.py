@@ -35,6 +35,8 @@ class ReadWriteLock(Shared):
     Create one with `cluster.read_write_lock(name)`. Requests are served in FIFO order, so readers
     cannot starve a writer. The lock is not reentrant and cannot be upgraded: requesting it
     inside its own block raises `UsageError`.
+
+    In `describe()`, readers have `part == 1`. The lock allows 10,000 holders and 10,000 waiters.
     """
 
     _words = held_words("lock", LockLost, LockTimeout)
@@ -190,6 +192,9 @@ class ReadWriteLock(Shared):
         self, grant: Grant | None = None, *, timeout: Duration | None = None
     ) -> None:
         """Atomically convert a write lock to a read lock with the same token.
+
+        `fence=grant` checks that the grant is held, not that it is a write grant, so it still
+        passes afterwards. If a write with that token may be in flight, release the lock instead.
 
         Args:
             grant: The grant, or `None` for the one that the calling task acquired.

@@ -47,6 +47,8 @@ class Semaphore(Entered, Shared):
     Create one with `cluster.semaphore(name, permits=3)`. Requests are served in FIFO order, so a
     large waiting request blocks later, smaller ones. A task can hold several grants. If it waits
     for permits that it holds under `async with`, it gets `Deadlock`.
+
+    `async with semaphore` holds one permit. A semaphore allows 10,000 holders and 10,000 waiters.
     """
 
     _words = held_words("semaphore", SemaphoreLost, SemaphoreTimeout, _token, is_exclusive=False)
@@ -245,6 +247,8 @@ class Semaphore(Entered, Shared):
 
         Holders keep their permits, so the number held can temporarily exceed the new size. A waiter
         that requested more permits than the new size raises `SemaphoreLost`.
+
+        That error has the cause `"resized"`. A new request for that many raises `LimitExceeded`.
 
         Args:
             permits: The new size. With 0, no further permits are granted.

@@ -175,6 +175,23 @@ class Map(Proxy, Watchable, Generic[V]):
 
     Create one with `cluster.map(name)`. A key's version is the revision at which it was last set.
     In results with several values, one that cannot be decoded appears as an `Undecodable`.
+
+    Keys that are due together expire in batches: 200,000 take a second or two.
+
+    `expires_at` follows the leader's clock to about 0.1 s, and a clock change takes effect within
+    three heartbeats. A time in the past expires the key immediately. A number below 1,000,000,000
+    (September 2001) raises `UsageError`, because it is probably a duration or a date. Simulated
+    wall time starts in 1970, so pass a `datetime` in a simulation.
+
+    Reads and writes of a specific key treat it as absent once its `expires_at` has passed.
+    Listings, sizes, views, `MultiMap.get()` and a sorted map's ordered operations include it until
+    its batch is removed. That is noticeable if over 800 keys expire together, and the history
+    checker can report it as a violation.
+
+    A session can own 10,000 keys, and watch 10,000 keys and prefixes. Watched prefixes can have 128
+    characters each, and 64 distinct lengths per session. `get_many()` and `delete_many()` take
+    1 MiB of keys. `set_many()` takes 1 MiB (about 30,000 short keys), and can cause up to 50,000
+    watch events.
     """
 
     def __init__(
@@ -576,6 +593,8 @@ class Map(Proxy, Watchable, Generic[V]):
         stored fields that your class lacks are lost unless you pass `keep_unknown=True`. If the
         function raises, nothing is written.
 
+        Each retry follows a short random delay.
+
         Args:
             key: The key.
             function: Takes the current value or `None`, and returns the new value or `DELETE`. It
@@ -673,6 +692,9 @@ class Map(Proxy, Watchable, Generic[V]):
     async def entry(self, key: str, **options: Unpack[ReadOptions]) -> Entry[V] | None:
         """Return a key's value, version and TTL, or `None` if the key is absent.
 
+        The TTL is the time remaining as of the latest log entry, which can be a few seconds old on
+        an idle cluster.
+
         Args:
             key: The key.
             **options: Read options: `consistency`, `at_least` and `timeout`.
@@ -685,6 +707,8 @@ class Map(Proxy, Watchable, Generic[V]):
 
     async def get_many(self, keys: Iterable[str], **options: Unpack[ReadOptions]) -> dict[str, V]:
         """Read several keys as of a single revision.
+
+        More than 256 KiB of values are read in pages, like a listing.
 
         Args:
             keys: The keys to read.
@@ -782,6 +806,13 @@ class Map(Proxy, Watchable, Generic[V]):
         """Change the history of a map or sorted map for all clients, until it is deleted.
 
         Changes beyond the new limits are dropped, oldest first. Omitted settings stay as they are.
+
+        A new history starts empty. It can hold up to 1,000,000 changes and 64 MiB. A change takes
+        its key, its old and new values, and about 20 bytes.
+
+        The history counts towards quotas, and is part of backups but not of exports. A map with a
+        history is never removed as idle. Each compaction copies it, which pauses a server for about
+        0.1 s at 64 MiB.
 
         Args:
             history: Number of recent changes to retain. 0 turns the history off.
@@ -914,6 +945,9 @@ class Map(Proxy, Watchable, Generic[V]):
 
         The values and versions are those of a single revision. The TTLs are read along the way.
 
+        In a listing of several pages, the TTL is 0 for a key that has been deleted since that
+        revision.
+
         Args:
             prefix: Include only keys that start with this string.
             start: The inclusive lower bound on keys.
@@ -988,6 +1022,11 @@ class Map(Proxy, Watchable, Generic[V]):
         follow: bool = False,
     ) -> Watch[MapChange[V]]:
         """Watch for changes. Iteration raises `ResourceDeleted` if the map is deleted.
+
+        With `since`, the watch also starts with a `Resync` if the revision is in the future or
+        older than the map, if a restore may have discarded it because it follows the map's last
+        change in the backup, or if a bulk deletion caused a `Resync` for live watches. The history
+        retains a write whole or not at all.
 
         Args:
             key: Watch only this key.

@@ -244,6 +244,14 @@ class Queue(Proxy, Generic[V]):
 
     Create one with `cluster.queue(name)`. Each item has one worker at a time, and is delivered
     again if that worker fails or its session ends.
+
+    A lost session uses one of the item's attempts, even if the item was still in flight. It uses
+    none if the worker may have been dead before the delivery: if it had been silent for half its
+    session timeout, or if the delivery came within one session timeout of a server election that
+    the session survived.
+
+    A queue holds 100,000 items unless you set `size=`. It allows 10,000 items in progress and
+    10,000 waiting consumers, and keeps the newest 10,000 dead letters.
     """
 
     _words = ClaimKind(

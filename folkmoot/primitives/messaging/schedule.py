@@ -99,6 +99,13 @@ class Schedule(Held):
 
     Create one with `cluster.schedule(name, cron)`. An occurrence is not retried if its process
     crashes.
+
+    If a process fails before it starts the job, another runs it. The occurrence can be lost if the
+    call is interrupted, or its session expires, while it records the start.
+
+    If the clients' clocks differ, the fastest decides. If one was far ahead, nothing runs until
+    that time or until you call `forget()`. In zones that shift by half an hour (Lord Howe Island),
+    an expression with `*` for the hour can skip an occurrence at the change.
     """
 
     _words = attrs.evolve(
@@ -125,6 +132,9 @@ class Schedule(Held):
         ends_on_error: bool = False,
     ) -> None:
         """Run the job forever. Call this in every process that is able to run it.
+
+        If the schedule is deleted, this raises `ResourceDeleted` at the next occurrence. Closing
+        the client raises `ClosedError` or `SessionClosed`.
 
         Args:
             function: Called with a `Firing` for each occurrence that this process wins.

@@ -145,6 +145,13 @@ class Topic(Proxy, Generic[V]):
     """A publish/subscribe topic with ordered messages, retention and durable cursors.
 
     Create one with `cluster.topic(name)`. All readers see messages in the same order.
+
+    A topic allows 10,000 cursors and 10,000 waiting consumers. Cursors retain at most 100,000
+    messages, or `count` if that is higher.
+
+    Deleting a topic or cursor raises `ResourceDeleted` in its readers. But a subscriber that is
+    between sessions continues with the next topic of that name, and a consumer that is just
+    acquiring its cursor recreates it.
     """
 
     def __init__(
@@ -330,6 +337,8 @@ class Topic(Proxy, Generic[V]):
         Messages beyond the new limits are dropped, oldest first. Cursors hold unacknowledged
         messages against `count`, as usual. Omitted settings stay as they are.
 
+        The servers drop 2,000 messages at a time.
+
         Args:
             count: Number of recent messages to retain.
             bytes: Maximum total size of the retained messages.
@@ -352,6 +361,8 @@ class Topic(Proxy, Generic[V]):
 
     async def describe(self, **options: Unpack[ReadOptions]) -> TopicDescription:
         """Return the topic's retention, subscriber count and cursor positions.
+
+        The slowest cursors come first.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
@@ -509,7 +520,11 @@ class Consumer(Generic[V]):
 
     @property
     def fence(self) -> tuple[int, int]:
-        """The `(resource ID, token)` pair used when you pass `fence=messages` to a write."""
+        """The `(resource ID, token)` pair used when you pass `fence=messages` to a write.
+
+        It is safe only for the latest message, because the next read can reacquire a lost cursor.
+        Prefer `fence=message`.
+        """
         return self._held().fence
 
     async def __aenter__(self) -> Self:
