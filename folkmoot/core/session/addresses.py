@@ -22,7 +22,8 @@ one silent advertised address postpones all that have never served.
 Servers say who leads, and the client goes there if it prefers to. That hint may be stale, or name
 an address that cannot be reached from here, or a server that takes no more clients. So a leader is
 AVOIDED for a while after an attempt at it failed, for twice as long each time. When another leads,
-its clients do not all come at once.
+its clients do not all come at once. A server that names a leader and then does not answer may be
+lagging, and so may the others: that leader is tried next, even by a client that does not prefer it.
 """
 
 from __future__ import annotations
@@ -175,9 +176,14 @@ class Addresses:
         self._leader_address = ""
         self._leader_at = 0.0
         """When to go to the leader: with the others, but not all at once."""
+        self._referrer: Peer | None = None
+        """The unresponsive server whose leader is tried next."""
 
     def next(self) -> Peer:
         """Begin an attempt at the next address."""
+        referrer, self._referrer = self._referrer, None
+        if referrer is not None:
+            return self.to_leader(referrer)
         if not self._round:
             self._new_round("", self.next_at)
         return self._begin(self._round.pop())
@@ -216,11 +222,18 @@ class Addresses:
 
     def leader_at(self, present: Peer) -> float:
         """When to go from a server to the leader that it names; infinity: there is no reason to."""
-        leader = present.leader_id
-        is_elsewhere = leader not in (0, present.node_id) and bool(present.leader_address)
-        if not self._config.prefer_leader or not is_elsewhere:
+        return self._named_leader_at(present) if self._config.prefer_leader else NEVER
+
+    def refer(self, silent: Peer, now: float) -> None:
+        """A server has not answered in time. Try the leader that it names next, unless avoided."""
+        if now >= max(self._named_leader_at(silent), self._postponed_until):
+            self._referrer = silent
+
+    def _named_leader_at(self, peer: Peer) -> float:
+        """When the leader that a server names may be tried."""
+        if peer.leader_id in (0, peer.node_id) or not peer.leader_address:
             return NEVER
-        return max(self._leader_at, self._avoided.get(leader, (0.0, 0.0))[0])
+        return max(self._leader_at, self._avoided.get(peer.leader_id, (0.0, 0.0))[0])
 
     def for_check(self, address: str) -> Peer:
         """Begin an attempt that only asks to which cluster an address belongs."""
@@ -339,7 +352,7 @@ class Addresses:
         self.cluster.served()
         peer.ready_at = now
         self._failover_until = self._postponed_until = -NEVER
-        self._unanswered = 0
+        self._unanswered, self._referrer = 0, None
         self._served = {
             peer.address,
             *self._served.intersection([*self.cluster.given, *self._told]),

@@ -395,9 +395,11 @@ class Connector:
         """The trial has not come a step further: wait for the rest of its time, or give it up."""
         if trial.trial_rest_s:
             trial.trial_until, trial.trial_rest_s = now + trial.trial_rest_s, 0.0
-        else:
-            reason = f"no answer within {self.addresses.patience_with(trial):g} s"
-            self.drop(trial.number, reason, now)
+            return
+        if trial.leader_address != self.address:
+            self.addresses.refer(trial, now)
+        reason = f"no answer within {self.addresses.patience_with(trial):g} s"
+        self.drop(trial.number, reason, now)
 
     def _settle(self, now: float) -> None:
         """The present connection has come a step further: it is trusted anew."""

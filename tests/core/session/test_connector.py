@@ -414,6 +414,24 @@ def test_in_an_election_the_client_waits_for_the_first_server_that_serves() -> N
     assert client.state_names == ["connected", "suspended", "connected"]
 
 
+@pytest.mark.parametrize("prefer_leader", [True, False])
+def test_after_a_server_that_lags_the_leader_that_it_names_is_tried(prefer_leader: bool) -> None:
+    """Reproduces a client that tried two followers twice each while they received a snapshot."""
+    client = ready("a:1", "b:1", "c:1", config=ClientConfig(prefer_leader=prefer_leader))
+    client.do(client.opened())
+    client.wait(7)  # the session is lost, so trials no longer overlap
+    client.connecting.clear()
+    for _ in range(600):
+        if client.trial == "lead:1":
+            client.trial_lost()
+        elif client.trial and not client.trial_peer.node_id:
+            client.trial_welcomed(leader=4, leader_address="lead:1")
+        client.wait(0.1)
+    tried = client.connecting
+    assert "lead:1" in tried[:2]
+    assert tried.count("lead:1") < len(tried) / 3, "an unreachable leader is tried ever more rarely"
+
+
 def test_a_client_whose_loop_stood_still_looks_at_what_has_arrived_first() -> None:
     client = ready()
     client.do(client.opened())
