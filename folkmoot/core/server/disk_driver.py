@@ -16,7 +16,7 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import Write
 from folkmoot.core.runtime.wakeup import Wakeup
-from folkmoot.core.server.disk_watchdog import DiskWatchdog
+from folkmoot.core.server.disk_watchdog import DiskWatchdog, RunningClock
 from folkmoot.core.server.housekeeping import Housekeeping
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.writer_thread import InstantWriter, StorageWriter
@@ -39,7 +39,8 @@ class DiskDriver:
         self._inline_max_s = math.inf if in_memory else config.inline_sync_max_s
         self._wakeup = wakeup
         kind = InstantWriter if in_memory else StorageWriter
-        self._writer = kind(store, on_durable=self._on_durable, on_error=self._on_error)
+        self._clock = RunningClock()
+        self._writer = kind(store, self._on_durable, self._on_error, clock=self._clock.now)
         self._housekeeping = Housekeeping(
             store, self._writer, config, wakeup.set_from_thread, self._on_error, in_memory=in_memory
         )
@@ -60,7 +61,8 @@ class DiskDriver:
 
     def watch(self, directory: str) -> None:
         """Log stalls of the disk that holds `directory`, and probe it while the log is idle."""
-        self._watchdog = DiskWatchdog(self._writer, directory, probes=self._config.fsync)
+        probes = self._config.fsync
+        self._watchdog = DiskWatchdog(self._writer, self._clock, directory, probes=probes)
         self._watchdog.start()
 
     @property

@@ -6,9 +6,12 @@ never touches the disk. When the log is idle, it has the storage thread sync a s
 
 from __future__ import annotations
 
+import math
 import os
 import queue
 import tempfile
+import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import IO
 
@@ -23,13 +26,42 @@ log = loggers.server
 _CHECK_S = 1.0
 _IDLE_CHECKS = 2
 """The disk is probed after this many checks without a write."""
+_TICK_MAX_S = 1.25 * _CHECK_S
+"""If two checks are further apart, the process did not run for the rest of that time."""
+
+
+class RunningClock:
+    """Times disk operations without the pauses of the whole process, such as a SIGSTOP.
+
+    Once it has been ticked, it advances by at most _TICK_MAX_S until the next tick. One thread may
+    tick it while others read it.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
+        self._clock = clock
+        self._state = math.inf, 0.0
+        """When it stops unless it is ticked, and the total length of the earlier pauses."""
+
+    def now(self) -> float:
+        """Return the time in seconds."""
+        stops_at, paused_s = self._state
+        return min(self._clock(), stops_at) - paused_s
+
+    def tick(self) -> None:
+        """Record that the process is running."""
+        now, (stops_at, paused_s) = self._clock(), self._state
+        self._state = now + _TICK_MAX_S, paused_s + max(now - stops_at, 0.0)
 
 
 class DiskWatchdog:
     """Logs when the storage stalls and when it recovers, and probes an idle disk."""
 
-    def __init__(self, writer: StorageWriter, directory: str, *, probes: bool) -> None:
+    def __init__(
+        self, writer: StorageWriter, clock: RunningClock, directory: str, *, probes: bool
+    ) -> None:
+        """`clock` is the writer's. Each check ticks it."""
         self._writer = writer
+        self._clock = clock
         self._directory = directory
         self._probes = probes
         self._scratch: IO[bytes] | None = None
@@ -41,6 +73,7 @@ class DiskWatchdog:
 
     def start(self) -> None:
         """Start checking once a second."""
+        self._clock.tick()
         self._thread.start()
 
     def close(self) -> None:
@@ -60,6 +93,7 @@ class DiskWatchdog:
 
     def check(self) -> None:
         """Log a change of the disk's state, and request a probe if one is due."""
+        self._clock.tick()
         before_s, self._stalled_s = self._stalled_s, self._writer.stalled_s
         if before_s < STALL_S <= self._stalled_s:
             log.warning(

@@ -7,11 +7,13 @@ import threading
 import pytest
 
 from folkmoot.core.protocol.log_write import HardState, Write
-from folkmoot.core.server.disk_watchdog import DiskWatchdog
+from folkmoot.core.server.disk_watchdog import DiskWatchdog, RunningClock
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.writer_thread import StorageWriter
+from folkmoot.core.types import STALL_S
 from folkmoot.core.util.recent import RECENT_S
+from folkmoot.views.problems import MEASURES, State
 from tests.core.storage.test_writer_thread import OWNER, SMALL
 
 WAIT_S = 10
@@ -25,16 +27,23 @@ class Disk:
         self.entered, self.released = threading.Event(), threading.Event()
         self.released.set()
         self.store = LogStore.open(DirectoryFiles(path), SMALL, OWNER)
+        self.clock = RunningClock(lambda: self.now)
         self.writer = StorageWriter(
-            self.store, lambda *_: None, self.failures.append, clock=lambda: self.now
+            self.store, lambda *_: None, self.failures.append, clock=self.clock.now
         )
-        self.watchdog = DiskWatchdog(self.writer, str(path), probes=True)
+        self.watchdog = DiskWatchdog(self.writer, self.clock, str(path), probes=True)
         monkeypatch.setattr("folkmoot.system.disk.sync_data", self.sync, raising=False)
 
     def sync(self, _):
-        self.now += self.sync_s
+        self.run_for(self.sync_s)
         self.entered.set()
         assert self.released.wait(WAIT_S)
+
+    def run_for(self, seconds):
+        """Let time pass in a running process, without checks."""
+        for _ in range(int(seconds)):
+            self.now += 1
+            self.clock.tick()
 
     def pass_seconds(self, count):
         for _ in range(count):
@@ -86,6 +95,22 @@ def test_a_hung_sync_is_logged_while_it_hangs(how, disk, caplog):
     assert disk.writer.status()["slowest_sync_ms"] == 5000
 
 
+@pytest.mark.parametrize("checks_first", [True, False])
+def test_a_pause_of_the_process_is_not_blamed_on_the_disk(checks_first, disk, caplog):
+    disk.released.clear()
+    disk.writer.submit([Write(1, HardState(1))])
+    assert disk.entered.wait(WAIT_S)
+    disk.now += 60
+    if checks_first:
+        disk.watchdog.check()
+    assert disk.writer.stalled_s < STALL_S
+    disk.released.set()
+    disk.drain()
+    disk.watchdog.check()
+    assert disk.writer.status()["slowest_sync_ms"] < MEASURES["slowest_sync"].limits[State.WARNING]
+    assert not caplog.records
+
+
 def test_a_probe_leaves_no_file_and_survives_a_full_disk(disk, tmp_path, monkeypatch):
     def full(_):
         disk.entered.set()
@@ -110,7 +135,7 @@ def test_a_busy_disk_is_not_probed(disk, monkeypatch):
 def test_one_slow_sync_is_remembered_but_is_not_the_usual_time(disk):
     for term in range(1, 30):
         disk.sync_s = 2.0 if term in (1, 29) else 0.0
-        disk.now += RECENT_S * (term == 29)
+        disk.run_for(RECENT_S * (term == 29))
         if term == 29:
             assert disk.writer.status()["slowest_sync_ms"] == 0
         disk.writer.write_inline([Write(term, HardState(term))])
