@@ -17,7 +17,9 @@ from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.server.joining import identity_of
 from folkmoot.core.types import NodeId
 from tests.core.known import known_by
+from tests.sim.checks import Violation
 from tests.sim.member import Member
+from tests.sim.releases import Till
 
 if TYPE_CHECKING:
     from tests.sim.simulation import Simulation
@@ -70,6 +72,23 @@ class Newcomers:
             world.strangers.come_back_blank(member.node_id, lambda: self._ask(info))
         else:
             world.scheduler.after(ASK_S, self._ask, info)
+
+    def is_old_release_refused(self) -> bool:
+        """Ask to join with the old release, once the leader has applied the new version.
+
+        Lost disks alone lead there too rarely. Returns False if there is no such leader yet.
+        """
+        world, leader = self.world, self.world.leader()
+        if leader is None or Till.type_name not in leader.multiplexer.levels:
+            return False
+        info = MemberInfo("peer-100:1", "node-100:1", b"with old release", is_new=True)
+        try:
+            leader.replica.member_changes.join(leader.local_now(), info, *known_by(world.registry))
+        except FolkmootError as error:
+            is_refused = isinstance(error, BadCommand) and "in force" in str(error)
+            world.trace.count("newcomers refused as too old", is_refused)
+            return is_refused
+        raise Violation("OldNewcomer: a server that lacks the version in force may join")
 
     def _ask(self, info: MemberInfo) -> None:
         """Ask who leads, as often as it takes."""

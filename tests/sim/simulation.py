@@ -318,6 +318,8 @@ class Simulation:
             self._within(patience_s, self._all_vote, "a change of members has not ended")
         if self.options.upgrade_rate:
             self._within(patience_s, self._is_upgraded, "the new version is not in force")
+            is_refused = self.newcomers.is_old_release_refused
+            self._within(patience_s, is_refused, "a server with the old release is not refused")
         for client in self.clients.values():
             client.application.probe()
         patience_s = REST_TIMEOUTS * timeout_s + 2 * self.options.session_timeout_s

@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
+from folkmoot.core.replica.membership.changes import MemberChanges
 from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.state.access.authorizer import Authorizer
 from folkmoot.core.state.access.policy import Policy, Rule
@@ -49,6 +50,7 @@ BUGS = {
         lambda *_: None,
         "OneVersion",
     ),
+    "the old release may join": (RELEASES, MemberChanges, "lacking", lambda *_: "", "OldNewcomer"),
     "the new release does not wait": (RELEASES, NewTill, "_price", lambda *_: 2, "SameAnswers"),
 }
 
