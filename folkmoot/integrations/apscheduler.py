@@ -59,6 +59,21 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
     must not overlap need their own lock and fence. The parent process of Flask's or Django's
     reloader runs no jobs.
 
+    Runs are recorded in the map `NAME/runs`, and a job stays due until that write succeeds. An `id`
+    that is a bare `uuid4().hex` counts as none. Each process times intervals from its own start, so
+    two runs around a failover can be half an interval apart.
+
+    A new leader treats its own scheduled run as a duplicate if it is due within half an interval
+    (or the jitter) of its predecessor's last run. That includes the `next_run_time` of a newly
+    added job, since every worker adds it at startup. Skipping such an explicit time logs a warning.
+
+    To run a job immediately, set `next_run_time` with `modify_job()` or
+    `add_job(replace_existing=True)`. This works in any process if the store is shared, and
+    otherwise in the leader.
+
+    If a job store error interrupts the leader, or it can read none of its stores, it logs the
+    error, resigns and rejoins the election.
+
     Args:
         scheduler: An APScheduler 3 `BackgroundScheduler` that has not been started.
         cluster: The cluster that holds the election and the record of runs.

@@ -37,7 +37,11 @@ KEY_BYTES_MAX = 256
 
 
 class Scheduler(beat.Scheduler):
-    """A beat scheduler that sends tasks only while it is the leader."""
+    """A beat scheduler that sends tasks only while it is the leader.
+
+    An interval starts when a leader first sees the task, and survives restarts. The record of a
+    removed task expires after a day.
+    """
 
     def setup_schedule(self) -> None:
         """Load the schedule from the settings. The first tick connects to the cluster.

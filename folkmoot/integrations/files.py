@@ -35,6 +35,10 @@ at_fork(after_in_child=_close_marks)
 def write(path: Path, data: bytes, grant: Fence | int) -> None:
     """Replace a file atomically and durably, unless a higher token has written it.
 
+    The mode, owner and group are preserved if the writer is allowed to set them. ACLs are not. If
+    the group cannot be preserved, the new group gets no more access than other users: 0640 becomes
+    0600.
+
     Args:
         path: The file to create or replace.
         data: The new contents.

@@ -66,6 +66,10 @@ _REQUEST: ContextVar[_Request] = ContextVar("folkmoot_request")
 def received() -> Received:
     """Return the grant and revision sent with the current request.
 
+    Call it in the request handler, and pass the grant to any background work. It raises in a thread
+    that you start, and in a task that outlives its request. A task always sees the request that
+    started it, even when it works for another.
+
     Raises:
         UsageError: No request is being handled through `asgi()` or `wsgi()`.
     """

@@ -67,6 +67,17 @@ def fence(connection: Any, name: str, grant: Fence | int) -> None:
     Call it first, because earlier reads are not protected. Given a SQLAlchemy `Session`, it then
     flushes changes to the session's persistent objects and reloads them.
 
+    That makes it safe with `expire_on_commit=False`, and takes up to one query per loaded object
+    and relationship. For a `Session` with several binds, pass
+    `session.connection(bind_arguments={"mapper": Account})`. A connection gives no access to the
+    session's cached objects, so use a new session under each lock in that case.
+
+    It rejects a connection in autocommit mode, an async connection that is passed directly, and an
+    unknown driver without an `autocommit` attribute (PEP 249).
+
+    On MySQL and MariaDB, names that differ only in trailing spaces share a row, and fencing a known
+    name takes four statements instead of one.
+
     Args:
         connection: A DB-API or Django connection, or a SQLAlchemy `Connection` or `Session`. For
             an `AsyncSession`, use `await session.run_sync(fence, name, held)`.

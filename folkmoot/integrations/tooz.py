@@ -62,7 +62,10 @@ def _as_tooz_errors() -> Iterator[None]:
 
 
 class Driver(coordination.CoordinationDriverCachedRunWatchers):
-    """A tooz coordinator. Group methods return a result whose `get()` returns or raises."""
+    """A tooz coordinator. Group methods return a result whose `get()` returns or raises.
+
+    If the cluster is unreachable, group calls fail after 10 seconds, or the URL's `?timeout=`.
+    """
 
     CHARACTERISTICS = (
         coordination.Characteristics.LINEARIZABLE,
@@ -286,7 +289,11 @@ class _ThreadGrants(threading.local):
 
 
 class Lock(ToozLock):
-    """An exclusive or shared tooz lock. Threads may share the object."""
+    """An exclusive or shared tooz lock. Threads may share the object.
+
+    Readers queue behind a waiting writer, even if they share the object. A thread that waits for a
+    lock it already holds gets `ToozError`, even through another object.
+    """
 
     def __init__(
         self,
@@ -359,7 +366,11 @@ class Lock(ToozLock):
         return True
 
     def release(self) -> bool:
-        """Release the lock. Return `False` if it was lost or not held."""
+        """Release the lock. Return `False` if it was lost or not held.
+
+        This first undoes the calling thread's `acquire()`. Only a further call releases what
+        another thread acquired through the same object.
+        """
         me = threading.get_ident()
         with self._changing:
             # Its own first, also if that is lost: another thread may have the lock by now.

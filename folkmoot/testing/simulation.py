@@ -171,6 +171,7 @@ class Simulation:
     """A simulated cluster with application processes and fault injection.
 
     - `story` records each injected fault and its time. It is printed when a test fails.
+    - `random` is a generator with the same seed, for the test's own choices.
 
     Args:
         seed: The seed for scheduling and faults.

@@ -60,6 +60,9 @@ def transaction(
 
     The table `sql.TABLE` must exist. `on_commit` hooks run after the lock is released.
 
+    As a decorator, it raises `UsageError` for an `async def` function, and for one that returns a
+    generator such as `.iterator()`.
+
     Args:
         name: The name of the lock and of its fence row.
         timeout: The maximum time to wait for the lock. `None` waits indefinitely.

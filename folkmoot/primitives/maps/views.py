@@ -19,7 +19,15 @@ VIEW_BYTES = 64 << 20
 
 @instead({"with": "async with resource.cached() as view:"})
 class View(Contents):
-    """A local copy that follows the cluster. Await it or enter it with `async with` to load it."""
+    """A local copy that follows the cluster. Await it or enter it with `async with` to load it.
+
+    `max_bytes` (64 MiB by default) counts keys, encoded values and 250 bytes per entry. Decoded
+    objects are extra, and a reload briefly holds two copies. Each burst of changes costs one small
+    read and a shallow copy of the view's dict.
+
+    Scalars, tuples and frozen classes of them are decoded once. Mutable values, such as dicts, are
+    copied or decoded on every read.
+    """
 
     def __init__(self, watch: Watch[Any], max_bytes: int, timeout: Duration | None) -> None:
         self._follower = Follower(watch, max_bytes, timeout)
