@@ -41,6 +41,7 @@ from folkmoot.api.relative_path import as_given, data_directory, with_certificat
 from folkmoot.api.surroundings import REDIRECTION, SURROUNDINGS
 from folkmoot.api.transaction import Transaction
 from folkmoot.api.url import SCHEME, shared_path
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.client import Client, ResourceHandle, StateChanges
 from folkmoot.core.client.deadline import Deadline, Retry
 from folkmoot.core.client.session_proofs import SessionProofs
@@ -109,7 +110,7 @@ logger = loggers.general
 _PAGE = 1000
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ResourceInfo:
     """A resource, as listed by `Cluster.resources()`."""
 

@@ -10,8 +10,7 @@ from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, Self
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.lease_names import names_lease
 from folkmoot.core.diagnostics.printable import printable
 from folkmoot.core.protocol.client_frames import STOOD_STILL
@@ -41,7 +40,7 @@ NAMED_MAX = 60
 """Characters of a client's name in a sentence."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Report:
     """An observation by a server or client about a lost session."""
 
@@ -54,7 +53,7 @@ class Report:
     text: str
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class LostSession:
     """A session or lease that has ended. Times are in seconds since the epoch."""
 
@@ -131,7 +130,7 @@ class LostSession:
         return f"{ended}: its process has probably exited"
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Happening:
     """One event in a resource's recent history."""
 
@@ -153,7 +152,7 @@ class Happening:
     """The fencing token, if the event concerns a grant."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Explanation:
     """A resource's recent events, oldest first. `str()` gives one line for each."""
 

@@ -14,8 +14,7 @@ import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, cast
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.errors import BadCommand, UsageError
 from folkmoot.core.protocol.codec_record import (
@@ -38,7 +37,7 @@ class AmbiguousCodec(UsageError):
     """A resource has no codec record, and its bytes do not identify the codec."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class StoredInfo:
     """An existing resource."""
 

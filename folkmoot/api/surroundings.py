@@ -11,11 +11,12 @@ from weakref import WeakSet
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.client import Client
 from folkmoot.transport.link import Transport
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Surroundings:
     """What a cluster that is opened there uses instead of the real network and real chance."""
 
@@ -31,7 +32,7 @@ SURROUNDINGS: ContextVar[Surroundings | None] = ContextVar("folkmoot_surrounding
 """Those of a simulation (`folkmoot.testing`)."""
 
 
-@attrs.define
+@lazy_attrs.define
 class Redirection:
     """Sends every cluster that starts in this process to a test's server, whatever its URL."""
 

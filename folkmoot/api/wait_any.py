@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.errors import (
     GrantLost,
@@ -43,7 +44,7 @@ Wait = Callable[..., Any]
 """A method that waits, with all arguments but the timeout."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class _Way:
     """How one of them is waited for."""
 
@@ -94,7 +95,7 @@ def _check_apart(ways: Sequence[_Way]) -> None:
             raise UsageError(f"wait_any(): {proxy!r} twice: one claim would wait for the other")
 
 
-@attrs.define
+@lazy_attrs.define
 class _Race:
     """What has become of those that are waited for.
 

@@ -16,6 +16,7 @@ from typing import Any, get_args
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ConfigError
@@ -28,7 +29,7 @@ unsent, and what is larger than a frame may be would be sent again for ever.
 """
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class _Bounds:
     """The values that a number may have."""
 
@@ -101,7 +102,7 @@ def _number(default: object, low: float, high: float) -> Any:
 
 @portable
 @instead({})
-@attrs.frozen(kw_only=True)
+@lazy_attrs.frozen(kw_only=True)
 class RaftConfig:
     """Raft settings. Durations are in seconds on the server's monotonic clock."""
 
@@ -139,7 +140,7 @@ class RaftConfig:
 @internal("log_room_bytes", "reserve_beside")
 @portable
 @instead({})
-@attrs.frozen(kw_only=True)
+@lazy_attrs.frozen(kw_only=True)
 class StorageConfig:
     """Settings for the log, snapshots and compaction."""
 
@@ -209,7 +210,7 @@ class StorageConfig:
 @internal("read_bytes_max")
 @portable
 @instead({})
-@attrs.frozen(kw_only=True)
+@lazy_attrs.frozen(kw_only=True)
 class LimitsConfig:
     """Limits on sizes, counts and clients.
 
@@ -310,7 +311,7 @@ class LimitsConfig:
 
 @portable
 @instead({})
-@attrs.frozen(kw_only=True)
+@lazy_attrs.frozen(kw_only=True)
 class Member:
     """A cluster member's id and addresses."""
 
@@ -323,7 +324,7 @@ class Member:
 
 @portable
 @instead({})
-@attrs.frozen(kw_only=True)
+@lazy_attrs.frozen(kw_only=True)
 class AdminConfig:
     """Settings for the HTTP admin port: web console, metrics, health checks and status."""
 
@@ -343,7 +344,7 @@ class AdminConfig:
 
 @portable
 @instead({})
-@attrs.frozen(kw_only=True)
+@lazy_attrs.frozen(kw_only=True)
 class AuditConfig:
     """Settings for the audit log of denied requests and administrative actions."""
 
@@ -356,7 +357,7 @@ class AuditConfig:
 
 @portable
 @instead({})
-@attrs.frozen(kw_only=True)
+@lazy_attrs.frozen(kw_only=True)
 class JoinConfig:
     """Settings for a new server that joins an existing cluster."""
 
@@ -372,7 +373,7 @@ class JoinConfig:
 @internal("check_token")
 @portable
 @instead({})
-@attrs.frozen(kw_only=True)
+@lazy_attrs.frozen(kw_only=True)
 class TlsConfig:
     """TLS and authentication settings."""
 
@@ -401,7 +402,7 @@ class TlsConfig:
 @internal("as_node", "member")
 @portable
 @instead({})
-@attrs.frozen(kw_only=True)
+@lazy_attrs.frozen(kw_only=True)
 class NodeConfig:
     """The settings of one server."""
 
@@ -501,7 +502,7 @@ class NodeConfig:
 
 @portable
 @instead({})
-@attrs.frozen(kw_only=True)
+@lazy_attrs.frozen(kw_only=True)
 class ClientConfig:
     """A client's session and connection settings.
 
@@ -595,7 +596,7 @@ def _unchecked(kind: type, fields: list[attrs.Attribute[Any]]) -> list[attrs.Att
     return [field.evolve(validator=None) for field in fields]
 
 
-@attrs.frozen(kw_only=True, field_transformer=_unchecked)
+@lazy_attrs.frozen(kw_only=True, field_transformer=_unchecked)
 class ToldLimits(LimitsConfig):
     """A client's limits: its own, with those in their place that a server has told.
 

@@ -18,18 +18,18 @@ def portable(kind: type[T]) -> type[T]:
     pickle unless it uses a setting that the release lacks. The constructor then raises an error
     that names the setting, whereas attrs' own format would drop it silently.
     """
-    fields = attrs.fields(kind)  # type: ignore[arg-type]
+    fields = partial(attrs.fields, kind)  # type: ignore[arg-type]
 
     def reduce(self: T, protocol: int) -> str | tuple[Any, ...]:
         if type(self) is not kind:  # a subclass may have another constructor
             return object.__reduce_ex__(self, protocol)
-        values = ((field, getattr(self, field.name)) for field in fields)
+        values = ((field, getattr(self, field.name)) for field in fields())
         changed = {field.alias: value for field, value in values if value != _default(field)}
         return partial(kind, **changed), ()
 
     def set_state(self: T, state: Mapping[str, object]) -> None:
         """Load attrs' own format, which releases up to 0.5.0 wrote."""
-        for field in fields:
+        for field in fields():
             object.__setattr__(self, field.name, state.get(field.name, _default(field)))
 
     for name, method in ("__reduce_ex__", reduce), ("__setstate__", set_state):

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import ConfigError
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION
 from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from folkmoot.core.state.machine import Machine
 
 
-@attrs.frozen(kw_only=True)
+@lazy_attrs.frozen(kw_only=True)
 class ServerInfo:
     """A running server, or the one that a client would start."""
 

@@ -7,6 +7,7 @@ from typing import Any, Generic, Self, TypeVar, cast
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client import observers
 from folkmoot.core.session.effects import StateChange
 from folkmoot.core.types import Duration
@@ -94,7 +95,7 @@ class Messages(Reader[topic.Messages[V], TopicItem[V]], Generic[V]):
         return messages
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Delivery(Message[V], Generic[V]):
     """A message delivered through a durable cursor."""
 

@@ -26,8 +26,7 @@ from pathlib import Path
 from ssl import SSLContext  # noqa: TID251 - this is the one place
 from typing import Any, Literal
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import TlsConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, RemoteProtocolError, UsageError
@@ -79,7 +78,7 @@ def subject_of(uris: Sequence[str]) -> tuple[str, str]:
     return found[1], found[2]
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Proof:
     """Who the other side of a connection is, and what that rests on."""
 
@@ -91,7 +90,7 @@ class Proof:
     """Those that were trusted. Python does not tell which of them has signed."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Trust:
     """What the files held when they were read."""
 

@@ -21,6 +21,7 @@ from itertools import chain, zip_longest
 import anyio
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.transport.backend import running_backend
 
 REFRESH_S = 15.0
@@ -85,7 +86,7 @@ def _addresses_of(host: str) -> list[str]:
     return [ip for ip in dict.fromkeys(chain(*zip_longest(*families.values()))) if ip]
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class Name:
     """The cached state of one host name."""
 

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.lease_names import names_lease
 
 KINDS = frozenset({"lock", "read_write_lock", "semaphore", "election", "schedule"})
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Party:
     """Who holds something, or waits for it."""
 
@@ -31,7 +30,7 @@ class Party:
         return f"{self.client or 'a client'} (session {self.session})"
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Lock:
     """A lock, or what is like one."""
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.budget.host import majority_capacity
 from folkmoot.core.errors import FolkmootError, UsageError
 from folkmoot.core.types import STALL_S
@@ -19,7 +20,7 @@ SILENCE_MAX_S = 5
 """A running member that the leader has not heard from for longer is cut off."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class MemberView:
     """One member: what it says of itself, or why it does not."""
 
@@ -206,7 +207,7 @@ class MemberView:
         }
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ClusterView:
     """All members at about one time."""
 

@@ -19,6 +19,7 @@ from typing import ClassVar
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.budget.compaction_estimate import (
     covered_log_bytes,
     effective_reserve,
@@ -47,7 +48,7 @@ def _manifest_bytes(config: StorageConfig) -> int:
     return min(config.segment_bytes // 8, 256 << 10)
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class DiskUsage:
     """One measurement of a data directory and its disk."""
 
@@ -71,7 +72,7 @@ class DiskUsage:
     """Files that exist twice because of the running compaction."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class DiskFull(TraceEvent):
     """This server has stopped storing entries, or has resumed."""
 
@@ -88,7 +89,7 @@ class DiskFull(TraceEvent):
         )
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class NoRoomToCompact(TraceEvent):
     """The disk is so low that deleting does not help any more."""
 
@@ -103,7 +104,7 @@ class NoRoomToCompact(TraceEvent):
         )
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class RewriteAllowance:
     """The space in which one compaction may copy snapshot files."""
 
@@ -115,7 +116,7 @@ class RewriteAllowance:
     """What must be reclaimed for writes to resume; zero or less if the disk is not low."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class DiskSpace:
     """What one measurement of the free space allows. Safe in any thread."""
 

@@ -10,8 +10,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.protocol.space_shortage import CLEAR_FACTOR, Shortage, Supply
 from folkmoot.core.types import NodeId
@@ -19,7 +18,7 @@ from folkmoot.core.types import NodeId
 MEASURE_BYTES_MAX = 4 << 20
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ReserveChanged(TraceEvent):
     """The disk or the memory of this server is low now, or is not any more."""
 

@@ -10,14 +10,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from weakref import ref
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.session.resources import Target
 from folkmoot.transport.backend import caller
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class TransactionBlock:
     """The block of one transaction. Only the transaction keeps it alive."""
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-import attrs
+from folkmoot.core import lazy_attrs
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ResourceRecipe:
     """The arguments that a resource handle was created with."""
 

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.types import ConnectionState
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import Client
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ClientStats:
     """A client's current activity, and its totals since it was created."""
 

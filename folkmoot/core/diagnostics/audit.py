@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-import attrs
+from folkmoot.core import lazy_attrs
 
 DENIED = "denied"
 _CHANGES = ("rule", "authorization", "quota", "token issued", "token revoked", "members")
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Audited:
     """One thing that has happened."""
 

@@ -5,13 +5,13 @@ Pure: no I/O, no clock, no randomness.
 
 from __future__ import annotations
 
-import attrs
+from folkmoot.core import lazy_attrs
 
 FIRST_S = 2.0
 LONGEST_S = 600.0
 
 
-@attrs.define
+@lazy_attrs.define
 class Reminder:
     """Due at `at` for the first time, then at intervals that double."""
 

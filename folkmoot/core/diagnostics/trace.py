@@ -9,8 +9,10 @@ from typing import ClassVar
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 
-@attrs.frozen
+
+@lazy_attrs.frozen
 class TraceEvent:
     """Base of every event. As text: the class's name, then field=value."""
 

@@ -1,6 +1,6 @@
 """Hints for mistakes in the use of the package: what to write instead.
 
-Ground layer: imports nothing of the package but errors, and may be imported by every layer.
+Ground layer: imports only the modules at the bottom of `core`, and may be imported by every layer.
 
 For `with lock:` Python says that something is not supported, and for a wrong argument what the
 function does not take. A class tells the rest as data, slip by slip:
@@ -26,6 +26,7 @@ from types import FunctionType
 from typing import NoReturn, TypeVar
 
 from folkmoot.core.errors import UsageError
+from folkmoot.core.lazy_attrs import Deferred
 
 T = TypeVar("T")
 
@@ -106,6 +107,8 @@ def instead(forms: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
         for name, member in list(vars(kind).items()):
             if isinstance(member, FunctionType) and (name == "__init__" or name[0] != "_"):
                 setattr(kind, name, explained(member, forms))
+            elif isinstance(member, Deferred) and name == "__init__":
+                member.decorators += (functools.partial(explained, forms=forms),)
             elif isinstance(member, staticmethod):
                 setattr(kind, name, staticmethod(explained(member.__func__, forms)))
         # Only where it has something to say: it makes every other attribute slower to find.

@@ -29,6 +29,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import StorageCorrupt
 
 VERSION = 1
@@ -81,7 +82,7 @@ class Kind(enum.IntEnum):
     """The proof of a session with the process lifetime has ended (feature level 4)."""
 
 
-@attrs.define
+@lazy_attrs.define
 class Group:
     """A run of `count` entries with one payload.
 
@@ -101,7 +102,7 @@ class Group:
     """When this server took it from its client."""
 
 
-@attrs.define
+@lazy_attrs.define
 class Batch:
     """One batch: the header's values beside the very bytes. `groups` is filled on first use."""
 

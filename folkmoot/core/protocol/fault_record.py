@@ -11,6 +11,8 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
+
 MARKED = "stopped the servers"
 CREATE = "'create'"
 """Stands for whatever command creates a resource: see `Fault.unserved`."""
@@ -18,7 +20,7 @@ TEXT_MAX = 200
 """Characters of a call, or of an error, that are kept."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Fault:
     """Why a resource is broken. Replicated: the same on every server.
 

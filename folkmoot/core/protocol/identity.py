@@ -5,8 +5,7 @@ Pure: no I/O, no clock, no randomness.
 
 from __future__ import annotations
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.types import NodeId
 
 NO_CLUSTER = bytes(16)
@@ -14,7 +13,7 @@ NO_CLUSTER = bytes(16)
 NEVER_RESTORED = bytes(16)
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Identity:
     """Whose directory it is."""
 

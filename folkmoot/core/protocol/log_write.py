@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.types import NodeId
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class HardState:
     """The term and the vote: one atomic record, which survives a crash as the log does (§3.8)."""
 
@@ -26,7 +27,7 @@ class HardState:
         return self.voted_for is None or voted_for == self.voted_for
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class LogPoint:
     """A place in the log: an entry, with its term and log time."""
 
@@ -39,7 +40,7 @@ BEGINNING = LogPoint()
 """Before the first entry."""
 
 
-@attrs.define
+@lazy_attrs.define
 class Write:
     """One step of the disk. Writes are done in order of number.
 

@@ -33,6 +33,8 @@ from typing import Any, Protocol
 
 import attrs
 
+from folkmoot.core import lazy_attrs
+
 ONE: Sequence[int] = (0,)
 """The ordinals of an entry that owns a single item."""
 
@@ -82,7 +84,7 @@ class Parts:
         return len(self._numbers) // 2
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class Ledger:
     """The items that entries came to own, and those that were superseded, since the last freeze.
 
@@ -120,7 +122,7 @@ Trim = Callable[[int, str, list[Any], Sequence[int]], tuple[str, list[Any]]]
 """(resource id, name, arguments, live ordinals) -> what of the entry is worth keeping."""
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class Frozen:
     """The state as of `index`, as far as it differs from the last freeze. Handed over complete."""
 
@@ -136,7 +138,7 @@ class Frozen:
     """Also rewrite files with few dead entries, because a snapshot transfer lacks space."""
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class Items:
     """Live entries in order of index, as parallel lists of equal length."""
 

@@ -18,6 +18,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol.log_write import LogPoint
 from folkmoot.transport.codec import pack, unpack
@@ -37,7 +38,7 @@ class FileKind(enum.IntEnum):
     STATE = 2
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class SnapshotFileEntry:
     """One file of the snapshot: what lives of the entries `first_index`..`last_index`."""
 
@@ -76,7 +77,7 @@ def check_files(index: int, files: Sequence[SnapshotFileEntry]) -> str:
     return ""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ArchiveFile:
     """One file, by the name that it has everywhere."""
 
@@ -107,7 +108,7 @@ class ArchiveFile:
         return cls(origin, entry)
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ArchiveTable:
     """An archive's table of contents.
 

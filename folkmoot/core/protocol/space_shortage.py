@@ -10,6 +10,7 @@ import math
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.types import NodeId
 
@@ -39,7 +40,7 @@ _MESSAGES = {
 }
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Shortage:
     """A disk or memory that is low, as the last look found it."""
 
@@ -63,7 +64,7 @@ class Shortage:
         return [DIRECTORY, "no_room", [*attrs.astuple(self)[:3], int(self.supply)]]
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class SpaceReport:
     """One member's disk, as it reports it to the others."""
 

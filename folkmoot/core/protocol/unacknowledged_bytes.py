@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import attrs
+from folkmoot.core import lazy_attrs
 
 EVENT_BYTES = 100
 """What an event takes in memory beside its own bytes."""
@@ -23,7 +23,7 @@ def weight_of_events(events: Sequence[bytes]) -> int:
     return EVENT_BYTES * len(events) + sum(map(len, events))
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class KeptTotal:
     """Bytes of answers and events that clients have not acknowledged, of all sessions.
 

@@ -36,8 +36,7 @@ from __future__ import annotations
 
 from collections import deque
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import HardState, LogPoint, Write
@@ -45,7 +44,7 @@ from folkmoot.core.raft.messages import AppendReply, Message
 from folkmoot.core.types import NodeId
 
 
-@attrs.define
+@lazy_attrs.define
 class ReadState:
     """A read may be answered once `index` is applied here (§6.4)."""
 
@@ -53,7 +52,7 @@ class ReadState:
     index: int
 
 
-@attrs.define
+@lazy_attrs.define
 class LogRead:
     """Batches that `peer` needs and memory no longer has; answer with `Raft.log_read`."""
 
@@ -62,7 +61,7 @@ class LogRead:
     bytes_max: int
 
 
-@attrs.define
+@lazy_attrs.define
 class Ready:
     """Everything that should happen now; true when there is anything to do, as `is_news` says.
 

@@ -33,6 +33,7 @@ from typing import Any
 import attrs
 from attrs import evolve
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import Member
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, UsageError
 from folkmoot.core.protocol.batch import Batch, Kind
@@ -62,7 +63,7 @@ ABANDONED_LEVEL = 4
 _SETS = ("voters", "outgoing", "learners", "witnesses")
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class MemberInfo:
     """What all members know of one."""
 
@@ -128,7 +129,7 @@ _DECIDED = ("directory_id", "is_new", "will_vote", "replaces")
 _MORE = {field.name: type(field.default) for field in attrs.fields(MemberInfo)[2:]}
 
 
-@attrs.frozen(kw_only=True)
+@lazy_attrs.frozen(kw_only=True)
 class Configuration:
     """The members and their parts, from one entry of the log on.
 

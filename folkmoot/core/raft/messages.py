@@ -20,8 +20,7 @@ import struct
 from collections.abc import Callable, Sequence
 from typing import NoReturn
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.protocol.batch import Batch, decode_batch
 
@@ -31,7 +30,7 @@ NO_ROUND = 0
 """Rounds are counted from 1; this one is never asked and never awaited."""
 
 
-@attrs.define
+@lazy_attrs.define
 class Append:
     """Leader to follower: what follows `prev_index` (§3.5). Without batches it is a heartbeat."""
 
@@ -44,7 +43,7 @@ class Append:
     batches: Sequence[Batch] = ()
 
 
-@attrs.define
+@lazy_attrs.define
 class AppendReply:
     """Follower to leader: what of that very request is verified and durable, or where it failed."""
 
@@ -66,7 +65,7 @@ class AppendReply:
     """Clients wait on this follower: tell it about commits at once."""
 
 
-@attrs.define
+@lazy_attrs.define
 class VoteRequest:
     """Candidate to voter (§3.4); with `pre` only asks whether it would be granted (§9.6)."""
 
@@ -79,7 +78,7 @@ class VoteRequest:
     """The old leader asked for this election (§3.10), so stickiness does not apply."""
 
 
-@attrs.define
+@lazy_attrs.define
 class VoteReply:
     """Voter to candidate. It counts only for exactly (election_term, pre)."""
 
@@ -90,14 +89,14 @@ class VoteReply:
     granted: bool
 
 
-@attrs.define
+@lazy_attrs.define
 class TimeoutNow:
     """Leader to its chosen successor: campaign at once (§3.10)."""
 
     term: int
 
 
-@attrs.define
+@lazy_attrs.define
 class ReadIndexRequest:
     """Follower to leader: up to where must I have applied to answer my reads (§6.4)?"""
 
@@ -106,7 +105,7 @@ class ReadIndexRequest:
     """The asker's number for it, never used twice, not even after a restart."""
 
 
-@attrs.define
+@lazy_attrs.define
 class ReadIndexReply:
     """Leader to follower. `index` 0 refuses: not the leader, or too many reads wait."""
 

@@ -34,8 +34,7 @@ from __future__ import annotations
 import math
 from collections import deque
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import Overloaded
 from folkmoot.core.raft.effects import ReadState
 from folkmoot.core.raft.messages import ReadIndexReply, ReadIndexRequest
@@ -44,7 +43,7 @@ from folkmoot.core.raft.trace import ReadsLost
 from folkmoot.core.types import NodeId
 
 
-@attrs.define
+@lazy_attrs.define
 class _Round:
     number: int
     index: int

@@ -9,13 +9,12 @@ turn, so it is the one that must stay small.
 
 from __future__ import annotations
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.types import NodeId
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class RoleChanged(TraceEvent):
     """This server is now follower, pre-candidate, candidate or leader."""
 
@@ -23,7 +22,7 @@ class RoleChanged(TraceEvent):
     term: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class LeaderChanged(TraceEvent):
     """This server now follows `leader`, or knows none."""
 
@@ -31,14 +30,14 @@ class LeaderChanged(TraceEvent):
     term: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class TermRaised(TraceEvent):
     """The term rose, and with it the vote was cleared."""
 
     term: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class VoteAnswered(TraceEvent):
     """A (pre-)vote was granted or refused, and why."""
 
@@ -49,14 +48,14 @@ class VoteAnswered(TraceEvent):
     reason: str
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Committed(TraceEvent):
     """The known commit index rose to `index`."""
 
     index: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Truncated(TraceEvent):
     """Entries after `index`, which were never committed, were cut; the log had ended at `last`."""
 
@@ -64,7 +63,7 @@ class Truncated(TraceEvent):
     last: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Compacted(TraceEvent):
     """The log starts behind `index` now; what came before is in the snapshot only."""
 
@@ -72,7 +71,7 @@ class Compacted(TraceEvent):
     term: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Installed(TraceEvent):
     """The snapshot up to `index` replaces the log, which had ended at `last`."""
 
@@ -81,7 +80,7 @@ class Installed(TraceEvent):
     last: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ProgressChanged(TraceEvent):
     """The leader now probes, pipelines to, or must send the snapshot to `peer`."""
 
@@ -91,7 +90,7 @@ class ProgressChanged(TraceEvent):
     next_index: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ConfigurationChanged(TraceEvent):
     """The configuration of entry `index` is in force (0: the base)."""
 
@@ -101,14 +100,14 @@ class ConfigurationChanged(TraceEvent):
     learners: tuple[NodeId, ...]
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class QuorumLost(TraceEvent):
     """The leader heard no quorum for an election timeout, and steps down (§6.2)."""
 
     term: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class DiskBehind(TraceEvent):
     """The leader's disk lacks what the others committed `lag_ms` ago, so it hands over."""
 
@@ -123,7 +122,7 @@ class DiskBehind(TraceEvent):
         )
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class TransferChanged(TraceEvent):
     """A leadership transfer started, told its target to campaign, or was given up (§3.10)."""
 
@@ -131,7 +130,7 @@ class TransferChanged(TraceEvent):
     stage: str
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ReadsLost(TraceEvent):
     """Reads that waited for an index end without one."""
 
@@ -139,7 +138,7 @@ class ReadsLost(TraceEvent):
     reason: str
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class MessageIgnored(TraceEvent):
     """A message had no effect, and why."""
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.raft import Raft
 from folkmoot.core.replica.recent_history import RecentHistory
@@ -17,7 +18,7 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.types import NodeId
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class LocalMember:
     """This member's configuration, consensus state and applied state. It refers to no part."""
 

@@ -19,6 +19,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import Overloaded, Unavailable
 from folkmoot.core.protocol.batch import FLAG_UNSETTLED, Group, Kind
@@ -32,7 +33,7 @@ _ROUND_TRIPS = 20
 """Samples per follower. Their minimum is reported, as it excludes time spent in queues."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class MemberStalled(TraceEvent):
     """A follower has stored nothing for STALL_S."""
 
@@ -51,7 +52,7 @@ class MemberStalled(TraceEvent):
         return f"member {self.node_id} has stored nothing for {self.stalled_s:.0f} s, {advice}"
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class MemberRecovered(TraceEvent):
     """A stalled follower has stored an entry."""
 
@@ -64,7 +65,7 @@ class MemberRecovered(TraceEvent):
         return f"member {self.node_id} stores entries again after {self.stalled_s:.0f} s"
 
 
-@attrs.define
+@lazy_attrs.define
 class _Follower:
     """The samples of one follower in one term."""
 
@@ -76,7 +77,7 @@ class _Follower:
     round_trips_s: deque[float] = attrs.field(factory=lambda: deque(maxlen=_ROUND_TRIPS))
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class _Probe:
     """An empty entry that tests which members can store."""
 

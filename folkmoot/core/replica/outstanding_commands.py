@@ -46,6 +46,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.protocol.batch import Group
 from folkmoot.core.replica.timings import Timings
 
@@ -77,7 +78,7 @@ FINDINGS = 0
 """Stands for this server's own findings among what goes first; session ids begin at 1."""
 
 
-@attrs.define
+@lazy_attrs.define
 class SessionCommands:
     """The unanswered commands of one local session, oldest first."""
 
@@ -93,7 +94,7 @@ class SessionCommands:
     """Where its last group ended in the rounds: round number times ROUND_BYTES."""
 
 
-@attrs.define
+@lazy_attrs.define
 class OutstandingCommands:
     """Everything outstanding on this server."""
 

@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import Overloaded, StorageFull, Unavailable
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, FLAG_UNSETTLED, Group, Kind
 from folkmoot.core.protocol.space_shortage import Shortage
@@ -39,7 +40,7 @@ TURN_BOUNDS_MS = tuple(round(0.1 * 1.25**step, 3) for step in range(40))
 """Turns are counted by how long they took: upper bounds of the classes, the last one has none."""
 
 
-@attrs.define
+@lazy_attrs.define
 class Counts:
     """Counts of a server's work since it started, for status and the benchmark."""
 

@@ -19,8 +19,7 @@ from collections.abc import Callable
 from itertools import islice
 from operator import itemgetter
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.reminder import Reminder
@@ -65,7 +64,7 @@ WEIGHED_MAX = 1024
 """More clients are added up more seldom: else that would be a tenth of what ten thousand cost."""
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class _ClientLink:
     """A client's link, as the loop hears of it."""
 
@@ -102,7 +101,7 @@ class _ClientLink:
         self.owner.wake()
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class _MemberLink:
     """A member's link, as the loop hears of it. `node_id` is 0 until the two may speak."""
 

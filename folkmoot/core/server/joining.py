@@ -16,6 +16,7 @@ from typing import Any
 import anyio
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import (
@@ -76,7 +77,7 @@ class _NoAnswer(Exception):
     """`join` has given up."""
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class _Answers:
     """What one server says."""
 

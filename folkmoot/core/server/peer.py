@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.reminder import Reminder
 from folkmoot.core.errors import ConfigError, ConnectionLost, NotAMember, RemoteProtocolError
@@ -55,7 +56,7 @@ when the two do not speak any more, with None for that.
 """
 
 
-@attrs.define
+@lazy_attrs.define
 class Absence:
     """The time for which somebody is not reached, told seldom: it may be away on purpose."""
 
@@ -83,7 +84,7 @@ class Absence:
         self._is_told, self._reminder = False, None
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class _Dial:
     """One attempt to connect. If its connection becomes the link, it forwards what arrives."""
 

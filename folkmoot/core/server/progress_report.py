@@ -12,8 +12,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics import loggers
 
 log = loggers.progress
@@ -22,7 +21,7 @@ SAY_S = 2.0
 """What takes long says so this often in the log."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Progress:
     """The progress of one long task."""
 

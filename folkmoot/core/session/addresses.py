@@ -34,6 +34,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import FolkmootError, OtherCluster, PermissionDenied, RemoteProtocolError
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION
@@ -99,7 +100,7 @@ _STAGGER_CROWD, _STAGGERED_PER_S = 512, 2048
 """A larger crowd waits longer: its silence may be a queue, which more attempts would lengthen."""
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class Peer:
     """The server at the other end of one connection, or attempt, as it has introduced itself."""
 

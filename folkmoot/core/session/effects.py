@@ -6,15 +6,14 @@ Pure: no I/O, no clock, no randomness. Made by `core/session/session.py`, perfor
 
 from __future__ import annotations
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.pipeline import SentOperation
 from folkmoot.core.session.queries import AdminRequest
 from folkmoot.core.types import ConnectionState
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class StateChange:
     """The client has entered `state`."""
 
@@ -50,7 +49,7 @@ class SessionEffects:
         """What the application's log is to say."""
 
 
-@attrs.define
+@lazy_attrs.define
 class ClientSession:
     """One session, from when it is wanted to its end.
 

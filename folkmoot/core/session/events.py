@@ -14,8 +14,7 @@ from __future__ import annotations
 
 from typing import Any
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import (
     CommandError,
     RemoteProtocolError,
@@ -37,7 +36,7 @@ BROKEN = "broken"
 LAST_EVENTS = ServerKinds({DELETED, BROKEN})
 
 
-@attrs.define  # not frozen, which would double the cost of creating one
+@lazy_attrs.define  # not frozen, which would double the cost of creating one
 class Event:
     """An event that a machine has published to this session."""
 

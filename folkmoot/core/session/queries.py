@@ -15,8 +15,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import FolkmootError, OutcomeUnknown, RemoteProtocolError, from_wire
 from folkmoot.core.protocol.client_frames import (
@@ -62,7 +61,7 @@ class Query(SentOperation):
         return self.target.head(fenced=False)
 
 
-@attrs.define
+@lazy_attrs.define
 class _Asked:
     """One READ frame that is under way."""
 

@@ -17,8 +17,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container
 from typing import Any, ClassVar
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import ClosedError, FolkmootError, SessionExpired
 from folkmoot.core.session.effects import StateChange
 from folkmoot.core.session.events import end_of_resource
@@ -29,7 +28,7 @@ EXPIRED = ConnectionState.EXPIRED.value
 CLOSED = ConnectionState.CLOSED.value
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Ending:
     """Why a request ended."""
 

@@ -17,6 +17,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.snapshot.compaction_policy import CompactionPort
 from folkmoot.core.snapshot.jobs import ArchivePort, CloseArchive, OpenArchive, ReadArchive, Sweep
 
@@ -27,7 +28,7 @@ Place = tuple[int, int]
 """(file number, offset)"""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class _AskedBytes:
     """Bytes that a reader has asked for."""
 
@@ -36,7 +37,7 @@ class _AskedBytes:
     reply: Callable[[bytes], None]
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class ArchiveReader:
     """One destination of an archive."""
 

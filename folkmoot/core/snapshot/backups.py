@@ -29,8 +29,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any, Protocol
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand, Overloaded, StorageFull
 from folkmoot.core.raft import Raft
 from folkmoot.core.snapshot.archive_reads import ArchiveReader, ArchiveReads
@@ -60,7 +59,7 @@ class Saver(Protocol):
         ...
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class _BackupSender:
     """One backup, from its first question on."""
 

@@ -19,6 +19,7 @@ from collections.abc import Mapping, Sequence
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import LimitsConfig, NodeConfig, replicated_limits
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.protocol.levels import Calls, Levels, higher
@@ -27,7 +28,7 @@ from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import is_dict_of, pack, unpack
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Bootstrap:
     """The beginning of a cluster."""
 

@@ -13,13 +13,14 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.protocol.snapshot_data import RecordKind, SnapshotSource
 from folkmoot.core.state.session_state import LEASE_RECORD
 from folkmoot.transport.codec import pack, unpack
 
 
-@attrs.define
+@lazy_attrs.define
 class SurveyedResource:
     """One resource, and what of the snapshot is its own."""
 
@@ -33,7 +34,7 @@ class SurveyedResource:
     """Of its record and of those entries' operations."""
 
 
-@attrs.define
+@lazy_attrs.define
 class Survey:
     """The contents of a directory or a backup."""
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.transport.codec import pack, unpack
 from folkmoot.transport.frame import encode_frame
@@ -28,7 +29,7 @@ CHUNK_BYTES = 128 << 10
 TABLE_BYTES_MAX = 8 << 20
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Offer:
     """A leader of `term` can send the archive with this table."""
 
@@ -38,7 +39,7 @@ class Offer:
     table: bytes = attrs.field(repr=False)
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Ask:
     """A follower wants some bytes; none are a sign of life from one that is restoring them.
 
@@ -53,7 +54,7 @@ class Ask:
     received_bytes: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Chunk:
     """Some bytes of a file, as asked for."""
 
@@ -63,7 +64,7 @@ class Chunk:
     data: bytes = attrs.field(repr=False)
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Damaged:
     """A file has arrived, and is not what the table says."""
 

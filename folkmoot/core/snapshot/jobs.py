@@ -13,6 +13,7 @@ from typing import ClassVar, Protocol
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.budget.disk import DiskSpace
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.identity import Identity
@@ -118,7 +119,7 @@ class Job(Protocol):
         ...
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Adopt:
     """Store what has become known of the cluster that this directory belongs to."""
 
@@ -130,7 +131,7 @@ class Adopt:
         store.adopt(self.identity)
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Roll:
     """Seal the active segment, so that the log's end becomes a boundary.
 
@@ -147,7 +148,7 @@ class Roll:
         return has_room
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Trim:
     """Give up the log up to `index`, for which the snapshot speaks."""
 
@@ -160,7 +161,7 @@ class Trim:
             store.trim(self.index)
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Sweep:
     """Remove files that are not needed any more."""
 
@@ -171,7 +172,7 @@ class Sweep:
         store.sweep()
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class OpenArchive:
     """Pin the snapshot, so that it can be read; answers None where there is none.
 
@@ -186,7 +187,7 @@ class OpenArchive:
         return store.archive()
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ReadArchive:
     """Read some bytes of a file of an archive."""
 
@@ -201,7 +202,7 @@ class ReadArchive:
         return self.archive.read(self.file_number, self.offset, self.size_bytes)
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class CheckArchive:
     """Verify a file of an archive, all of it: who was sent it says that it is damaged.
 
@@ -217,7 +218,7 @@ class CheckArchive:
         self.archive.check(self.file_number)
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class CloseArchive:
     """Let the files of an archive go. As jobs run in order, not before they have been read.
 
@@ -234,7 +235,7 @@ class CloseArchive:
         self.archive.close()
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class BeginReceiving:
     """Receive the archive with this table, keeping what is here of it already.
 
@@ -259,7 +260,7 @@ def _lack_of_room(store: StorePort, size_bytes: int) -> StorageFull | None:
     return store.space().snapshot_refusal(size_bytes, store.incoming.missing_bytes)
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Receive:
     """Write some bytes of the archive that is being received, behind those that are here.
 
@@ -285,7 +286,7 @@ class Receive:
         return store.incoming.have[self.file_number]
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class CheckReceived:
     """Verify what was received, and remove the files that are damaged: answers which those are."""
 
@@ -296,7 +297,7 @@ class CheckReceived:
         return store.incoming.check()
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class DiscardReceived:
     """Remove what was received: it is not what it should be, or is not needed any more."""
 

@@ -25,6 +25,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import Member, replicated_limits
 from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.protocol.batch import Batch, encode_batch
@@ -46,7 +47,7 @@ RECOVERY_BUMP = 300_000_000
 BUMP_MAX = 1 << 48
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Beginning:
     """The beginning of each member's directory, beside the files of the backup."""
 

@@ -27,8 +27,7 @@ import math
 from collections.abc import Callable, Iterator
 from typing import Any
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import RemoteProtocolError, StorageFull
 from folkmoot.core.protocol.snapshot_files import ArchiveTable, archive_id
@@ -63,7 +62,7 @@ Place = tuple[int, int]
 """(file number, offset)"""
 
 
-@attrs.define
+@lazy_attrs.define
 class _Refusal:
     """An archive that was damaged again, or did not fit into memory."""
 

@@ -28,6 +28,7 @@ from functools import partial
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.raft import Raft, Role
 from folkmoot.core.snapshot.archive_reads import ArchiveReader, ArchiveReads, Place
@@ -49,7 +50,7 @@ ASKS_MAX = 32
 """Chunks that one follower may ask for at once; more are not answered, and asked for again."""
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class Sending:
     """One follower that is sent a snapshot."""
 

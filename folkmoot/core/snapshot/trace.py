@@ -7,13 +7,12 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.types import NodeId
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class SnapshotBegun(TraceEvent):
     """A snapshot is being received: this much of it is here already."""
 
@@ -24,7 +23,7 @@ class SnapshotBegun(TraceEvent):
     received_bytes: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class SnapshotDelayed(TraceEvent):
     """The disk has no room for a snapshot; it is tried again before long."""
 
@@ -33,7 +32,7 @@ class SnapshotDelayed(TraceEvent):
     why: str
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class SnapshotDiscarded(TraceEvent):
     """A snapshot that was received is not what it should be; what is damaged is sent anew."""
 
@@ -41,7 +40,7 @@ class SnapshotDiscarded(TraceEvent):
     why: str
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class SnapshotRefused(TraceEvent):
     """A snapshot was damaged again when it was sent anew: look at both servers' disks."""
 
@@ -51,7 +50,7 @@ class SnapshotRefused(TraceEvent):
     retry_in_s: float
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class SnapshotTooLarge(TraceEvent):
     """Memory ran low while a snapshot was restored beside the present state."""
 
@@ -69,7 +68,7 @@ class SnapshotTooLarge(TraceEvent):
         )
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class SnapshotOvertaken(TraceEvent):
     """The log was trimmed beyond a snapshot that was being sent, so a newer one is sent."""
 
@@ -86,7 +85,7 @@ class SnapshotOvertaken(TraceEvent):
         )
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class SnapshotTaken(TraceEvent):
     """This server serves from another server's snapshot now."""
 

@@ -12,6 +12,7 @@ from typing import Any, ClassVar
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.protocol.fault_record import Fault
@@ -26,7 +27,7 @@ class Untaken(Enum):
     LATE = "those before them have told as much as one batch may"
 
 
-@attrs.define
+@lazy_attrs.define
 class Results:
     """Answers to consecutive commands of one session: what a RESULTS frame says.
 
@@ -76,7 +77,7 @@ class Results:
         )
 
 
-@attrs.define
+@lazy_attrs.define
 class Opened:
     """An OPEN_SESSION was applied: a session for the client that knows the secret, or a refusal."""
 
@@ -87,7 +88,7 @@ class Opened:
     """Why there is no session: [code, message, data]; then the id is 0."""
 
 
-@attrs.define
+@lazy_attrs.define
 class Kept:
     """A keep-alive of a living session was applied."""
 
@@ -96,7 +97,7 @@ class Kept:
     index: int
 
 
-@attrs.define
+@lazy_attrs.define
 class Ended:
     """A session is no more: expired, closed, restored (the cluster was made anew of a backup), or
     unknown where it was gone when it spoke."""
@@ -106,7 +107,7 @@ class Ended:
     index: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Found:
     """A member's findings about machines that failed (core/state/fault_votes.py)."""
 
@@ -116,7 +117,7 @@ class Found:
     """Resources whose machine could not say there what its state is: all members try it now."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Flooded(TraceEvent):
     """A batch had more events than can be sent, and those of this resource were left out."""
 
@@ -132,7 +133,7 @@ class Flooded(TraceEvent):
         )
 
 
-@attrs.define
+@lazy_attrs.define
 class Applied:
     """The results and events of a batch, which a server passes on to its own clients."""
 

@@ -24,8 +24,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Protocol
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand, Deadlock
 
 NAMED_MAX = 100
@@ -52,7 +51,7 @@ Affords = Callable[[int], bool]
 """Counts that so many claims are gone through, and says whether the search may go on."""
 
 
-@attrs.frozen(eq=False)
+@lazy_attrs.frozen(eq=False)
 class BlockedTask:
     """A task that is in the way of others while it waits."""
 

@@ -60,6 +60,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol.batch import (
     FLAG_CONFIGURATION,
@@ -115,7 +116,7 @@ def decode_findings(payload: bytes) -> Found:
     return Found(node_id, found, unsaved)
 
 
-@attrs.define
+@lazy_attrs.define
 class Case:
     """What members have found of one resource at one entry."""
 
@@ -179,7 +180,7 @@ class Reports:
         return [fault for fault in verdicts if fault is not None and fault.error]
 
 
-@attrs.define
+@lazy_attrs.define
 class Findings:
     """One member's part.
 

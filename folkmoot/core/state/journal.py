@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import STOOD_STILL, UNSERVED
@@ -86,7 +87,7 @@ why, and the client that wanted it so, if that is another one.
 """
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class LossReport:
     """What a server, or its own client, says of a session that has ended against its will."""
 
@@ -117,7 +118,7 @@ def decode_loss_report(payload: bytes) -> LossReport:
     return report
 
 
-@attrs.define
+@lazy_attrs.define
 class EndedSession:
     """What is remembered of a session. Times are log time in ms."""
 

@@ -46,8 +46,7 @@ import enum
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Protocol, Self, TypeVar, cast
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, UsageError
@@ -381,7 +380,7 @@ def needs(action: Action) -> Callable[[F], F]:
     return mark
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class LevelRule:
     """The feature level that a command needs. See `needs_level`."""
 
@@ -814,7 +813,7 @@ class Machine:
         return name, args
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Registry:
     """The machines by type name. Built-ins and users' own take the same road."""
 

@@ -27,6 +27,7 @@ from typing import ClassVar
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import SERVERS_OWN, ConfigError, ResourceBroken, text_of
 from folkmoot.core.protocol.fault_record import TEXT_MAX, Fault
@@ -55,7 +56,7 @@ class Outvoted(MachineFault):
     fault: Fault
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Unserved:
     """A resource that a server cannot serve, as it lacks the machine for it."""
 
@@ -109,7 +110,7 @@ class FailingName(str):
         return name
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ResourceFailed(TraceEvent):
     """A resource is broken from now on."""
 
@@ -126,7 +127,7 @@ class ResourceFailed(TraceEvent):
         )
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class NotSaved(TraceEvent):
     """A machine could not say what its state is, so a compaction was given up: all members look."""
 

@@ -11,6 +11,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand, CommandError, by_machine, text_of
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.machine import (
@@ -36,7 +37,7 @@ UNTRACKED = 1 << 63
 """A period that never begins: what was touched in it is not noted as changed."""
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class Resource:
     """A machine with its name.
 

@@ -11,6 +11,7 @@ from typing import Any, ClassVar
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import ResultExpired
 from folkmoot.core.protocol.client_frames import error_fields
 from folkmoot.core.state.apply_results import Results
@@ -25,7 +26,7 @@ ClaimKey = tuple[int, int, int]
 """A resource's ID, the session or lease that owns a claim there, and the request number."""
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class Session:
     """One client's session.
 

@@ -26,6 +26,7 @@ from typing import Annotated, Any, ClassVar, Protocol
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.errors import BadCommand, UsageError, text_of
@@ -53,7 +54,7 @@ class Bound(Protocol):
 
 
 @internal("under")
-@attrs.frozen
+@lazy_attrs.frozen
 class Between:
     """An `Annotated` constraint: a number from `least` to `most`, inclusive."""
 
@@ -67,7 +68,7 @@ class Between:
 
 
 @internal("under")
-@attrs.frozen
+@lazy_attrs.frozen
 class Size:
     """An `Annotated` constraint: a string or bytes of at most `most` bytes.
 
@@ -86,7 +87,7 @@ class Size:
 
 
 @internal("under")
-@attrs.frozen
+@lazy_attrs.frozen
 class Count:
     """An `Annotated` constraint on the maximum length of a list or dict."""
 
@@ -103,7 +104,7 @@ class Count:
         return check
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class RangeCheck:
     """Compares a number with two bounds."""
 
@@ -117,7 +118,7 @@ class RangeCheck:
         return f"is {value}: it must lie between {self.least} and {self.most}"
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class SizeCheck:
     """Counts the bytes of a value."""
 
@@ -139,7 +140,7 @@ class SizeCheck:
         return self.most if kind is bytes else self.most // 4  # the most bytes of a character
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class _Elements:
     """All elements of a list, or all keys and values of a dict, are as their rules say."""
 
@@ -162,7 +163,7 @@ class _Elements:
         return check
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Rule:
     """The type and the bounds of one value."""
 
@@ -298,7 +299,7 @@ _Checks = tuple[
 """
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Operation:
     """One operation of a machine: how it is called and what its arguments must be."""
 

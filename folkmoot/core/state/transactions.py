@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import (
     BadCommand,
     CommandError,
@@ -62,7 +63,7 @@ PART = 100
 """As how many events it counts that a command is tried: some look at a thousand keys for that."""
 
 
-@attrs.define
+@lazy_attrs.define
 class Answers:
     """What became of a marker, and of each command behind it."""
 
@@ -136,7 +137,7 @@ def _ignore(*args: object, **options: object) -> None:
     """Stand for all that a command tells its context."""
 
 
-@attrs.define
+@lazy_attrs.define
 class _Plan:
     """What the commands that were tried so far will do, besides what the state says."""
 

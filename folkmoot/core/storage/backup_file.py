@@ -30,6 +30,7 @@ from typing import cast
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, StorageError
 from folkmoot.core.protocol.snapshot_files import ArchiveTable, archive_id
 from folkmoot.core.storage.files import Files
@@ -48,7 +49,7 @@ _TAIL_BYTES = _SIZE.size + _HASH_BYTES
 _SYNC_BYTES = 16 << 20
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class BackupResource:
     """One resource of a backup, as it was when it was saved."""
 
@@ -61,7 +62,7 @@ class BackupResource:
     size_bytes: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Description:
     """A backup's header, beside its table."""
 
@@ -174,7 +175,7 @@ class BackupWriter:
             self._unsynced = 0
 
 
-@attrs.define
+@lazy_attrs.define
 class Backup:
     """A backup that is being read.
 

@@ -16,6 +16,7 @@ from contextlib import suppress
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
@@ -36,7 +37,7 @@ from folkmoot.core.storage.snapshot_file import file_name, read_items, read_reco
 from folkmoot.core.storage.stored_snapshot import StoredSnapshot
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Finding:
     """Something that is not as it should be."""
 
@@ -47,7 +48,7 @@ class Finding:
     """Else the next start sets it right, and nothing that was acknowledged is lost."""
 
 
-@attrs.define
+@lazy_attrs.define
 class ExaminedSegment:
     """One segment of the log."""
 
@@ -64,7 +65,7 @@ class ExaminedSegment:
         return bool(self.entry.end)
 
 
-@attrs.define
+@lazy_attrs.define
 class ExaminedFile:
     """One file of the snapshot. Counts are None where it is the state file, or damaged."""
 
@@ -77,7 +78,7 @@ class ExaminedFile:
     live_bytes: int | None = None
 
 
-@attrs.define
+@lazy_attrs.define
 class Examination:
     """A directory, as far as it could be read.
 

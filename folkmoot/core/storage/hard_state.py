@@ -33,6 +33,7 @@ import zlib
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage.files import Files
@@ -46,7 +47,7 @@ _CHECK = struct.Struct("<I")
 _USED_BYTES = _SLOT.size + _CHECK.size
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Slot:
     """The contents of one slot."""
 

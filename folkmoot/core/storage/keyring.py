@@ -25,6 +25,7 @@ from pathlib import Path
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import ConfigError, StorageError, UsageError
 from folkmoot.core.storage.cipher import KEY_ID_BYTES, PLAIN, SALT_BYTES, AesCipher, Cipher, derive
 from folkmoot.system.ownership import is_open_to_all
@@ -36,7 +37,7 @@ class KeyMissing(StorageError):
     """A file needs a key that the keyring does not have. The file is not damaged."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class PublicKey:
     """What a backup is encrypted for. It decrypts nothing."""
 
@@ -101,7 +102,7 @@ class Key:
         return f"{self.id} {self.secret.hex()}\n"
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Keyring:
     """The keys of a directory; without any, new files are not encrypted. Safe in any thread."""
 

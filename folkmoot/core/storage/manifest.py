@@ -38,6 +38,7 @@ import zlib
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.identity import NEVER_RESTORED, NO_CLUSTER, Identity
 from folkmoot.core.protocol.log_write import BEGINNING, LogPoint
@@ -57,7 +58,7 @@ _SEGMENT = struct.Struct("<QQQQI4x")
 _CHECK = struct.Struct("<I")
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class SegmentEntry:
     """One live segment. `last_index`, `end` and `chain` are 0 for the active one."""
 
@@ -68,7 +69,7 @@ class SegmentEntry:
     chain: int = 0
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Manifest:
     """The whole content.
 

@@ -26,6 +26,7 @@ from collections.abc import Mapping
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import DirectoryLocked, StorageError, StorageFull
 from folkmoot.core.storage.keyring import NO_KEYS, Keyring
 
@@ -38,7 +39,7 @@ class PowerCut(Exception):
     """The power went instead of this operation. Nothing works until `MemoryFiles.crash`."""
 
 
-@attrs.define
+@lazy_attrs.define
 class _Change:
     """One unsynced change of a file: how to undo it and how to do it again."""
 
@@ -51,7 +52,7 @@ class _Change:
     size_after: int
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class _Inode:
     """One file. `data` ends with the last byte written; then zeros up to `size_bytes`."""
 

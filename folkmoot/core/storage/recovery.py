@@ -36,6 +36,7 @@ import time
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.identity import NO_CLUSTER, Identity
@@ -53,7 +54,7 @@ from folkmoot.core.storage.snapshot_store import leftovers
 NEWER = "it has records and a higher id than any that MANIFEST lists: that is an old one"
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class TornTail:
     """The end of the log that was cut: never acknowledged, so nothing is lost."""
 
@@ -63,7 +64,7 @@ class TornTail:
     why: str
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Recovered:
     """A report of what opening found and did, for the operator's log."""
 
@@ -78,7 +79,7 @@ class Recovered:
     elapsed_s: float
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class OpenedDirectory:
     """All that a LogStore starts with."""
 

@@ -14,6 +14,7 @@ from collections.abc import Generator, Iterator, Mapping, Sequence
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.identity import Identity
@@ -32,7 +33,7 @@ from folkmoot.core.storage.snapshot_file import SUBDIR, SnapshotFileWriter, file
 _SYNC_BYTES = 4 << 20
 
 
-@attrs.frozen(kw_only=True)
+@lazy_attrs.frozen(kw_only=True)
 class FirstContent:
     """The files of the directory that do not come from the backup."""
 

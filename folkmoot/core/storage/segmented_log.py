@@ -26,6 +26,7 @@ from collections.abc import Sequence
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.batch import Batch
@@ -39,7 +40,7 @@ SMALL_SEGMENTS_MAX = 256
 """So many segments are enough log to keep, however small they are."""
 
 
-@attrs.define
+@lazy_attrs.define
 class Counters:
     """Counts of the storage's work since it was opened, for measurements and status."""
 

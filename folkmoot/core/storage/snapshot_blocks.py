@@ -28,8 +28,7 @@ from collections.abc import Sequence
 from itertools import compress
 from typing import Any
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.transport.codec import pack, unpack
 
@@ -53,7 +52,7 @@ Record = tuple[int, int, bytes]
 """(kind, id, bytes)"""
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class ItemsBlock:
     """Entries in order of index, as parallel columns."""
 

@@ -32,8 +32,7 @@ import struct
 import zlib
 from collections.abc import Callable, Iterator
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.snapshot_files import FILE_HEADER_BYTES, FileKind, SnapshotFileEntry
 from folkmoot.core.storage.cipher import PLAIN, STAMP_BYTES, Cipher
@@ -143,7 +142,7 @@ class SnapshotFileWriter:
         )
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class FileHeader:
     """A snapshot file's header."""
 

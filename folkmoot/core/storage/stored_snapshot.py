@@ -22,6 +22,7 @@ from operator import le
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.protocol.snapshot_data import ONE, Items, RecordKind
 from folkmoot.core.protocol.snapshot_files import SnapshotFileEntry
@@ -37,7 +38,7 @@ from folkmoot.core.storage.snapshot_file import (
 from folkmoot.transport.codec import pack, unpack
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class ItemsFile:
     """One items file and what of it lives, as of the compaction index.
 

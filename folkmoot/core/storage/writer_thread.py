@@ -24,8 +24,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import StorageError
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import Write
@@ -41,14 +40,14 @@ _IDLE_S = 1.0
 """After this long without a write the log gets a mark that all of it is durable."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class _BatchRead:
     first_index: int
     bytes_max: int
     callback: Callable[[list[Batch]], None]
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class _Probe:
     sync: Callable[[], None]
 

@@ -13,12 +13,14 @@ from uuid import UUID
 
 import attrs
 
+from folkmoot.core import lazy_attrs
+
 _SCALARS = frozenset(
     {type(None), bool, int, float, str, bytes, date, datetime, time, timedelta, Decimal, UUID}
 )
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class _Frozen:
     pass
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, Unpack
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.blocks import Statements
 from folkmoot.core.client.resource import Call
 from folkmoot.core.diagnostics.usage_hints import left_elsewhere
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Party:
     """A holder or waiter."""
 
@@ -71,7 +72,7 @@ def claim_options(ttl: Duration | None, label: str) -> tuple[int | str, ...]:
     return () if ttl is None else (time_to_live(ttl),)
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Taken:
     """One or more requests were granted."""
 
@@ -79,7 +80,7 @@ class Taken:
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Freed:
     """One or more grants ended."""
 
@@ -91,7 +92,7 @@ class Freed:
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class HeldDescription:
     """The holders and waiters of a semaphore or read-write lock."""
 

@@ -34,6 +34,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
 from folkmoot.core.protocol.choice import NUMBER_BITS, NUMBER_MAX
 from folkmoot.core.state.machine import Context
@@ -74,7 +75,7 @@ class Tokens:
         return self.last
 
 
-@attrs.define(eq=False, weakref_slot=False)
+@lazy_attrs.define(eq=False, weakref_slot=False)
 class Claim:
     """One that waits for the grant or holds it."""
 
@@ -114,7 +115,7 @@ def _fields(claim: Claim) -> tuple[object, ...]:
     return (*fields, claim.attempt) if claim.attempt else fields
 
 
-@attrs.define
+@lazy_attrs.define
 class Waiting:
     """The size of all claims that wait for the grants of one resource."""
 

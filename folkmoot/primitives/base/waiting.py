@@ -9,8 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, ClassVar
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline, Retry
 from folkmoot.core.client.resource import Call
 from folkmoot.core.diagnostics.internal_members import internal
@@ -37,7 +36,7 @@ Answer = tuple[Any, int]
 
 
 @internal("all")
-@attrs.frozen
+@lazy_attrs.frozen
 class Waits:
     """A waiter at a latch or barrier."""
 

@@ -14,9 +14,9 @@ from contextlib import suppress
 from typing import Generic, TypeVar
 
 import anyio
-import attrs
 from anyio.lowlevel import checkpoint
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.background import (
     SLOW_DELAY_MAX_S,
     BackgroundRetry,
@@ -51,7 +51,7 @@ T = TypeVar("T", bound=Grant)
 Function = Callable[[T], Awaitable[object]]
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Nomination(Generic[T]):
     """How a candidate enters an election through one client."""
 

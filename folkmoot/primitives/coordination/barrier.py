@@ -11,8 +11,7 @@ from __future__ import annotations
 
 from typing import Any, Unpack
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import BarrierBroken
 from folkmoot.core.types import Duration, integer
@@ -23,7 +22,7 @@ from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import Resync, Watch
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Gathered:
     """The number of waiters changed, or the barrier was broken or reset."""
 
@@ -32,7 +31,7 @@ class Gathered:
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class BarrierDescription:
     """The state of a barrier."""
 

@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary, ref
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import NotHeld, SessionEnded
 from folkmoot.core.types import Duration, integer
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Moved:
     """Parties arrived at, entered or left the double barrier."""
 
@@ -42,7 +43,7 @@ class Moved:
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class DoubleBarrierDescription:
     """The state of a double barrier."""
 
@@ -62,7 +63,7 @@ class DoubleBarrierDescription:
         return cls(found["parties"], found["inside"], *Waits.all(found))
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class _Party:
     """One that is inside."""
 

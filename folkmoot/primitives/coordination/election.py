@@ -26,8 +26,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import NO_DEADLINE, Deadline, Retry
 from folkmoot.core.client.resource import Call, Operation
 from folkmoot.core.diagnostics.usage_hints import instead
@@ -76,7 +75,7 @@ _RELEASE_S = 2.0
 """So long `resign` waits for the release of a term that guards no body."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Leader(Generic[V]):
     """A current or former leader."""
 
@@ -93,7 +92,7 @@ class Leader(Generic[V]):
     """The leader's candidate number."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Candidate(Generic[V]):
     """A candidate waiting to be elected."""
 
@@ -107,7 +106,7 @@ class Candidate(Generic[V]):
     client: str
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ElectionDescription(Generic[V]):
     """The leader and candidates of an election."""
 
@@ -120,7 +119,7 @@ class ElectionDescription(Generic[V]):
     """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Elected(Generic[V]):
     """A leadership term began."""
 
@@ -128,7 +127,7 @@ class Elected(Generic[V]):
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Proclaimed(Generic[V]):
     """The leader changed its value."""
 
@@ -136,7 +135,7 @@ class Proclaimed(Generic[V]):
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Vacant:
     """A leadership term ended. `Elected` follows if a candidate was waiting."""
 
@@ -146,7 +145,7 @@ class Vacant:
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class CandidateJoined(Generic[V]):
     """A candidate joined the queue."""
 
@@ -154,7 +153,7 @@ class CandidateJoined(Generic[V]):
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class CandidateLeft:
     """A candidate left the queue because it was elected, withdrew or was removed."""
 

@@ -13,8 +13,7 @@ import hashlib
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import Consistency, Duration
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
@@ -40,7 +39,7 @@ if TYPE_CHECKING:
 V = TypeVar("V")
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class GroupMessage:
     """A message to a member."""
 

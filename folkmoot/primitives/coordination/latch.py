@@ -10,8 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Unpack
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Duration, check_text, integer
@@ -25,7 +24,7 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class CountedDown:
     """The latch's count changed."""
 
@@ -34,7 +33,7 @@ class CountedDown:
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class LatchDescription:
     """The count and waiters of a latch."""
 

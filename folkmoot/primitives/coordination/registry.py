@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import BadCommand, UsageError
@@ -39,7 +40,7 @@ TURNS_MAX = 1000
 _OWNERS_AT_ONCE = 100
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Instance:
     """One instance of a service."""
 

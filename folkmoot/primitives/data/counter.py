@@ -15,8 +15,7 @@ from __future__ import annotations
 
 from typing import Any, Unpack
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.types import Duration, integer
@@ -38,7 +37,7 @@ __all__ = [
 ]
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Counted:
     """The counter's value changed."""
 
@@ -47,7 +46,7 @@ class Counted:
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Reading:
     """A counter value and the revision at which the counter had it."""
 
@@ -55,7 +54,7 @@ class Reading:
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class CounterDescription:
     """The value, bounds, waiters and watchers of a counter."""
 

@@ -13,8 +13,7 @@ import sys
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.types import integer
@@ -32,7 +31,7 @@ if TYPE_CHECKING:
 V = TypeVar("V")
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Inserted(Generic[V]):
     """Values were inserted."""
 
@@ -41,7 +40,7 @@ class Inserted(Generic[V]):
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Replaced(Generic[V]):
     """A value was replaced by another."""
 
@@ -51,7 +50,7 @@ class Replaced(Generic[V]):
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Removed(Generic[V]):
     """A value was removed, and later values shifted down by one index."""
 
@@ -60,7 +59,7 @@ class Removed(Generic[V]):
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ListDescription:
     """The size of a list."""
 

@@ -12,8 +12,7 @@ from functools import partial
 from typing import Any, Protocol
 from weakref import ref
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.resource import Call, ResourceHandle
 from folkmoot.core.client.unreported import acquirer
 from folkmoot.core.errors import (
@@ -49,7 +48,7 @@ from folkmoot.primitives.grants.guard import Guard, Role
 from folkmoot.transport.backend import caller
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ClaimKind:
     """The commands and errors of one primitive's claims."""
 
@@ -71,7 +70,7 @@ class ClaimKind:
     """Whether the machine would count the end of the session as a failure of the holder."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Outcome:
     """An alternative to the ordinary release: a command, and its arguments after the token."""
 

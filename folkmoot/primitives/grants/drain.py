@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterable, Sequence
 
 import anyio
 import anyio.lowlevel
-import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.client import Client
 from folkmoot.core.errors import ClosedError
 from folkmoot.core.runtime import real_time
@@ -35,7 +35,7 @@ LEAVE_WITHIN_S = 0.5
 Claims = Callable[[], Iterable[Claim]]
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Policy:
     """How one ending treats holders."""
 

@@ -14,8 +14,7 @@ from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Any, NoReturn, Self
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import NO_DEADLINE, Deadline
 from folkmoot.core.client.resource import not_a_lease
 from folkmoot.core.diagnostics.usage_hints import instead
@@ -43,7 +42,7 @@ from folkmoot.primitives.grants.lease_state import RETRY_MAX_S, REVOKED, Client,
 _ID = re.compile(rf"lease-([1-9][0-9]{{0,17}})-([0-9a-f]{{{2 * LEASE_SECRET_BYTES}}})")
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class LeaseInfo:
     """A lease, as listed by `Cluster.leases()`. It does not include the secret ID."""
 

@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import GRACE_S, Deadline
 from folkmoot.core.client.resource import Call, ResourceHandle, Undo
 from folkmoot.core.errors import (
@@ -48,7 +49,7 @@ _REQUEST_BITS = 61
 _SESSION_LOST = SessionExpired, OutcomeUnknown
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class LeaseRequest:
     """One call's request on behalf of a lease."""
 

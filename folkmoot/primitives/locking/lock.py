@@ -21,8 +21,7 @@ from __future__ import annotations
 
 from typing import Any, Literal, Unpack
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import LockLost, LockTimeout, WouldBlock
 from folkmoot.core.types import Duration, seconds
@@ -37,7 +36,7 @@ from folkmoot.primitives.watching.callbacks import Watchable
 from folkmoot.primitives.watching.watch import Resync, Watch
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class LockDescription:
     """The holder and waiters of a lock."""
 
@@ -54,7 +53,7 @@ class LockDescription:
     """Log time of the latest entry, in seconds. It lags a few seconds on an idle cluster."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Granted:
     """The lock was granted."""
 
@@ -66,7 +65,7 @@ class Granted:
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Released:
     """The holder released the lock."""
 
@@ -74,7 +73,7 @@ class Released:
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Lost:
     """The holder lost the lock without releasing it."""
 

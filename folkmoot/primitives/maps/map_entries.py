@@ -6,8 +6,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import TYPE_CHECKING
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.types import Duration
@@ -23,7 +22,7 @@ _BATCH_KEYS_MAX = 500
 _IN_FLIGHT_MAX = 128
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class RawEntry:
     """A key, its encoded value, and at most one of `ttl` and `expires_at`, in seconds."""
 

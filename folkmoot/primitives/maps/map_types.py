@@ -10,13 +10,14 @@ from typing import Any, Generic, Literal, TypeVar
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import TooLarge, UsageError
 from folkmoot.primitives.watching.subscription_table import KEY, PREFIX, PREFIX_LENGTH_MAX, Filter
 
 V = TypeVar("V")
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Entry(Generic[V]):
     """A value with its version and TTL."""
 
@@ -27,7 +28,7 @@ class Entry(Generic[V]):
     """Remaining TTL in seconds of log time, or `None` if the value does not expire."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class MapSnapshot(Generic[V]):
     """A range of a map at a single revision, in key order."""
 
@@ -35,7 +36,7 @@ class MapSnapshot(Generic[V]):
     revision: int
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class MapPage(Generic[V]):
     """One page of a map at a single revision, in key order."""
 
@@ -45,7 +46,7 @@ class MapPage(Generic[V]):
     """The `start` of the next page, or `None` if this is the last."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class MapDescription:
     """The size and watchers of a map."""
 
@@ -57,7 +58,7 @@ class MapDescription:
     """`(session ID, client name, number of filters)` for the first watching sessions."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Changed(Generic[V]):
     """A key was set, possibly to the value that it already had."""
 
@@ -69,7 +70,7 @@ class Changed(Generic[V]):
     """The revision of the change, which is also the key's new version."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Deleted(Generic[V]):
     """A key was deleted."""
 
@@ -89,7 +90,7 @@ def plain_key(key: Any) -> Any:
     return key.value
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Range:
     """A selection of keys: those with `prefix`, from `start` (inclusive) to `stop` (exclusive)."""
 

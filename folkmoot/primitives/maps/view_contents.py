@@ -11,8 +11,7 @@ from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, Se
 from functools import partial
 from typing import Any, Generic, TypeVar, overload
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.util.immutability import is_flat, is_immutable
 from folkmoot.primitives.maps.map_types import plain_key
 from folkmoot.primitives.values.encoding import DecodeError, Values
@@ -59,7 +58,7 @@ class Encoded:
             return self._values.decode_among(key, data[key] if isinstance(data, dict) else data)
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class State:
     """A view's contents at one revision."""
 

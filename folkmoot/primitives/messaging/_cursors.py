@@ -8,12 +8,11 @@ from __future__ import annotations
 from collections.abc import ItemsView, Iterator
 from heapq import heapify, heappop, heappush, heapreplace
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.primitives.base.grant_queue import GrantQueue
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class Cursor:
     """A durable position: everything up to `acknowledged` has been dealt with."""
 

@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.util.sorted_keys import SortedKeys
 
 Rank = tuple[int, int, int]
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class Item:
     """One item. Its id is the index of the entry that put it."""
 

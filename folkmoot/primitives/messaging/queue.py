@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack
 import anyio
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import LAST_ANSWER_S, NO_DEADLINE, Deadline, Retry
 from folkmoot.core.client.resource import Call
 from folkmoot.core.diagnostics.internal_members import internal
@@ -70,7 +71,7 @@ RETRY_DELAY_MAX_S = 3600.0
 REASON_BYTES = 200
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class QueueItem(Generic[V]):
     """A waiting, delayed or dead-lettered queue item."""
 
@@ -108,7 +109,7 @@ class QueueWorker(tuple[int, str, int]):
         return f"QueueWorker(session={self.session}, client={self.client!r}, item={self.item})"
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class QueueDescription:
     """The item counts, workers and limits of a queue."""
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Protocol, Unpack
 import anyio
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
@@ -75,7 +76,7 @@ class Firing(Grant):
         """The scheduled time, as a Unix timestamp."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ScheduleDescription:
     """The state of a schedule."""
 

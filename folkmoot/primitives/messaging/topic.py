@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypedDict, TypeVar, Unpack
 import anyio
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.client.resource import Call
 from folkmoot.core.diagnostics.usage_hints import READER, instead
@@ -74,7 +75,7 @@ class TopicRetention(TypedDict, total=False):
 
 
 @instead({"ack": "async with topic.cursor(name) as messages:"})
-@attrs.frozen
+@lazy_attrs.frozen
 class Message(Generic[V]):
     """A published message."""
 
@@ -87,7 +88,7 @@ class Message(Generic[V]):
 TopicItem = Message[V] | Resync[Gap]
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class CursorDescription:
     """A durable cursor."""
 
@@ -101,7 +102,7 @@ class CursorDescription:
     """Number of standby consumers."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class TopicDescription:
     """The size, retention settings and readers of a topic."""
 
@@ -444,7 +445,7 @@ class Messages(Generic[V]):
         return repr(self._reader)
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Delivery(Message[V], Generic[V]):
     """A message delivered through a durable cursor."""
 

@@ -35,6 +35,7 @@ from typing import Annotated, Any, ClassVar, Self, TypedDict
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded, NotHeld
 from folkmoot.core.protocol.confirmation import ABSENT
 from folkmoot.core.state.machine import (
@@ -74,7 +75,7 @@ AGED_MAX = 2000
 _AGE = "age"
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Limits:
     """The bounds of what a topic keeps, as its configuration says them."""
 

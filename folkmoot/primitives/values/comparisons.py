@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import NotDone, PermissionDenied
 from folkmoot.primitives.values.encoding import Encoded, Values
 from folkmoot.transport.codec import unpack
@@ -34,7 +35,7 @@ def expected_bytes(values: Values[Any], data: bytes, read: ReadStored) -> bytes:
     return data if comparisons is None else comparisons.register(values, data, read)
 
 
-@attrs.define
+@lazy_attrs.define
 class _Comparison:
     values: Values[Any]
     encoded: Encoded

@@ -28,8 +28,7 @@ from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any, Generic, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import FolkmootError, TooLarge, UsageError
 from folkmoot.core.protocol.codec_record import BUILT_IN_CODECS, CUSTOM_CODEC, DEFAULT_CODEC
 from folkmoot.core.session.codec_state import CodecState, Encoding
@@ -65,7 +64,7 @@ class Codec(Protocol[V]):
         ...
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class PreEncoded:
     """A codec for bytes that the codec `name` has already encoded."""
 
@@ -110,7 +109,7 @@ class DecodeError(FolkmootError):
     hint = "is the resource written with another type= or codec= elsewhere?"
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Undecodable:
     """A placeholder for a value that cannot be decoded, in a listing or event.
 

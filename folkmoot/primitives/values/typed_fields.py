@@ -18,13 +18,15 @@ from typing import Any, ClassVar, Literal, TypeVar, get_args, get_origin, get_ty
 import attrs
 import cattrs
 
+from folkmoot.core import lazy_attrs
+
 ABSENT: Any = object()
 """The value of a late field that was never set, and the default of a field that has none."""
 _MADE: Any = object()
 """The default of a field that has a factory."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class _Field:
     name: str
     is_late: bool

@@ -10,8 +10,7 @@ import itertools
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.session.requests import Request
 from folkmoot.primitives.watching.subscription_table import MISSED, PROGRESS, Filter, Subscriptions
 
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
 
 
-@attrs.define
+@lazy_attrs.define
 class WatchEvent:
     """One event as it arrived. Watches share it, and must not change it."""
 

@@ -14,6 +14,7 @@ from operator import attrgetter
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import LimitExceeded
 from folkmoot.primitives.base.waiting_machine import WaitList
 
@@ -24,7 +25,7 @@ may wait for the same one.
 _SMALL = 64
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class RangeWaiter:
     """One request of a session."""
 

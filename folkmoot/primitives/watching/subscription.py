@@ -21,9 +21,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
-import attrs
 from anyio.lowlevel import cancel_shielded_checkpoint, checkpoint
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.errors import (
     ClosedError,
@@ -52,7 +52,7 @@ PAGE_MESSAGES = 256
 """Messages that are read at once."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Gap:
     """Messages that are no longer retained: those with `after < revision <= upto`."""
 

@@ -21,6 +21,7 @@ from typing import Any, ClassVar
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand, LimitExceeded, UsageError
 from folkmoot.core.state.machine import (
     Context,
@@ -59,7 +60,7 @@ EVERYTHING: Filter = (PREFIX, "")
 _JUST_EVERYTHING = {EVERYTHING: 0}
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class _Own:
     """The filters of one subscriber."""
 

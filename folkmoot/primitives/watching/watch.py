@@ -26,10 +26,10 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, cast
 
-import attrs
 from anyio import CancelScope, sleep
 from anyio.lowlevel import cancel_shielded_checkpoint, checkpoint
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import READER, instead
@@ -68,7 +68,7 @@ _CUTS_MAX = 8
 """Cuts in one reading of the state; then the reader is told that he cannot keep up."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Resync(Generic[S]):
     """The current state, delivered at the start of a watch or in place of missed events."""
 
@@ -77,7 +77,7 @@ class Resync(Generic[S]):
     """The snapshot's revision. Later events have greater revisions."""
 
 
-@attrs.define
+@lazy_attrs.define
 class WatchBacklog:
     """One reading of the state, with the events that arrive meanwhile."""
 

@@ -20,8 +20,7 @@ from collections.abc import Mapping
 from itertools import chain, islice
 from typing import ClassVar
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.protocol.levels import Levels
 from folkmoot.core.replica.local_member import LocalMember
@@ -52,7 +51,7 @@ them: so each resource has its turn where something is written only in some roun
 """
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class StatesDiffer(TraceEvent):
     """A resource is not the same here and on another member."""
 

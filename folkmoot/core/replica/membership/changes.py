@@ -24,6 +24,7 @@ from typing import Any, ClassVar
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import replicated_limits
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import (
@@ -58,7 +59,7 @@ NEWS_MAX = 16
 """The last news that are kept for operators."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class MemberNews(TraceEvent):
     """What became of a change of members, in words."""
 
@@ -69,7 +70,7 @@ class MemberNews(TraceEvent):
         return self.text
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class _Asked:
     """Those who are to vote, and since when it is waited for a majority of them to answer."""
 
@@ -77,7 +78,7 @@ class _Asked:
     at: float
 
 
-@attrs.define
+@lazy_attrs.define
 class _Patience:
     """How far a newcomer was when it was last looked at whether it comes closer."""
 

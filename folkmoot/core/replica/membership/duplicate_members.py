@@ -13,13 +13,12 @@ looks like a restart, so detection takes four steps:
 
 from __future__ import annotations
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import NotAMember
 from folkmoot.core.types import NodeId
 
 
-@attrs.define
+@lazy_attrs.define
 class _Conflict:
     """Two processes that claim to be the same member."""
 

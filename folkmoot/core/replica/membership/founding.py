@@ -30,6 +30,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.protocol.identity import NO_CLUSTER, Identity
 from folkmoot.core.protocol.levels import Calls, Levels
@@ -41,7 +42,7 @@ from folkmoot.transport.codec import pack
 _LIST_CHARACTERS_MAX = 2000
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Introduction:
     """What a member says of itself."""
 

@@ -20,6 +20,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import replicated_limits
 from folkmoot.core.errors import (
     ConfigError,
@@ -47,7 +48,7 @@ from folkmoot.transport.frame import encode_frame
 _Members = Mapping[NodeId, MemberInfo]
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class Met:
     """A member that has introduced itself."""
 

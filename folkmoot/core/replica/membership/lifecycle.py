@@ -14,8 +14,7 @@ import math
 from collections.abc import Callable, Mapping
 from typing import ClassVar
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.reminder import Reminder
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import NotAMember, RemoteProtocolError
@@ -39,7 +38,7 @@ CLAIM_S = 5.0
 """So long it waits after one of them has."""
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class WaitingForMembers(TraceEvent):
     """The cluster cannot begin yet."""
 
@@ -51,7 +50,7 @@ class WaitingForMembers(TraceEvent):
         return f"the cluster forms once all initial members have started. Waiting for {told}"
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class ClusterFounded(TraceEvent):
     """All first members have agreed on being a cluster."""
 

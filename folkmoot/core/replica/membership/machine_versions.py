@@ -21,8 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand
 from folkmoot.core.protocol.levels import (
     PROGRAM,
@@ -43,7 +42,7 @@ from folkmoot.core.state.signature import Operation
 from folkmoot.core.types import NodeId
 
 
-@attrs.frozen
+@lazy_attrs.frozen
 class _Said:
     """What a member has said of its machines."""
 

@@ -20,8 +20,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.protocol.client_frames import COMMANDS, QUESTION_BODY, READ, FrameType
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
@@ -55,7 +54,7 @@ Frame = tuple[int, int, bytes]
 Dispatch = Callable[[ClientConnection, list[Frame], float], None]
 
 
-@attrs.define
+@lazy_attrs.define
 class WorkMeter:
     """The work done for clients in this turn. Each frame handler adds its cost."""
 

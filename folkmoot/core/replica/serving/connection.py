@@ -17,6 +17,7 @@ from typing import Protocol
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol.client_frames import FrameType, encode
 from folkmoot.core.replica.serving.read_queue import PendingRead
@@ -49,7 +50,7 @@ class ClientLink(Protocol):
         """Close, and drop what is unsent."""
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class ClientConnection:
     """A server's record of one client's connection.
 

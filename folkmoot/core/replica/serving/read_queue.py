@@ -29,6 +29,7 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError, Overloaded
 from folkmoot.core.protocol.client_frames import (
@@ -53,7 +54,7 @@ a machine long, and then the next does, too.
 """
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class PendingRead:
     """One READ frame."""
 
@@ -116,7 +117,7 @@ class PendingRead:
         raise BadCommand(self.refusal)
 
 
-@attrs.define
+@lazy_attrs.define
 class ReadQueue:
     """All reads that wait here.
 

@@ -12,8 +12,7 @@ command with an index above i, and after the answer to its own entry.
 
 from __future__ import annotations
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.protocol.client_frames import RESULTS, FrameType
 from folkmoot.core.replica.serving.answer_frame import FRAME_BYTES, AnswerFrame
 from folkmoot.core.state.apply_results import Results
@@ -22,7 +21,7 @@ from folkmoot.transport.codec import pack_checked
 from folkmoot.transport.frame import encode_frame
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class SessionDelivery:
     """The progress of delivery to one session.
 

@@ -17,6 +17,7 @@ from typing import Any, Literal, NamedTuple, get_args
 
 import attrs
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import PermissionDenied
 
 Action = Literal["read", "publish", "consume", "write", "lock", "create", "delete", "admin"]
@@ -126,7 +127,7 @@ _ALL = Rule("*", EVERYTHING, "admin", allows=True)
 _UNRESTRICTED = Rights([_ALL])
 
 
-@attrs.frozen(eq=False)
+@lazy_attrs.frozen(eq=False)
 class Policy:
     """All of it. A change makes a new one, so nothing that was worked out is ever out of date."""
 

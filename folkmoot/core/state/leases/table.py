@@ -22,8 +22,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Any, ClassVar
 
-import attrs
-
+from folkmoot.core import lazy_attrs
 from folkmoot.core.state.apply_results import Results
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.session_state import LEASE_RECORD, Session
@@ -41,7 +40,7 @@ _NO_RESULTS: deque[Results] = deque(maxlen=0)
 _SMALL = 64
 
 
-@attrs.define(eq=False)
+@lazy_attrs.define(eq=False)
 class Lease(Session):
     """One lease. `timeout_ms` is its TTL, and `last_seen` the log time of its latest renewal.
 
@@ -86,7 +85,7 @@ class Lease(Session):
         return lease
 
 
-@attrs.define
+@lazy_attrs.define
 class LeaseClock:
     """The difference between the lease clock and log time, which pauses without a leader.
 
