@@ -42,6 +42,8 @@ def completion(context: click.Context, shell: str) -> None:
     folkmoot completion bash >> ~/.bashrc
     folkmoot completion zsh >> ~/.zshrc       # after compinit
     folkmoot completion fish > ~/.config/fish/completions/folkmoot.fish
+
+    For zsh and fish, `folkmoot` must be on the PATH.
     """
     from click.shell_completion import get_completion_class
 

@@ -22,6 +22,8 @@ def clear(options: Options, map_name: str) -> int:
 
     Unlike `resource delete`, this keeps watches, views and callbacks running. A resource that
     does not exist counts as empty.
+
+    A counter or ID generator cannot be cleared.
     """
 
     async def use(target: Adapter) -> None:

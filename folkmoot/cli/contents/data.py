@@ -176,6 +176,11 @@ def set_(
     folkmoot set services /api up --kind tree
 
     Exits with 1 if --if-version does not match.
+
+    Types inside lists and objects are not checked. If the other values have several types, the one
+    that matches VALUE is used. A boolean also accepts on/off, yes/no and 1/0. A string that looks
+    like another type, such as 3 or false, prints a warning. With --type json, write bytes as
+    {"base64": "..."}. JSON can nest 100 levels; deeper stored values are shown as bytes.
     """
     from folkmoot.cli.contents.adapter_base import WriteFlags
 
@@ -281,6 +286,9 @@ def delete(
     """Delete KEY and print the revision. Exits with 1 if the key does not exist.
 
     With --many, exits with 1 if none of the keys exists.
+
+    KEY is a path in a tree, an index in a list, and an element in a set. Also exits with 1 if
+    --if-value or --if-version does not match.
     """
     from folkmoot.cli.contents.adapter_base import WriteFlags
 
@@ -363,6 +371,8 @@ def items(
     """List the contents of any data primitive in key order, one entry per line.
 
     The resource is read in pages, so concurrent changes may or may not appear.
+
+    Unlike `keys`, it also works on a value, counter or ID generator.
     """
 
     async def rows(target: Adapter) -> AsyncIterator[tuple[str, bytes, Record]]:

@@ -58,6 +58,8 @@ def export(
     Queues, topics, coordination primitives, custom machines and session-owned keys are skipped
     and reported. Concurrent changes may or may not appear. For a complete, consistent backup,
     use `snapshot save`.
+
+    A new output file has mode 0600. --prefix and --all see only the resources that you may read.
     """
     from folkmoot.cli.common.connect import with_cluster
     from folkmoot.cli.common.progress_bar import progress
@@ -123,6 +125,44 @@ def import_(
     The whole file is validated before anything is written. Keys in the file are overwritten, and
     other keys are kept unless you pass --replace. Lists, values and counters are replaced, and ID
     generators only move forward. If an import is interrupted, run it again.
+
+    Files are UTF-8, or UTF-16 with a BOM, and may be compressed with gzip. A BOM, CRLF and blank
+    lines make no difference. A TOML, YAML or .env file is read into memory and is limited to
+    64 MiB, after decompression and expansion. So is one JSON value, or a run of whitespace. A TOML
+    key can have 1,000 dotted parts.
+
+    \b
+    Formats of plain files, and the names that select them:
+      json    .json, and text that starts with {. Values stay as written.
+      toml    Other text. Dates become ISO 8601 strings.
+      yaml    .yaml, .yml. One document, with aliases and <<, but no custom
+              tags. Keys and dates are strings, as written, and 1.10 is a
+              number. Quote values on which YAML 1.1 and 1.2 disagree, such as
+              no, on, 010, 1e3 and 22:22.
+      env     .env, *.env, .env.*. Strings, in python-dotenv's syntax. ${NAME}
+              expands to the value from an earlier line, never from the
+              environment, and any other ${ is rejected. $NAME and values in
+              single quotes are text.
+      etcd,   Strings, or bytes if they are not UTF-8. Leases and flags are
+      consul  dropped, with a notice.
+
+    Pass --format if the file is ambiguous: VERSION=1.10 is a string in a .env file and 1.1 in TOML,
+    and an etcd dump is also JSON. Standard input needs it for anything but JSON and TOML. So does a
+    list with --kind multi_map, where each item becomes a value. A .env file whose values are all
+    quoted is read as TOML, without expansion; a notice names any key that this changes.
+
+    The type check requires an existing key to keep its top-level type, unless it is null. Integers
+    and floats are one type. A new key is compared with a sample of eight stored keys that the file
+    lacks, so not at all with --replace. It may have any type, unless all eight have the same one. A
+    string that spells a boolean or number is rejected if the sample has that type and no strings.
+    If the sample is three or more objects with identical fields, a value must have those fields.
+
+    --replace refuses a plain file without entries; use `folkmoot clear`, which also deletes owned
+    entries. With --dry-run, it counts the entries that it would remove. A key that another client
+    adds meanwhile may remain. It is not atomic, and --json reports "atomic": false, if the change
+    exceeds one request or the limit on watch events, if a tree loses nodes, if a set or multimap
+    loses about 100 entries or more, if the entries have 100 or more different expiries, or if a
+    session owns one of the file's keys.
     """
     from folkmoot.cli.common.progress_bar import progress
     from folkmoot.cli.contents.export_format import HEADER

@@ -59,6 +59,8 @@ def watch(
       revision  resync               followed by a "state" line for each key
 
     A resource that does not exist is watched as a map unless you pass --kind.
+
+    With --tagged and --json, `old` is omitted if there was no previous value.
     """
     from folkmoot.cli.common.values import SAMPLES, TypedValues
     from folkmoot.primitives.watching.watch import Resync

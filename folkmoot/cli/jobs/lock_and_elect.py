@@ -110,6 +110,21 @@ def lock(
     79   the lock was lost; the command was terminated
     126  the command is not executable
     127  the command was not found
+
+    On Linux, termination includes descendants in other process groups or sessions. The exception is
+    a daemon: a process in a separate session whose parent has exited. Other systems track only the
+    command's process group, so use `timeout --foreground` there and do not nest `folkmoot lock`.
+    SIGTERM goes to every process, so a job under a wrapper that forwards it, such as `timeout`,
+    receives it twice. Processes of another user (sudo) cannot be terminated, which prints a
+    warning. Blocked output never delays termination: up to 1 MiB of messages is buffered, and gets
+    one second at exit.
+
+    On a terminal, the command runs in the foreground. In a pipeline, or under `queue work` or
+    `cron`, it gets the terminal on demand, such as for a password prompt, and a pager gets it back
+    the same way. This relies on SIGTTIN, which `timeout` ignores. A background job that needs the
+    terminal prints a notice and holds the lock until you run `fg`. Ctrl-C reaches the whole
+    pipeline, so use `tee -i` to keep the final output. Ctrl-Z suspends the rest of a pipeline, but
+    not Folkmoot or the command.
     """
 
     def hold(cluster: Cluster) -> Guarded[Grant]:

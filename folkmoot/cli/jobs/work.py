@@ -174,6 +174,10 @@ def work(
 
     With --timeout, the worker exits after that long without an item. Items are decoded with
     --codec, else the recorded codec, else msgpack.
+
+    An item that cannot be decoded fails. Without --codec or a record, the worker refuses to start
+    if the waiting items appear to use another codec. After --timeout, the exit code is 0 if the
+    cluster confirms that no item is available, and 69 if the worker is disconnected.
     """
 
     async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:

@@ -86,6 +86,9 @@ def up(
     restarted. With --data, the cluster keeps its data and applications reconnect.
 
     Run with --add in another terminal to add a server, which leaves the cluster on Ctrl-C.
+
+    Peer ports are 10 higher than client ports. The servers have 30 seconds to start, which
+    --timeout can extend.
     """
     from folkmoot.cli.common import running
     from folkmoot.cli.local.processes import local_cluster

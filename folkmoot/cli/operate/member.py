@@ -51,7 +51,11 @@ node_argument = click.argument("node", type=Whole(min=1))
 
 @click.group(cls=CliGroup)
 def member() -> None:
-    """List or change cluster members."""
+    """List or change cluster members.
+
+    In a pipe, every subcommand prints the member list: node, role, peer address, client address,
+    state, priority and zone.
+    """
 
 
 @member.command()

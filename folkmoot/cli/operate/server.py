@@ -123,6 +123,10 @@ def server(
 
     On SIGTERM or Ctrl-C, the server transfers leadership, finishes requests in flight, flushes
     and exits.
+
+    SIGHUP does the same. A second signal during these steps stops the server immediately, without
+    losing acknowledged writes. --machine takes a module that is installed or in the current
+    directory.
     """
     import anyio
 

@@ -91,6 +91,9 @@ def inspect(options: Options, directory: Path, entries: bool, first: int, values
     Piped output has one line per field, per segment ("segment", name, first, last, batches,
     entries, bytes, sealed), per snapshot file ("snapshot", name, first, last, records, entries,
     live, dead share, bytes) and per finding ("found", file, offset, kind, description).
+
+    It takes no lock. With --entries, the columns are index, term, log time, kind, count, session
+    and operations.
     """
     found, files = _examined(options, directory)
     if entries:
@@ -115,6 +118,8 @@ def verify(options: Options, directory: Path) -> int:
 
     Problems that the next start fixes automatically, such as a torn final write that was never
     acknowledged, are listed as "repairable" and do not count as corruption.
+
+    It takes no lock. Piped columns: file, offset, kind (damage or repairable), description.
     """
     found, _ = _examined(options, directory)
     rows = _finding_rows(found)
@@ -140,6 +145,9 @@ def check(
     --config and --machine options. The replay takes as much time and memory as a server start.
 
     If an entry cannot be applied, prints its index, operation and error, and exits with 70.
+
+    The fields are directory, index, term, log_time, kind, session, resource, resource_id,
+    operation, arguments, fault, and next, which is the `log quarantine` command to run.
     """
     from folkmoot.cli.storage import log_check
 
@@ -189,6 +197,13 @@ def replay(
     COMMAND is ls (the default), inspect, explain, locks, get, keys, items, counter, group or
     registry. Stop the server first, or use a copy of its data directory. DIRECTORY is not
     modified. State from before the last compaction is not available.
+
+    Pass the server's --config and --machine options. To restore an earlier state, save it with
+    `folkmoot snapshot save FILE --data DIRECTORY --before INDEX`.
+
+    \b
+    folkmoot log replay data --until 123400 get stock pears
+    folkmoot log replay data --until 2026-12-24T03:00 inspect invoice/4711
     """
     from folkmoot.cli.app import program
     from folkmoot.cli.storage.offline import stopped_member
@@ -222,6 +237,8 @@ def quarantine(options: Options, directory: Path, index: int, resource: int, cal
 
     INDEX is the log index, RESOURCE the resource id, and CALL the state machine call that
     failed.
+
+    Exits with 73 if the server is running.
     """
     from folkmoot.cli.storage.log_quarantine import quarantine as mark
 

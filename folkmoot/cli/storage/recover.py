@@ -92,6 +92,9 @@ def recover(
     Stop the server first. Choose the data directory with the highest log_last_term and, if tied,
     the highest log_last_index; `folkmoot log inspect` shows both. The old directory is kept next
     to the new one.
+
+    It waits 2 seconds for each old member to respond. --timeout can extend that, but not shorten
+    it.
     """
     if not yes:
         options.notice(PRICE)

@@ -97,6 +97,14 @@ def save(
     After quorum loss, use --data to save the state of one stopped member. This replays its log
     without modifying DIR, so pass the server's --config and --machine options. Anything that
     cannot be applied is omitted and reported.
+
+    If the command fails, FILE is unchanged. If it is killed, it can leave a FILE.*.partial, which
+    you can delete. The leader compacts its log first, which needs free disk space, and then sends
+    the data at up to storage.transfer_bytes_per_s. A server can send four backups at once.
+
+    Piped columns: file, index, bytes. --json adds the term, epoch, cluster id, anything omitted
+    (left_out), and counts of resources, entries, sessions and leases. Progress is a bar on a
+    terminal, and otherwise a line on standard error every two seconds. --json disables it.
     """
     import anyio
 
@@ -255,6 +263,9 @@ def restore(
     New tokens and versions exceed all old ones, provided that the old cluster wrote fewer than
     --bump entries after the backup. If a cluster restored from this backup has already served
     clients, double --bump when you restore it again.
+
+    The directory is created only if the restore is complete and durable. Piped columns: directory,
+    epoch, index.
     """
     from folkmoot.api.url import shared_path
     from folkmoot.cli.storage.snapshot_restore import restore as restore_member

@@ -100,7 +100,10 @@ async def set_key(
     if_match: IfMatch = None,
     if_none_match: IfAbsent = None,
 ) -> Written:
-    """Set a key to the body."""
+    """Set a key to the body.
+
+    The status is 412 if a condition fails. In If-Match, weak tags match too.
+    """
     proxy = call.client.keep_open(call.cluster.map(name, codec=codec))
     owner = await named_lease(call, lease)
     write = partial(proxy.set, key, from_json(body), ttl=ttl, lease=owner, fence=parse_fence(fence))
@@ -117,7 +120,10 @@ async def get_key(
     equals: Equals = None,
     if_none_match: IfChanged = None,
 ) -> Entry | Response:
-    """Read a key, optionally waiting until it exists or has a value."""
+    """Read a key, optionally waiting until it exists or has a value.
+
+    When `wait` is over, the status is 404 if the key is absent, and 412 if it has another value.
+    """
     proxy = call.client.keep_open(call.cluster.map(name, codec=codec))
     entry = await _read(call, partial(proxy.entry, key), partial(proxy.wait_for, key), wait, equals)
     if entry is None:
@@ -135,7 +141,10 @@ async def delete_key(
     codec: Codec = None,
     if_match: IfMatch = None,
 ) -> Deletion:
-    """Delete a key."""
+    """Delete a key.
+
+    The status is 412 if `if_value` or If-Match does not match. Weak tags match too.
+    """
     proxy = call.client.keep_open(call.cluster.map(name, codec=codec))
     delete = partial(proxy.delete, key, fence=parse_fence(fence))
     return await _delete(delete, partial(proxy.entry, key), if_match, if_value)
@@ -214,7 +223,10 @@ async def get_value(
     equals: Equals = None,
     if_none_match: IfChanged = None,
 ) -> Entry | Response:
-    """Read a value, optionally waiting until it is set or equals a given one."""
+    """Read a value, optionally waiting until it is set or equals a given one.
+
+    When `wait` is over, the status is 404 if it is unset, and 412 if it has another value.
+    """
     proxy = call.cluster.value(name, codec=codec)
     entry = await _read(call, proxy.entry, proxy.wait_for, wait, equals)
     if entry is None:

@@ -62,7 +62,10 @@ async def put_item(
     fence: Fence = None,
     codec: Codec = None,
 ) -> Queued:
-    """Add the body to a queue. Items with the same `key` are delivered one at a time."""
+    """Add the body to a queue. Items with the same `key` are delivered one at a time.
+
+    They keep their order, and are not deduplicated.
+    """
     queue = call.client.keep_open(call.cluster.queue(name, codec=codec))
     item = await queue.put(
         from_json(body), priority=priority, delay=delay, key=key, fence=parse_fence(fence)

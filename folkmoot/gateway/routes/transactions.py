@@ -79,7 +79,7 @@ class MapDeleteMany(_Named):
 
 
 class MapCheck(_Named):
-    """Require a key's version."""
+    """Require a key's version. The result is null."""
 
     op: Literal["map.check"]
     key: str
@@ -96,7 +96,7 @@ class ValueSet(_WithValue):
 
 
 class ValueDelete(_Deletion):
-    """Unset a value, which must be set."""
+    """Unset a value, which must be set. The result is true."""
 
     op: Literal["value.delete"]
 
@@ -131,7 +131,7 @@ class QueuePut(_WithValue):
 
 
 class QueueAck(BaseModel, extra="forbid", strict=True):
-    """Acknowledge an item, by the ID of its grant."""
+    """Acknowledge an item, by the ID of its grant. The result is null."""
 
     op: Literal["queue.ack"]
     id: str
@@ -163,7 +163,10 @@ class Committed(TypedDict):
 
 @router.post("")
 async def commit(call: Caller, body: Operations, fence: Fence = None) -> Committed:
-    """Apply all operations or none. A problem's `operation` is the index of the rejected one."""
+    """Apply all operations or none. A problem's `operation` is the index of the rejected one.
+
+    Deleting a missing key or value is rejected with 409 `not_done`.
+    """
     tasks = await _acknowledged_tasks(call, body)
     methods = [
         tasks[one.id].acknowledgement() if isinstance(one, QueueAck) else await _method(call, one)
