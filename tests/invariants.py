@@ -843,9 +843,10 @@ def _(it: MapMachine) -> None:
 
 @holds(MapHistory)
 def _(it: MapHistory) -> None:
-    changes = [change for _, _, data in it._blocks for change in unpack(data)]
-    assert len(changes) == it._blocks.head - it._blocks.floor
-    revisions = [it._floor, *(change[0] for change in [*changes, *it._open])]
+    runs = [run for _, _, data in it._blocks for run in unpack(data)]
+    assert sum(len(run[3]) for run in runs) == it._blocks.head - it._blocks.floor
+    assert sum(len(run[3]) for run in it._open) == it.recorded - it._blocks.head
+    revisions = [it._floor, *(run[0] for run in [*runs, *it._open])]
     assert revisions == sorted(revisions)
     assert it.size_bytes <= it._bytes_max
 

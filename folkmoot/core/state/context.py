@@ -19,8 +19,6 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NoReturn, TypeVar, cast
 
-import msgpack
-
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.errors import CommandError, UsageError
@@ -45,7 +43,7 @@ from folkmoot.core.state.provisional import ProvisionalClaims
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
-from folkmoot.transport.codec import pack
+from folkmoot.transport.codec import pack, pack_checked
 
 T = TypeVar("T")
 TOLD_MAX = 50_000
@@ -450,8 +448,7 @@ class EntryContext(ReadContext):
         """Publish several events. The state must be exactly what `publish` would leave."""
         source = self.resource.id
         self.publish(sessions, kind, payloads[0])
-        encode = msgpack.Packer().pack  # built-in machines need none of the checks of `pack`
-        events = [encode((source, kind, payload)) for payload in payloads[1:]]
+        events = [pack_checked((source, kind, payload)) for payload in payloads[1:]]
         size_bytes, count = weight_of_events(events), len(events) * len(sessions)
         queues = [
             one.events

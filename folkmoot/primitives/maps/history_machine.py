@@ -13,7 +13,7 @@ settings stores no state there, as in releases without history.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, ClassVar
 
 from folkmoot.core.errors import BadCommand
@@ -98,6 +98,11 @@ class HistoryMachine(SubscribedMachine):
                     f"(0 to {COUNT_MAX}) and history_bytes (1 to {BYTES_MAX})"
                 )
             config[name] = _DEFAULTS[name] if value is None else value
+        if changes.get("history_bytes") and "history" not in changes and not config["history"]:
+            raise BadCommand(
+                f"history_bytes={changes['history_bytes']} only limits a history, and this "
+                f"{self.type_name} has none: set history=N too"
+            )
         if not changes:
             return config
         context.accept()
@@ -181,21 +186,19 @@ class HistoryMachine(SubscribedMachine):
         """Add the events of one write, which have this total size, to the history."""
         if self._folkmoot_history is None:
             return
-        index, time = context.index, context.time
-        changes = [(index, time, "set", payload) for payload in payloads[:-1]]
-        if self._folkmoot_history.add_all(changes, size_bytes):
-            self._folkmoot_record(context, "set", payloads[-1])
+        if self._folkmoot_history.fits_block(len(payloads), size_bytes):
+            self._folkmoot_record(context, "set", payloads, size_bytes)
             return
         for payload in payloads:
-            self._folkmoot_record(context, "set", payload, sum(map(len, filter(None, payload))))
+            self._folkmoot_record(context, "set", (payload,), sum(map(len, filter(None, payload))))
 
     def _folkmoot_record(
-        self, context: Context, kind: str, payload: object = None, size_bytes: int = 0
+        self, context: Context, kind: str, payloads: Sequence[object] = (None,), size_bytes: int = 0
     ) -> None:
-        """Add an event to the history, if there is one."""
+        """Add events of one kind to the history, if there is one."""
         history = self._folkmoot_history
         if history is None or not history.add(
-            (context.index, context.time, kind, payload), size_bytes
+            (context.index, context.time, kind, payloads), size_bytes
         ):
             return
         # Without reports, the position of a watch on a quiet key would fall out of the history.

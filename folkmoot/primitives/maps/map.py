@@ -147,6 +147,10 @@ def creation_config(history: int | None, history_bytes: int | None) -> dict[str,
     if history is history_bytes is None:
         return {}
     config = history_config(history=history, history_bytes=history_bytes)
+    if history is None:
+        raise ConfigError(
+            f"history_bytes={history_bytes} only limits a map's history: pass history=N too"
+        )
     return {name: value for name, value in config.items() if value}
 
 

@@ -9,12 +9,11 @@ changes there are. A write can span blocks. Once one of them is dropped, `_floor
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
-import msgpack
-
 from folkmoot.primitives.base.retained import Retained
-from folkmoot.transport.codec import unpack
+from folkmoot.transport.codec import pack_checked, unpack
 
 COUNT_MAX = 1_000_000
 BYTES_DEFAULT, BYTES_MAX = 16 << 20, 64 << 20
@@ -26,17 +25,17 @@ CHANGE_BYTES = 32
 """The approximate size of a packed change, apart from its key and values."""
 _PARTS = 16
 
-Change = tuple[int, int, str, Any]
-"""The revision, log time, kind and payload of an event."""
+Run = tuple[int, int, str, Sequence[Any]]
+"""The revision, log time and kind of consecutive changes, and the event payload of each."""
 Blocks = tuple[list[bytes], int]
-"""Packed lists of changes, and the cursor of the next page or 0."""
+"""Packed lists of runs, and the cursor of the next page or 0."""
 
 
 class MapHistory:
     """The last `count_max` changes, within `bytes_max`.
 
     - `_blocks` and then `_open` hold every change after the revision `_floor`, in order.
-    - A block is (its last change's number, its last change's revision, packed changes).
+    - A block is (its last change's number, its last change's revision, packed runs).
     """
 
     def __init__(self, count_max: int, bytes_max: int) -> None:
@@ -46,7 +45,9 @@ class MapHistory:
         self._discarded: list[list[int]] = []
         """Open intervals that contain the revisions which restores have discarded."""
         self._blocks = Retained()
-        self._open: list[Change] = []
+        self._open: list[Run] = []
+        self.recorded = 0
+        """The number of the latest change."""
         self._open_bytes = 0
         self.set_limits(count_max, bytes_max)
 
@@ -54,11 +55,6 @@ class MapHistory:
     def size_bytes(self) -> int:
         """The size of the retained changes."""
         return self._blocks.size_bytes + self._open_bytes
-
-    @property
-    def recorded(self) -> int:
-        """The number of the latest change."""
-        return self._blocks.head + len(self._open)
 
     @property
     def has_started(self) -> bool:
@@ -76,31 +72,28 @@ class MapHistory:
         self._block_bytes = min(bytes_max // _PARTS, BLOCK_BYTES)
         return self._seal()
 
-    def add(self, change: Change, size_bytes: int) -> bool:
-        """Record a change, and return whether it completed a block."""
-        self._open.append(change)
-        self._open_bytes += size_bytes + CHANGE_BYTES
-        if len(self._open) < self._block_changes and self._open_bytes < self._block_bytes:
+    def fits_block(self, count: int, size_bytes: int) -> bool:
+        """Return whether so many changes, of this total size, may be added as one run."""
+        return (
+            count <= self._block_changes and size_bytes + CHANGE_BYTES * count <= self._block_bytes
+        )
+
+    def add(self, run: Run, size_bytes: int) -> bool:
+        """Record changes, and return whether they completed a block."""
+        count = len(run[3])
+        self._open.append(run)
+        self.recorded += count
+        self._open_bytes += size_bytes + CHANGE_BYTES * count
+        open_count = self.recorded - self._blocks.head
+        if open_count < self._block_changes and self._open_bytes < self._block_bytes:
             return False
         self._seal()
-        return True
-
-    def add_all(self, changes: list[Change], size_bytes: int) -> bool:
-        """Record changes together, if they are no more than a block. Return whether they are.
-
-        A call of `add` must follow, which seals the block if it is full.
-        """
-        size_bytes += CHANGE_BYTES * len(changes)
-        if len(changes) > self._block_changes or size_bytes > self._block_bytes:
-            return False
-        self._open += changes
-        self._open_bytes += size_bytes
         return True
 
     def note_restore(self, index: int) -> None:
         """Distrust the revisions between the backup's last change and the restore at `index`."""
         known = [self.start, self._floor, *(block[1] for block in self._blocks)]
-        known += [change[0] for change in self._open]
+        known += [run[0] for run in self._open]
         self._discarded = [one for one in self._discarded if one[1] > self._floor]
         self._discarded.append([max(one for one in known if one < index), index])
 
@@ -118,7 +111,7 @@ class MapHistory:
         blocks = [data for _, _, data in page]
         if page and page[-1][0] < self._blocks.head:
             return blocks, page[-1][0]
-        return [*blocks, self._pack_open()], 0
+        return [*blocks, pack_checked(self._open)], 0
 
     def snapshot(self) -> list[object]:
         """Return everything but the limits."""
@@ -129,6 +122,7 @@ class MapHistory:
         """Load the result of `snapshot` into an empty history."""
         self.start, self._floor, self._discarded, self._open, self._open_bytes, retained = data
         head, floor, blocks = retained
+        self.recorded = head + sum(len(run[3]) for run in self._open)
         self._blocks.restore(head, floor)
         for block in blocks:
             self._blocks.restore_message(tuple(block))
@@ -139,18 +133,14 @@ class MapHistory:
         if self.recorded - earlier <= self._count_max:
             return False
         [(_, _, data)] = self._blocks.after(earlier, 1)
-        earlier += sum(change[0] <= revision for change in unpack(data))
+        earlier += sum(len(run[3]) for run in unpack(data) if run[0] <= revision)
         return self.recorded - earlier > self._count_max
-
-    def _pack_open(self) -> bytes:
-        data: bytes = msgpack.packb(self._open)  # the checks of `pack` would double the cost
-        return data
 
     def _seal(self) -> int:
         """Pack the open block and make room for the next. Return how many blocks were dropped."""
         blocks = self._blocks
         if self._open:
-            blocks.append((self.recorded, self._open[-1][0], self._pack_open()))
+            blocks.append((self.recorded, self._open[-1][0], pack_checked(self._open)))
             self._open, self._open_bytes = [], 0
         before, bytes_max = len(blocks), self._bytes_max - self._block_bytes
         while blocks and (

@@ -705,7 +705,7 @@ class MapMachine(HistoryMachine):
                 context.publish(sessions, "set", [key, value, before])
         if self._folkmoot_history is not None:
             size_bytes = len(key) + len(value) + len(before or b"")
-            self._folkmoot_record(context, "set", (key, value, before), size_bytes)
+            self._folkmoot_record(context, "set", ((key, value, before),), size_bytes)
 
     def _folkmoot_put_all(self, context: Context, values: dict[str, bytes], ttl: int) -> None:
         """Do what `_limit` and `_put` do for each key, with fewer calls."""
@@ -775,7 +775,7 @@ class MapMachine(HistoryMachine):
         if sessions:
             context.publish(sessions, kind, [key, value])
         if kind and self._folkmoot_history is not None:
-            self._folkmoot_record(context, kind, (key, value), len(key) + len(value))
+            self._folkmoot_record(context, kind, ((key, value),), len(key) + len(value))
 
     def _limit(self, context: Context, key: str, ttl: int, ordinal: int = 0) -> None:
         """Set the key's expiry, which this entry owns as `ordinal`, or end the one that it has."""
@@ -843,4 +843,4 @@ class MapMachine(HistoryMachine):
             sessions, value = subscriptions.matching(key), removed[key]
             if sessions:
                 context.publish(sessions, "removed", [key, value])
-            self._folkmoot_record(context, "removed", (key, value), len(key) + len(value))
+            self._folkmoot_record(context, "removed", ((key, value),), len(key) + len(value))

@@ -26,9 +26,9 @@ from folkmoot.core.errors import BadCommand
 from folkmoot.core.types import Consistency
 from folkmoot.primitives.base.old_servers import lacks_query
 from folkmoot.primitives.maps.history_machine import HistoryMachine
-from folkmoot.primitives.maps.map_history import Change
+from folkmoot.primitives.maps.map_history import Run
 from folkmoot.primitives.watching.feed import WatchEvent
-from folkmoot.primitives.watching.subscription_table import EVERYTHING, KEY, MISSED, Filter
+from folkmoot.primitives.watching.subscription_table import KEY, MISSED, Filter
 from folkmoot.primitives.watching.watch import Source, Watch
 
 if TYPE_CHECKING:
@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 C = TypeVar("C")
 
 ALL = sys.maxsize
-_REVISION, _TIME = itemgetter(0), itemgetter(1)
-_SIZE = attrgetter("size_bytes")
+_REVISION, _TIME, _PAYLOADS = itemgetter(0), itemgetter(1), itemgetter(3)
+_INDEX, _SIZE = attrgetter("index"), attrgetter("size_bytes")
 
 
 class ReplayPage(NamedTuple):
@@ -57,8 +57,8 @@ class Replay:
         self._filter = which
         self._revision, self._seen = revision, seen
         self._cursor = 0
-        self._fetched: list[Change] = []
-        """Changes that are not in a page yet, because their transaction may be incomplete."""
+        self._fetched: list[Run] = []
+        """Runs that are not in a page yet, because their transaction may be incomplete."""
         self._mean_bytes = 0
 
     async def read(self, resource: ResourceHandle, at_least: int | None = None) -> ReplayPage:
@@ -88,27 +88,30 @@ class Replay:
         if found is None:
             return None
         blocks, self._cursor = found
-        changes: list[Change] = []
+        runs: list[Run] = []
         for block in blocks:
-            changes += msgpack.unpackb(block, use_list=False)
-        self._mean_bytes = sum(map(len, blocks)) // max(len(changes), 1)
-        self._fetched += changes[bisect_right(changes, self._revision - inclusive, key=_REVISION) :]
+            runs += msgpack.unpackb(block, use_list=False)
+        self._mean_bytes = sum(map(len, blocks)) // max(sum(map(len, map(_PAYLOADS, runs))), 1)
+        self._fetched += runs[bisect_right(runs, self._revision - inclusive, key=_REVISION) :]
         return index
 
     def _take(self, count: int, revision: int) -> ReplayPage:
-        changes, self._fetched = self._fetched[:count], self._fetched[count:]
-        if self._filter != EVERYTHING:
-            by, text = self._filter
-            matches = str.__eq__ if by == KEY else str.startswith
-            changes = [one for one in changes if one[3] is None or matches(one[3][0], text)]
-        seen = min(self._seen, bisect_right(changes, self._revision, key=_REVISION))
+        runs, self._fetched = self._fetched[:count], self._fetched[count:]
+        follows: Literal["page", "live", "gap"] = "page" if self._cursor else "live"
+        if MISSED in (kinds := [run[2] for run in runs]):
+            gap = kinds.index(MISSED)
+            runs, revision, follows = runs[:gap], runs[gap][0] - 1, "gap"
+        (by, text), size_bytes = self._filter, self._mean_bytes
+        matches = str.__eq__ if by == KEY else str.startswith
+        events = [
+            WatchEvent(index, kind, payload, size_bytes)
+            for index, _, kind, payloads in runs
+            for payload in payloads
+            if payload is None or matches(payload[0], text)
+        ]
+        del events[: min(self._seen, bisect_right(events, self._revision, key=_INDEX))]
         self._revision, self._seen = revision, ALL
-        events: list[WatchEvent] = []
-        for index, _, kind, payload in changes:
-            if kind == MISSED:
-                return ReplayPage(events[seen:], index - 1, "gap")
-            events.append(WatchEvent(index, kind, payload, self._mean_bytes))
-        return ReplayPage(events[seen:], revision, "page" if self._cursor else "live")
+        return ReplayPage(events, revision, follows)
 
 
 class ReplayWatch(Watch[C]):

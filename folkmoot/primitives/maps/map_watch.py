@@ -7,7 +7,7 @@ the resource does.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Generic, Literal, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar, cast
 
 from folkmoot.core.errors import TooLarge
 from folkmoot.primitives.maps.map_listing import EVENTS, read_range
@@ -22,9 +22,13 @@ if TYPE_CHECKING:
 
 V = TypeVar("V")
 MapChange = Changed[V] | Deleted[V] | Resync[dict[str, V]]
-_SET_KEY, _SET_VALUE, _SET_OLD, _SET_REVISION = (
-    vars(Changed)[name].__set__ for name in Changed.__match_args__
-)
+
+
+class _Unfrozen(Changed[V]):
+    """A `Changed` under construction. Plain assignments take half the time of a frozen class's."""
+
+    __slots__ = ()
+    __init__, __setattr__, __delattr__ = object.__init__, object.__setattr__, object.__delattr__
 
 
 class MapSource(Generic[V]):
@@ -49,13 +53,12 @@ class MapSource(Generic[V]):
         values = self.values
         if event.kind == "set":
             key, data, old = event.payload[0], event.payload[1], event.payload[-1]
-            # This is faster than the constructor of a frozen class.
-            changed: Changed[V] = object.__new__(Changed)
-            _SET_KEY(changed, key)
-            _SET_OLD(changed, None if old is None else values.decode_among(key, old))
-            _SET_VALUE(changed, values.decode_among(key, data))
-            _SET_REVISION(changed, event.index)
-            return changed
+            changed: Any = _Unfrozen()
+            changed.key, changed.revision = key, event.index
+            changed.old = None if old is None else values.decode_among(key, old)
+            changed.value = values.decode_among(key, data)
+            changed.__class__ = Changed
+            return changed  # type: ignore[no-any-return]
         if event.kind == "cleared":
             return Resync({}, event.index)
         key, old = event.payload[0], event.payload[-1]

@@ -356,7 +356,10 @@ class Watch(Generic[C]):
                     return first
                 elif self._buffer and self._make_batch is None:
                     if self._step_bytes < STEP_BYTES:
-                        return self._pop()
+                        event = self._buffer.popleft()
+                        self._size_bytes -= event.size_bytes + self._overhead_bytes
+                        self._step_bytes += event.size_bytes + ITEM_BYTES
+                        return self.source.change(event)
                     self._step_bytes = 0
                     await cancel_shielded_checkpoint()
                     continue
@@ -368,12 +371,6 @@ class Watch(Generic[C]):
             raise StopAsyncIteration
         finally:
             self._is_reading = False
-
-    def _pop(self) -> C:
-        event = self._buffer.popleft()
-        self._size_bytes -= event.size_bytes + self._overhead_bytes
-        self._step_bytes += event.size_bytes + ITEM_BYTES
-        return self.source.change(event)
 
     def _start_fetch(self) -> None:
         if self._end is not None and not self._awaits_successor:

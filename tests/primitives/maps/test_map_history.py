@@ -246,6 +246,12 @@ async def test_mistakes(cluster):
     for wrong in ({"history": -1}, {"history": True}, {"history": "9"}, {"history_bytes": 1 << 40}):
         with pytest.raises(folkmoot.ConfigError, match="history"):
             cluster.map("m", **wrong)
+    with pytest.raises(folkmoot.ConfigError, match="pass history=N too"):
+        cluster.map("m", history_bytes=1000)
+    with pytest.raises(folkmoot.BadCommand, match="set history=N too"):
+        await cluster.map("m").configure(history_bytes=1000)
+    await cluster.map("m").configure(history=1)
+    await cluster.map("m").configure(history_bytes=1000)
     for options in ({"since": -1}, {"since": 1, "initial": True}):
         with pytest.raises(folkmoot.UsageError, match="since"):
             cluster.map("m").watch(**options)

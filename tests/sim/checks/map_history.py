@@ -30,8 +30,8 @@ def replay(state: Multiplexer, resource_id: int, since: int) -> list[Change] | N
     cursor = 0
     while page := state.query(0, [resource_id, "folkmoot_history", [since, False, cursor]], LOCAL):
         blocks, cursor = page
-        rows = (row for block in blocks for row in unpack(block))
-        changes += [(index, kind, payload) for index, _, kind, payload in rows if index > since]
+        runs = (run for block in blocks for run in unpack(block) if run[0] > since)
+        changes += [(index, kind, one) for index, _, kind, payloads in runs for one in payloads]
         if not cursor:
             return changes
     return None
