@@ -174,6 +174,7 @@ nav:
           - internals/faults.md
           - internals/fuzzing.md
           - internals/mutation-testing.md
+          - internals/deployment-tests.md
           - internals/results.md
           - internals/glossary.md
       - decisions.md

@@ -6,6 +6,10 @@ Each operation creates a child span of the caller's span. Three histograms recor
     folkmoot.grant.wait.duration      time spent waiting for a lock or leadership
     folkmoot.grant.hold.duration      time for which it was held
 
+The first has the attributes `db.system.name`, `db.operation.name` and `error.type`. The others have
+`folkmoot.type`, and the last also `folkmoot.lost`. Bucket boundaries start at 1 ms. With
+OpenTelemetry older than 1.30, configure them in a view.
+
 Resource names appear only in spans, to keep metric cardinality low.
 """
 

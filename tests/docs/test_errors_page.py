@@ -1,6 +1,7 @@
 """docs/errors.md shows the real exception hierarchy and event fields."""
 
 import re
+from importlib import import_module
 from pathlib import Path
 
 import attrs
@@ -24,8 +25,9 @@ def test_every_exported_exception_is_listed_under_its_base():
 
 
 def test_events_have_the_listed_fields():
-    rows = re.findall(r"^\| `(\w+)` \| (.*?) \|", PAGE, re.M)
+    rows = re.findall(r"^- `([\w.]+)`: (.*)", PAGE, re.M)
     assert rows
-    for name, fields in rows:
-        actual = [field.name for field in attrs.fields(getattr(folkmoot, name))]
-        assert re.findall(r"\w+", fields) == actual, name
+    for module, events in rows:
+        for name, fields in re.findall(r"`(\w+)\((.*?)\)`", events):
+            event = getattr(import_module(f"folkmoot.primitives.{module}"), name)
+            assert fields.split(", ") == [field.name for field in attrs.fields(event)], name

@@ -170,6 +170,14 @@ def explain(options: Options, name: str, token: int | None) -> int:
     For a queue, it shows jobs that failed, lost their worker, or were dead-lettered, retried or
     discarded. Piped columns: time, event, client, token, description. Exits with 1 if there is no
     record of NAME, or of the end of the grant with TOKEN.
+
+    Use `folkmoot inspect` for jobs in progress. For other resources, it lists the clients that were
+    lost. With access control on, client addresses are omitted.
+
+    Each server keeps the last 100 events per resource plus some earlier losses, up to 50,000 in
+    total, and the last 10,000 resources that closed sessions used. It rebuilds these from its log
+    at startup. For older events, try `folkmoot log replay DIR --until INDEX explain NAME` on a
+    stopped server.
     """
     import attrs
 

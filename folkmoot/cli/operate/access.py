@@ -126,6 +126,9 @@ def access() -> None:
     \b
       folkmoot access allow billing invoices write lock
       folkmoot access on
+
+    A new rule replaces one with the same WHO, WHAT and action. A cluster can hold 2,000 each of
+    rules, tokens and quotas.
     """
 
 
@@ -184,6 +187,9 @@ def deny(options: Options, who: str, what: str, actions: tuple[str, ...]) -> int
 
     Denies all actions if none is given. Deny rules override allow rules. Sessions that use a
     denied permission are ended and lose their watches and locks.
+
+    A name with an invisible character, surrounding space, a wildcard or a trailing / is rejected.
+    The command warns if no existing resource matches.
     """
     return _set_rules(options, who, what, actions or ACTIONS, allows=False)
 
@@ -312,6 +318,22 @@ def quota(options: Options, /, who: str, **amounts: int | None) -> int:
 
     N is an amount such as 500, 10k or 64MB; `none` removes the limit. The output includes
     current usage. Quotas also apply while access control is off.
+
+    Without its own limit, a client gets that of the most specific pattern. To exempt a client, use
+    a large number.
+
+    --bytes counts keys, values, messages and jobs, plus 100 bytes each. It covers resources that
+    the client has written since the quota was set, or has created and may write. A shared resource
+    counts in full for each writer. One write or transaction can overshoot it. A client at the limit
+    can still take locks and jobs and create cursors, with names, labels and values of up to 64
+    bytes. Bound those with --resources.
+
+    --rate counts commands and reads. A burst is accepted and charged afterwards. A client that
+    exceeds the rate by 2,000 requests a second is disconnected.
+
+    --watches includes subscriptions and counter waits, and listing a large map briefly uses one.
+    --sessions does not include leases. A revoked session and its watches count until its timeout
+    ends.
     """
 
     async def use(directory: _Directory) -> None:

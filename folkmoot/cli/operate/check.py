@@ -76,6 +76,16 @@ def check(
       disk           MB free above the reserve          500
       certificate    days until expiry                   21         3
 
+    It also warns if a member is partitioned, drained or low on disk or memory, a resource is
+    broken, or a certificate reload failed. It is also critical if the certificate is rejected, no
+    member accepts clients, writes are rejected for lack of space, or members' states differ.
+    UNKNOWN means an invalid option or setting, or denied access. It needs no permissions, but
+    with access control on, only administrators see broken resources.
+
+    A warning about recent events outlasts its cause by 5 minutes, unless the server restarts.
+    Leadership transfers do not count as elections. Lost sessions include those that a client gave
+    up during an outage and reported afterwards.
+
     With FILES recorded by clients, checks that a single correct server could have returned every
     result. Exits with 0 (linearizable), 2 (violation) or 3 (undecided).
 

@@ -39,6 +39,19 @@ def doctor(options: Options, /, **given: Any) -> int:
 
     The host check also works before the server starts. Nothing is modified. Exits with 1 if a
     finding is critical, and with 0 otherwise.
+
+    On a cluster, it checks everything that `folkmoot check` does, the voter count, each member's
+    clock and version, and whether the timeouts suit the measured round trips and syncs. It always
+    shows each member's usual and slowest recent sync, its round trip from the leader, and the
+    elections and lost sessions of the last five minutes. It does not measure the round trips of
+    clients. For an administrator, or without TLS, it also checks each running member's settings,
+    system resources and state machine versions.
+
+    With a server's options, it checks settings, memory, swap, the data directory, fsync time,
+    certificates, the keyring and host names. Before startup, it also checks ports and the open file
+    limit.
+
+    With --json, each finding has about, state, topic, text and advice.
     """
     checkup, _ = _check_up(options, given)
     rows = checkup.rows
@@ -59,6 +72,9 @@ def debug(options: Options, /, file: Path | None, **given: Any) -> None:
     The file contains the findings of `doctor`, and each member's settings, host details,
     counters and recent events. It includes addresses, paths and the names of broken resources,
     but no keys, values or secrets.
+
+    It has each member's recent write statistics and last 500 events. With a server's options, it
+    also lists that server's files.
     """
     from folkmoot.cli.common.output import to_json
     from folkmoot.core.server.self_report import host_facts, settings_of

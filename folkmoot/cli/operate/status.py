@@ -82,6 +82,26 @@ def status(options: Options, watch: bool, interval: float, sessions: bool) -> in
 
     Piped columns with --sessions: session, client name, origin, timeout (ms), idle time (ms),
     pending events, open resources, TLS identity.
+
+    \b
+    Fields of --json, and when to investigate:
+      health, leader       Not "healthy", or the leader changes often.
+      data_bytes           It nears data_capacity_bytes, which is what a
+                           majority's disks can hold.
+      epoch                It changes unexpectedly. It starts at 0 and
+                           increases with each restore.
+    For each of `members`:
+      role, trouble        It is down, cut off or stalled.
+      dead_links           Not empty. It has no working link to these members.
+      stalled_s            It reaches 3.
+      sync_ms,             Either rises. Every write waits for a sync and a
+      round_trip_ms        round trip.
+      lag, catching_up     The lag grows, or persists under light load.
+      disk_low, disk_full, One is true.
+      memory_low
+      clients, clients_max It could not absorb a failed server's clients. If
+                           clients_max is below limits.connections_max, raise
+                           `ulimit -n`.
     """
     from folkmoot.cli.common import running
 

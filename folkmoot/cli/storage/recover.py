@@ -95,6 +95,11 @@ def recover(
 
     It waits 2 seconds for each old member to respond. --timeout can extend that, but not shorten
     it.
+
+    It refuses to run if another member has already been recovered, or if a majority still appears
+    to be listening; see --lost. The old directory becomes DIR.before-N. Files from an interrupted
+    attempt, which may be the original, are kept as DIR.interrupted-N. If the directory is a mount
+    point, pass --to with a new directory inside it.
     """
     if not yes:
         options.notice(PRICE)
