@@ -88,6 +88,7 @@ nav:
       - recipes.md
       - shell-jobs.md
       - testing.md
+      - History checker: history.md
       - machines.md
       - machines-advanced.md
       - Migration:
@@ -156,7 +157,6 @@ nav:
       - contributing.md
       - architecture.md
       - evidence.md
-      - History checker: history.md
       - Internals:
           - internals/raft.md
           - internals/members.md
@@ -172,6 +172,7 @@ nav:
           - internals/simulation.md
           - internals/programs.md
           - internals/faults.md
+          - internals/history.md
           - internals/fuzzing.md
           - internals/mutation-testing.md
           - internals/deployment-tests.md

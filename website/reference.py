@@ -170,6 +170,7 @@ def pages() -> dict[str, str]:
     for entry in sorted(found, key=_order):
         page = page_of_name.get(entry.name, "cluster") if _is_sync(entry) else _page(entry)
         blocks[page].append(_block(entry))
+    blocks["testing"].append(_directive("folkmoot.testing.plugin", filters=["^folkmoot_"]))
     blocks["integrations"] += [
         _directive(f"folkmoot.integrations.{module.name}", merge_init_into_class=True)
         for module in pkgutil.iter_modules(folkmoot.integrations.__path__)

@@ -100,13 +100,30 @@ def _machines(item: pytest.Item) -> Any:
 
 @pytest.fixture
 def folkmoot_cluster(request: pytest.FixtureRequest) -> Iterator[Any]:
-    """A cluster in memory, for this test alone. `folkmoot.open()` does not find it: pass it on."""
+    """A new in-memory cluster. `folkmoot.open()` does not find it, so pass it to your code."""
     yield from _open_for(request)
 
 
 @pytest.fixture
 def folkmoot_app_cluster(request: pytest.FixtureRequest, _folkmoot_redirect: None) -> Iterator[Any]:
-    """A new in-memory cluster that the application also uses, whatever URL it opens."""
+    """A new in-memory cluster that the application also uses, whatever URL it opens.
+
+    A sync cluster that was opened at import time gets a new session for each test, and its proxies
+    and cached views follow. With `folkmoot_isolate`, campaigns, callbacks and `only_one()`
+    schedulers from that time restart on each test's server.
+
+    An async cluster that is already running, as under a module-scoped `TestClient`, keeps its own
+    servers, and the fixture warns. The cluster object may be a module global, but create its
+    proxies in the startup hook or the handlers.
+
+    With `folkmoot_isolate`, imports and tests without this fixture share one in-memory server for
+    each URL. Their data, watches, leases and grants stay there. The other fixtures and
+    `FOLKMOOT_TEST_URL` work as usual. Without that setting, they use the application's own URL, and
+    background work stays there too.
+
+    Name custom state machines in the marker: `@pytest.mark.folkmoot(machines=[MyMachine])`. A test
+    cannot combine this fixture with the other three.
+    """
     yield from _open_for(request)
 
 
@@ -150,10 +167,10 @@ def _folkmoot_processes() -> Iterator[Servers]:
 def folkmoot_servers(
     _folkmoot_processes: Servers, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> Iterator[Servers]:
-    """Three real servers, empty, each a process of its own; FOLKMOOT_URL says where they are.
+    """Three empty servers, each in a separate process. `FOLKMOOT_URL` is set to their URL.
 
-    They serve the whole run: after each test what it has made is deleted, and who was killed is
-    started again.
+    They run for the whole session. After each test, its resources are deleted and killed servers
+    are restarted.
     """
     from folkmoot.sync.cluster import embedded_clusters
 

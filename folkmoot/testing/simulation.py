@@ -173,6 +173,11 @@ class Simulation:
     - `story` records each injected fault and its time. It is printed when a test fails.
     - `random` is a generator with the same seed, for the test's own choices.
 
+    An exception that ends a process fails the test, even without `finish()`. Once a fault has been
+    injected, these are tolerated: `Unavailable`, `OutcomeUnknown`, `SessionEnded`,
+    `OperationTimeout`, `GrantLost`, `Fenced` and `NotHeld`. Await a process to see any exception it
+    raised.
+
     Args:
         seed: The seed for scheduling and faults.
         servers: Number of servers.

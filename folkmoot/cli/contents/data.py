@@ -404,7 +404,15 @@ def items(
 )
 @click.pass_obj
 def codec_(options: Options, name: str, codec: str | None) -> int:
-    """Print or change the codec that a resource records. Stored values are not converted."""
+    """Print or change the codec that a resource records. Stored values are not converted.
+
+    Without a record or --codec, commands use the codec that decodes the existing values, and
+    msgpack for an empty resource. If the values are ambiguous (5 in JSON is 53 in msgpack), they
+    exit with 2. Pass --codec, or record the codec once with `folkmoot codec NAME json`.
+
+    Values of a custom codec are handled as bytes. A write whose --codec contradicts the record
+    exits with 2, except for `queue put`.
+    """
     from folkmoot.api.stored_values import describe_stored, record_codec
     from folkmoot.cli.common.connect import with_cluster
 

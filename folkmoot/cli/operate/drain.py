@@ -33,6 +33,9 @@ def drain(options: Options, node: int, undo: bool) -> int:
 
     Then reports whether NODE may be stopped: a majority of the voters must have stored a new
     entry without it.
+
+    It waits 3 s for that, or a longer --timeout. It exits with 0 either way, so scripts should test
+    may_stop in --json.
     """
     from folkmoot.cli.common import running
 

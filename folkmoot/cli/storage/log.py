@@ -148,6 +148,14 @@ def check(
 
     The fields are directory, index, term, log_time, kind, session, resource, resource_id,
     operation, arguments, fault, and next, which is the `log quarantine` command to run.
+
+    If it finds an entry but prints no `next`, save a backup with `folkmoot snapshot save --data`
+    and restore that. If the save is killed, repeat it with --before INDEX, which discards that
+    entry and all later ones. If the code of a custom state machine is lost, save with
+    --without-type TYPE, which keeps all other resources.
+
+    An unknown kind of entry was written by a newer release, so start the servers with that release.
+    If nothing is found, the log is not the cause: read the first error in the server's output.
     """
     from folkmoot.cli.storage import log_check
 
@@ -239,6 +247,12 @@ def quarantine(options: Options, directory: Path, index: int, resource: int, cal
     failed.
 
     Exits with 73 if the server is running.
+
+    If you missed a member and it crashes again, quarantine the entry there and restart it. If it
+    could apply the entry, it learns of the quarantine and exits; just restart it. A member on which
+    you quarantined an entry that the others can apply removes the mark and exits; restart it too.
+
+    To undo the quarantine, delete known_faults from each data directory before any server starts.
     """
     from folkmoot.cli.storage.log_quarantine import quarantine as mark
 

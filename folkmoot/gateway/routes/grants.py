@@ -41,13 +41,19 @@ async def renew_grant(call: Caller, id: GrantId, ttl: GrantTtl = None) -> Validi
 
 @router.delete("/{id}", status_code=204)
 async def release_grant(call: Caller, id: GrantId) -> None:
-    """Release a lock or permits, resign, deregister, or put a queue item back unprocessed."""
+    """Release a lock or permits, resign, deregister, or put a queue item back unprocessed.
+
+    It is safe to repeat, and returns 410 if an earlier request was applied.
+    """
     await (await grant_by_id(call.cluster, id)).release()
 
 
 @router.post("/{id}/ack", status_code=204)
 async def acknowledge_item(call: Caller, id: GrantId) -> None:
-    """Remove a processed item from its queue."""
+    """Remove a processed item from its queue.
+
+    It is safe to repeat, and returns 410 if an earlier request was applied.
+    """
     await (await _task(call, id)).acknowledge()
 
 

@@ -63,7 +63,11 @@ async def register(
     ttl: GrantTtl = None,
     lease: Lease = None,
 ) -> Leased:
-    """List an instance for as long as its grant is renewed."""
+    """List an instance for as long as its grant is renewed.
+
+    Registering excludes no one, so the grant has no `fence` or `token`. With `lease`, repeating the
+    request returns the same grant.
+    """
     metadata = {key: from_json(value) for key, value in body.metadata.items()}
     registry = call.client.keep_open(call.cluster.registry(name))
 

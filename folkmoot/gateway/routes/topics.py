@@ -46,7 +46,10 @@ async def subscribe(
     codec: Codec = None,
     last_event_id: LastEventId = None,
 ) -> EventStream:
-    """Stream `message` events. `ready` gives a new reader an ID, and `resync` marks a gap."""
+    """Stream `message` events. `ready` gives a new reader an ID, and `resync` marks a gap.
+
+    Without `since` or Last-Event-ID, it sends `ready` and then only new messages.
+    """
     source = _Messages(call.cluster.topic(name, codec=codec), call.to_json)
     after = last_event_id or (None if since is None else str(since))
     return watch_stream(call, ("topic", name, codec), source, after)

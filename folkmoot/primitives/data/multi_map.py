@@ -46,9 +46,11 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
     Create one with `cluster.multi_map(name)`. A key's values have an arbitrary order that is the
     same for all clients.
 
-    A value is identified by a digest of its non-default fields. You can add fields with constant or
-    empty defaults to its class. After any other change, `contains()` and `remove()` no longer match
-    older values.
+    A value is identified by a digest of the fields that differ from their defaults, so you can
+    usually add a field with a default. But `contains()`, `remove()` and `put()` no longer match
+    older values if you change a default, remove a field, add a `Literal` field, or add one whose
+    factory returns anything but an empty list, set or dict. After such a change, delete the key and
+    add its values again.
 
     The limits of `Map` apply.
     """
