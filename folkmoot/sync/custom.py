@@ -20,7 +20,7 @@ from folkmoot.primitives.base.proxy_recipe import Recipe, call_recipe, recipe_of
 from folkmoot.primitives.grants import guarded_grant
 from folkmoot.primitives.watching import callbacks, watch
 from folkmoot.sync.callbacks import Watchable
-from folkmoot.sync.cluster import ClusterBase
+from folkmoot.sync.cluster import ClusterBase, Session
 from folkmoot.sync.grant import Entered, Guarded, obtain_all, release_through, thread_grant
 from folkmoot.sync.lease import async_argument
 from folkmoot.sync.proxy import Proxy
@@ -32,6 +32,10 @@ _END = object()
 
 class _Custom(Proxy[Any]):
     """The base of the classes that wrap custom proxies."""
+
+    def _create(self, session: Session) -> Any:
+        """Run the application's constructor in the event loop, where its methods run."""
+        return self._cluster.make(lambda: self._make(session.cluster))
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("_"):

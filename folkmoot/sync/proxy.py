@@ -27,7 +27,7 @@ from folkmoot.sync.cluster import (
     embedded_clusters,  # noqa: F401 - a released import path
     open_sessions,  # noqa: F401
 )
-from folkmoot.sync.direct.calls import DirectCall, borrow, is_plain
+from folkmoot.sync.direct.calls import DirectCall, borrow, may_call_directly
 from folkmoot.sync.direct.patches import methods_of
 from folkmoot.sync.statement import unless_left, watched
 
@@ -86,10 +86,14 @@ class Proxy(Generic[A]):
         self._run = cluster.run
 
     def _bind(self, session: Session) -> None:
-        self._found = self._cluster.make(lambda: self._make(session.cluster))
+        self._found = self._create(session)
         session.note_proxy(self._found)
-        self._direct_methods = methods_of(self._found) if is_plain(self._found) else None
+        self._direct_methods = methods_of(self._found) if may_call_directly(self._found) else None
         self._session = session
+
+    def _create(self, session: Session) -> A:
+        """Return a new counterpart. Any thread may create a built-in one."""
+        return self._make(session.cluster)
 
     def _borrow(self) -> Loan | None:
         """Return the loan of its session, if the calling code may use one now."""

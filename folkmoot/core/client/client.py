@@ -23,7 +23,7 @@ from folkmoot.core.diagnostics.usage_hints import warn
 from folkmoot.core.session.effects import StateChange
 from folkmoot.core.session.events import LAST_EVENTS, Event
 from folkmoot.core.session.requests import Ending
-from folkmoot.core.session.resources import check_name
+from folkmoot.core.session.resources import Target, check_name
 from folkmoot.core.types import ConnectionState, Duration, plain_scalar, seconds
 from folkmoot.transport.link import Transport
 
@@ -52,9 +52,6 @@ class Client(SessionDriver[ResourceHandle]):
         rng: random.Random | None = None,
     ) -> None:
         super().__init__(addresses, transport, config, rng)
-        self._resources: weakref.WeakValueDictionary[tuple[str, str], ResourceHandle] = (
-            weakref.WeakValueDictionary()
-        )
         self._directory = ResourceHandle(self, self.core.targets.directory)
         self._directory.target.owner = weakref.ref(self._directory)
 
@@ -65,33 +62,26 @@ class Client(SessionDriver[ResourceHandle]):
         type_version: int = 1,
         config: Mapping[str, object] | None = None,
     ) -> ResourceHandle:
-        """Return the resource of that name and type; no I/O. It is shared while it has a holder.
+        """Return the one handle for that name and type. Does no I/O, and is safe from any thread.
 
-        Raises UsageError for a name that is empty or no text, and in a fork; TooLarge for a name
-        that is too long.
+        Raises UsageError for a name that is empty or not a string, and in a fork; TooLarge for a
+        name that is too long.
         """
         self.check_process()
         check_name(name, self.limits.name_bytes_max)
         if type(name) is not str:
             name = plain_scalar(name)
         config = {key: plain_scalar(one) for key, one in dict(config).items()} if config else {}
-        known = self._resources.get((name, type_name))
-        if known is not None and not known.target.deleted:
-            held = (known.target.type_version, known.target.config)
-            if known.target.is_refused:
-                known.target.configure(type_version, config)
-            elif held != (type_version, config or held[1]):  # who names none takes it as it is
-                is_same_version = held[0] == type_version
-                old, new = (held[1], config) if is_same_version else (held, (type_version, config))
-                text = f"{type_name} {name!r} is already open with {old}; {new} is ignored"
-                warn(f"{text}, because these arguments apply only when a resource is created")
-            return known
-        target = self.core.targets.make(name, type_name, type_version, config)
-        resource = (ResourceHandle if self.telemetry is None else ObservedHandle)(self, target)
-        target.owner = weakref.ref(resource)
-        self._resources[name, type_name] = resource
-        weakref.finalize(resource, self._dropped.append, target).atexit = False
-        return resource
+        targets = self.core.targets
+        handle: ResourceHandle | None = targets.handle(name, type_name)
+        if handle is None:
+            target = targets.new(name, type_name, type_version, config)
+            created = (ResourceHandle if self.telemetry is None else ObservedHandle)(self, target)
+            handle = targets.share(target, created)
+            if handle is created:
+                return created
+        _reconcile(handle.target, type_version, config)
+        return handle
 
     async def admin(self, operation: str, *args: object, timeout: Duration | None = None) -> Any:
         """Ask the connected server itself, as operators do; needs no session and no leader.
@@ -135,7 +125,7 @@ class Client(SessionDriver[ResourceHandle]):
     def leave_all_but(self, resource_ids: Container[int]) -> None:
         """Note that the next command leaves all other resources, and so ends their events."""
         self.core.targets.leave_all_but(resource_ids)
-        for resource in list(self._resources.values()):
+        for resource in self.core.targets.handles():
             if resource.resource_id not in resource_ids:
                 self.requests.publish(resource, 0, "resync", None)
                 for listener in tuple(resource.listeners):
@@ -144,12 +134,12 @@ class Client(SessionDriver[ResourceHandle]):
     @property
     def listeners(self) -> list[ResourceListener]:
         """All that hear of events of resources."""
-        return [one for resource in self._resources.values() for one in resource.listeners]
+        return [one for resource in self.core.targets.handles() for one in resource.listeners]
 
     @property
     def resource_count(self) -> int:
         """How many resources have a holder."""
-        return len(self._resources)
+        return len(self.core.targets.handles())
 
     def _publish(self, event: Event) -> None:
         owner = event.target.owner
@@ -165,6 +155,18 @@ class Client(SessionDriver[ResourceHandle]):
                 listener.on_event(event.index, event.kind, event.payload)
 
     def _notify_resources(self, state: ConnectionState, cause: str) -> None:
-        for resource in list(self._resources.values()):
+        for resource in self.core.targets.handles():
             for listener in tuple(resource.listeners):
                 listener.on_state(state, cause)
+
+
+def _reconcile(target: Target, type_version: int, config: Mapping[str, object]) -> None:
+    """Apply the arguments of a repeated request for a resource, or warn that they are ignored."""
+    held = (target.type_version, target.config)
+    if target.is_refused:
+        target.configure(type_version, config)
+    elif held != (type_version, config or held[1]):  # an empty configuration accepts any
+        is_same_version = held[0] == type_version
+        old, new = (held[1], config) if is_same_version else (held, (type_version, config))
+        text = f"{target.type_name} {target.name!r} is already open with {old}; {new} is ignored"
+        warn(f"{text}, because these arguments apply only when a resource is created")

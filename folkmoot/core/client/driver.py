@@ -14,7 +14,6 @@ import random
 import secrets
 from abc import ABC, abstractmethod
 from asyncio import CancelledError
-from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager, suppress
 from types import TracebackType
@@ -51,7 +50,6 @@ from folkmoot.core.session.events import Event
 from folkmoot.core.session.pipeline import Command, SentOperation
 from folkmoot.core.session.queries import Query
 from folkmoot.core.session.requests import Request, RequestTable
-from folkmoot.core.session.resources import Target
 from folkmoot.core.session.session import SessionClient
 from folkmoot.core.session.timeouts import Pending, Timeouts
 from folkmoot.core.types import ConnectionState, Duration, SessionLifetime, seconds
@@ -132,7 +130,6 @@ class SessionDriver(ABC, Generic[Handle]):
         """Names for what proxies ask of machines."""
         self.open_choices: set[int] = set()
         """The choices of the `wait_any` calls in progress."""
-        self._dropped: deque[Target] = deque()
         self.requests = RequestTable(self.core.pipeline)
         self.requested = MultiMap[Request]()
         """Open claims, by resource and a weak reference to the task or thread that made them."""
@@ -631,8 +628,9 @@ class SessionDriver(ABC, Generic[Handle]):
         if stood_s > 2 * self._look_s:
             self._notice_standstill(stood_s)
             carried = self._take_for_next_session(now)
-        while self._dropped:
-            core.traffic.release(self._dropped.popleft())
+        if core.targets.dropped:
+            for target in core.targets.take_dropped():
+                core.traffic.release(target)
         attachments = self._attachments
         if attachments.inbox or now >= attachments.look_at:
             attachments.feed(core, now)

@@ -255,7 +255,7 @@ class Call(Awaited, Command, Generic[R]):
         if self.note is not None:
             self._warn()
         if self.target.codec.unchecked:
-            _check_explicit_codec(self.target)
+            check_explicit_codec(self.target)
         return value
 
     def abandon(self) -> None:
@@ -283,15 +283,15 @@ class Call(Awaited, Command, Generic[R]):
             self.waiter.set_exception(OutcomeUnknown(text))
 
     def _warn(self) -> None:
-        """Say once how the resource differs from what was asked for."""
+        """Warn once that the resource differs from what was requested."""
         note, self.note = self.note, None
-        asked = self.target.config or "exists: version is" in (note or "")
-        if note and asked and self.target.note != note:
+        if note and self.target.warns_of(note):
             self.target.note = note
             warn(note)
 
 
-def _check_explicit_codec(target: Target) -> None:
+def check_explicit_codec(target: Target) -> None:
+    """After a write, log a warning if it used another codec than the recorded one."""
     codec = target.codec
     explicit, codec.unchecked = codec.unchecked, ""
     if codec.record not in ("", explicit):

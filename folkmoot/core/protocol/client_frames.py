@@ -302,12 +302,16 @@ def weigh_operation(
     return data[3:], sum(map(count_parts, args))
 
 
+PLAIN_HEAD, FENCED_HEAD = b"\x93", b"\x94"
+"""The first byte of an operation, which is an array of three fields, or four with a fence."""
+
+
 def pack_resource(resource: object, *, fenced: bool = False) -> bytes:
     """The head of an operation's array, with its resource.
 
     Put before what `pack_operation` gave.
     """
-    return (b"\x94" if fenced else b"\x93") + pack(resource)
+    return (FENCED_HEAD if fenced else PLAIN_HEAD) + pack(resource)
 
 
 def _array(items: Sequence[bytes]) -> bytes:

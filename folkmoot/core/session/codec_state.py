@@ -21,43 +21,38 @@ class Encoding(NamedTuple):
     """Returns the arguments in another codec. None if the codec was explicit."""
 
 
+class CodecSupport:
+    """Whether the connected server accepts claims. All targets of a client share one."""
+
+    is_supported = False
+
+
 class CodecState:
     """Shared by all proxies of a resource handle."""
 
-    __slots__ = (
-        "declared",
-        "followed",
-        "hint",
-        "index",
-        "is_settled",
-        "is_supported",
-        "pending",
-        "predecessors",
-        "record",
-        "unchecked",
-    )
+    followed = DEFAULT_CODEC
+    """The codec of proxies that were not given one."""
+    record = ""
+    """The record as last seen. Empty if there is none."""
+    unchecked = ""
+    """An explicit codec that encoded a value, to compare with the record after the write."""
+    index = 0
+    """The log index at which the record was last seen."""
+    hint = ""
+    """What an earlier handle of this name followed, until the record is seen."""
+    declared = ""
+    """The explicit codec of the latest proxy. Opening an empty resource records it."""
+    is_settled = False
+    """Whether writes need no claim: nothing is left to record, and changes arrive as events."""
+    pending: Encoding | None = None
+    """Set by encoding a value while unsettled, and taken by the next operation."""
+    predecessors: tuple[CodecState, ...] = ()
+    """Those of deleted resources whose readers have moved to this one."""
 
-    def __init__(self) -> None:
-        self.is_supported = False
-        """Whether the resource's type has a record, and the connected server accepts claims."""
-        self.followed = DEFAULT_CODEC
-        """The codec of proxies that were not given one."""
-        self.record = ""
-        """The record as last seen. Empty if there is none."""
-        self.unchecked = ""
-        """An explicit codec that encoded a value, to compare with the record after the write."""
-        self.index = 0
-        """The log index at which the record was last seen."""
-        self.hint = ""
-        """What an earlier handle of this name followed, until the record is seen."""
-        self.declared = ""
-        """The explicit codec of the latest proxy. Opening an empty resource records it."""
-        self.is_settled = False
-        """Whether writes need no claim: nothing is left to record, and changes arrive as events."""
-        self.pending: Encoding | None = None
-        """Set by encoding a value while unsettled, and taken by the next operation."""
-        self.predecessors: tuple[CodecState, ...] = ()
-        """Those of deleted resources whose readers have moved to this one."""
+    @property
+    def likely(self) -> str:
+        """The codec that the record probably calls for."""
+        return self.hint or self.followed
 
     def succeed(self, deleted: CodecState) -> None:
         """Make the proxies of a deleted resource decode with this one's codec."""
@@ -72,7 +67,11 @@ class CodecState:
         """Note the record as of a log index."""
         if type(record) is not str:
             raise RemoteProtocolError(f"a codec record must be a string, not {record!r:.40}")
-        if index >= self.index:
-            self.followed, self.index, self.hint = followed(record), index, ""
-            self.record = record
-            self._update_predecessors()
+        vars(self).update(self.changes_for(record, index))
+        self._update_predecessors()
+
+    def changes_for(self, record: str, index: int) -> dict[str, object]:
+        """Return the attributes that `learn` sets. Safe from any thread."""
+        if index < self.index:
+            return {}
+        return {"followed": followed(record), "record": record, "index": index, "hint": ""}

@@ -10,7 +10,9 @@ retries, errors and timeouts are handled as for any other.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from contextvars import ContextVar
+from functools import partial
 from typing import Any
 
 from folkmoot.core.errors import RemoteProtocolError
@@ -20,26 +22,30 @@ from folkmoot.core.protocol.client_frames import (
     RESULTS,
     commands_frame,
     decode,
-    pack_resource,
     read_frame,
 )
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import Query
 from folkmoot.core.session.resources import Target
 from folkmoot.core.session.session import SessionClient
+from folkmoot.core.session.traffic import Close
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.frame import FRAME_HEADER
 
 OPERATION_BYTES_MAX = 32 << 10
 """A larger operation is sent by the event loop."""
-_FRAME_OVERHEAD_BYTES = 64
+CLOSES_MAX = 8
+"""The most dropped resources that are closed in one frame. Later frames close the rest."""
+_FRAME_OVERHEAD_BYTES = 64 + 24 * CLOSES_MAX
 _SIZE_BYTES = 4
 _SEQUENTIAL = Consistency.SEQUENTIAL
 
-Progress = tuple[int, int, int, int]
-"""Answered commands, answered reads, the highest index seen, and the bytes of command results."""
-Answer = tuple[Any, int, Progress]
-"""The value, its log index, and the progress that includes it."""
+Progress = tuple[int, int, int, int, int, int]
+"""The numbers of answered commands and reads, the highest index seen, the bytes of command results,
+the number of closes among the commands, and the number of dropped targets that were considered.
+"""
+Change = Callable[[], object]
+"""A C function that changes the session as part of a commit. It must not return False."""
 
 DIRECT_CALL: ContextVar[Any] = ContextVar("folkmoot_direct_call", default=None)
 """The `DirectCall` (`sync/direct/calls.py`) that runs a proxy's method in the calling thread."""
@@ -62,100 +68,32 @@ def is_idle(core: SessionClient) -> bool:
 class SessionLoan:
     """The numbers with which a borrower continues a session that `is_idle`."""
 
-    __slots__ = (
-        "_bytes_max",
-        "_core",
-        "_event_index",
-        "_heads",
-        "_request_id",
-        "_sequence",
-        "session_id",
-        "start",
-        "until",
-    )
-
     def __init__(self, core: SessionClient) -> None:
-        traffic = core.traffic
+        traffic, pipeline = core.traffic, core.pipeline
+        self.core = core
         self.session_id = core.session.id
-        self.start: Progress = (0, 0, traffic.seen_index, 0)
+        self.start: Progress = (0, 0, traffic.seen_index, 0, 0, 0)
         self.until = core.due_at
         """No operation may start from then on, because the session has work that is due."""
-        self._core = core
-        self._sequence = core.pipeline.last_sequence
-        self._request_id = core.reads.last_request_id
-        self._event_index = traffic.events.last
-        self._bytes_max = min(
+        self.sequence = pipeline.last_sequence
+        self.request_id = core.reads.last_request_id
+        self.event_index = traffic.events.last
+        self.bytes_max = min(
             OPERATION_BYTES_MAX, traffic.limits.frame_bytes_max - _FRAME_OVERHEAD_BYTES
         )
-        self._heads: dict[Target, tuple[bytes, bytes]] = {}
-
-    # For the borrower
-
-    def operation(self, target: Target, body: bytes, parts: int, *, fenced: bool) -> bytes:
-        """Return a packed operation with its resource. Raises NeedsLoop if it is too large."""
-        heads = self._heads.get(target)
-        if heads is None:  # `Target.head` has a cache that only the event loop may fill
-            if target.known:
-                heads = pack_resource(target.id), pack_resource(target.id, fenced=True)
-            else:
-                heads = target.head_by_name(), b""
-            self._heads[target] = heads
-        operation = heads[fenced] + body
-        if len(operation) > self._bytes_max or parts > PARTS_MIN:
-            raise NeedsLoop
-        return operation
-
-    def sequence(self, progress: Progress) -> int:
-        """Return the sequence of the next command."""
-        return self._sequence + progress[0] + 1
-
-    def command_frame(self, progress: Progress, operation: bytes) -> bytes:
-        """Return the frame of the next command."""
-        last = self._sequence + progress[0]
-        return commands_frame(self.session_id, last + 1, last, self._event_index, [operation])
-
-    def read_frame(
-        self, progress: Progress, operation: bytes, consistency: Consistency, at_least: int
-    ) -> bytes:
-        """Return the frame of the next read."""
-        commands, reads, seen_index, _ = progress
-        after = 0
-        if consistency is _SEQUENTIAL:
-            after, at_least = self._sequence + commands, max(at_least, seen_index)
-        return read_frame(self._request_id + reads + 1, consistency, at_least, after, [operation])
-
-    def command_answer(self, progress: Progress, data: bytes) -> Answer | None:
-        """Return the result of the next command, if `data` is exactly that."""
-        commands, reads, seen_index, size_bytes = progress
-        fields = _only_success(data, RESULTS, self._sequence + commands + 1)
-        if fields is None:
-            return None
-        index = fields[1]
-        seen_index = index if index > seen_index else seen_index
-        return fields[2][0], index, (commands + 1, reads, seen_index, size_bytes + len(data))
-
-    def read_answer(self, progress: Progress, data: bytes) -> Answer | None:
-        """Return the result of the next read, if `data` is exactly that."""
-        commands, reads, seen_index, size_bytes = progress
-        fields = _only_success(data, READ_RESULTS, self._request_id + reads + 1)
-        if fields is None:
-            return None
-        index = fields[1]
-        seen_index = index if index > seen_index else seen_index
-        return fields[2][0], index, (commands, reads + 1, seen_index, size_bytes)
-
-    # For the event loop
+        self.closes_max = min(CLOSES_MAX, pipeline.window - 1, pipeline.frame_operations - 1)
 
     def end(self, progress: Progress) -> None:
-        """Enter the answered operations into the session."""
-        core, (commands, reads, seen_index, size_bytes) = self._core, progress
+        """Enter the answered operations into the session. Called in the event loop."""
+        core, (commands, reads, seen_index, size_bytes, closes, _) = self.core, progress
         core.traffic.saw(seen_index)
         core.reads.skip(reads)
         if commands:
             pipeline, signs = core.pipeline, core.signs
+            core.traffic.closes += closes
             pipeline.issued += commands
             pipeline.low_water = pipeline.last_sequence = pipeline.sent_sequence = (
-                self._sequence + commands
+                self.sequence + commands
             )
             signs.sent()
             signs.acknowledged(signs.alive_at)  # which the borrower has kept up to date
@@ -163,26 +101,189 @@ class SessionLoan:
             if signs.due_at < core.due_at:
                 core.look()
 
-    def adopt(self, operation: Command | Query, sent_at: float) -> None:
-        """After `end`, record the borrower's unanswered operation as sent."""
-        core = self._core
-        pipeline, reads = core.pipeline, core.reads
-        # A finalizer in the loop's thread may have queued something, which must go second.
-        outbox, queued, pipeline.outbox, reads.queued = pipeline.outbox, reads.queued, {}, {}
-        if isinstance(operation, Command):
-            core.issue(operation)
-            frames = pipeline.take_frames(self.session_id, self._event_index, sent_at)
-            core.signs.sent()
-        else:
-            core.read(operation)
-            frames = core.traffic.take_reads()
-        assert len(frames) == 1, f"an idle session built {len(frames)} frames for one operation"
-        pipeline.outbox, reads.queued = outbox, queued
+
+class LentRequest:
+    """One frame that a borrower sends, and what its reply means.
+
+    Only `adopt` changes the session. After a successful `accept`, the borrower must commit
+    `progress` and `changes` before it uses `value`.
+    """
+
+    frame: bytes
+    progress: Progress
+    changes: Sequence[Change] = ()
+    value: Any
+    index: int
+
+    def accept(self, data: bytes) -> bool:
+        """Return whether `data` is exactly the successful reply."""
+        raise NotImplementedError
+
+    def adopt(self, operation: Any, sent_at: float) -> None:
+        """Record the frame as sent by `operation`. Called in the event loop, after `end`."""
+        raise NotImplementedError
+
+
+class LentCommand(LentRequest):
+    """A command, followed by the closes that the event loop would send with it."""
+
+    closed: Sequence[Target] = ()
+    note: str | None = None
+    """How the resource's configuration differs from the requested one."""
+
+    def __init__(self, loan: SessionLoan, progress: Progress, command: Command) -> None:
+        """Build the frame. Raises NeedsLoop if it is too large."""
+        self._loan, self._before, self._command = loan, progress, command
+        head, self._by_name = command.head()
+        operations = [head + command.body]
+        if len(operations[0]) > loan.bytes_max or command.parts > PARTS_MIN:
+            raise NeedsLoop
+        self._considered = progress[5]
+        if len(loan.core.targets.dropped) > self._considered:
+            self.closed = self._to_close()
+            operations += [Close.packed(loan.core.targets, one) for one in self.closed]
+        last = loan.sequence + progress[0]
+        self.sequence = last + 1
+        self.resource_id = command.target.id
+        self.frame = commands_frame(loan.session_id, last + 1, last, loan.event_index, operations)
+
+    def _to_close(self) -> list[Target]:
+        targets, found = self._loan.core.targets, []
+        for owner in targets.dropped[self._considered :]:
+            if targets.must_close(owner.target):
+                if len(found) >= self._loan.closes_max:
+                    break
+                found.append(owner.target)
+            self._considered += 1
+        return found
+
+    def accept(self, data: bytes) -> bool:
+        """Return whether the command succeeded, and each close left nothing open."""
+        closed, closes = self.closed, len(self.closed)
+        fields = _only_success(data, RESULTS, self.sequence, 1 + closes)
+        if fields is None or (closes and any(fields[2][1:])):
+            return False
+        self.value, self.index = fields[2][0], fields[1] - closes
+        if closes:
+            self.changes = [partial(setattr, target, "known", False) for target in closed]
+        if self._by_name:
+            if not self._accept_opening():
+                return False
+        elif self._command.claim is not None:
+            settle = partial(setattr, self._command.target.codec, "is_settled", True)
+            self.changes = [*self.changes, settle]
+        commands, reads, seen_index, size_bytes, earlier_closes, _ = self._before
+        self.progress = (
+            commands + 1 + closes,
+            reads,
+            fields[1] if fields[1] > seen_index else seen_index,
+            size_bytes + len(data),
+            earlier_closes + closes,
+            self._considered,
+        )
+        return True
+
+    def _accept_opening(self) -> bool:
+        """Unpack an answer by name, with the changes of `SentOperation.succeed` and `learn`."""
+        answer, target = self.value, self._command.target
+        if type(answer) is not list or len(answer) not in (3, 4) or type(answer[0]) is not int:
+            return False
+        self.resource_id, self.value, self.note, *record = answer
+        if self.resource_id <= 0 or target.is_left or target.id not in (0, self.resource_id):
+            return False
+        changes = [
+            partial(setattr, target, "id", self.resource_id),
+            partial(setattr, target, "known", True),
+            partial(setattr, target, "is_refused", False),
+            *self._loan.core.targets.learning(target, self.resource_id),
+        ]
+        if record:
+            if (learn := _learning_codec(target, record[0], self.index)) is None:
+                return False
+            changes.append(learn)
+        if any(record) or self._command.claim is not None:
+            changes.append(partial(setattr, target.codec, "is_settled", True))
+        self.changes = [*self.changes, *changes]
+        return True
+
+    def adopt(self, operation: Command, sent_at: float) -> None:
+        """Record the frame as sent, with `operation` as its command."""
+        core = self._loan.core
+        closes = [Close(core.targets, target) for target in self.closed]
+        for target in self.closed:
+            target.known = False  # so that dropping it does not close it again
+        core.traffic.closes += len(closes)
+        core.pipeline.adopt([operation, *closes], self._loan.session_id, sent_at)
+        core.signs.sent()
         core.connector.doubt.owe(sent_at)
 
 
-def _only_success(data: bytes, frame_type: int, number: int) -> list[Any] | None:
-    """Return the fields if `data` is one whole frame with one value, for that number."""
+class LentRead(LentRequest):
+    """A read."""
+
+    def __init__(
+        self,
+        loan: SessionLoan,
+        progress: Progress,
+        target: Target,
+        body: bytes,
+        consistency: Consistency,
+        at_least: int,
+    ) -> None:
+        """Build the frame. Raises NeedsLoop if it is too large."""
+        self._loan, self._before, self._target = loan, progress, target
+        self._asks_codec = not target.known and target.takes_claims
+        operation = target.head(fenced=False) + body
+        if len(operation) > loan.bytes_max or len(body) > PARTS_MIN:  # a part has at least a byte
+            raise NeedsLoop
+        after = 0
+        if consistency is _SEQUENTIAL:
+            after, at_least = loan.sequence + progress[0], max(at_least, progress[2])
+        self._request_id = loan.request_id + progress[1] + 1
+        self.frame = read_frame(self._request_id, consistency, at_least, after, [operation])
+
+    def accept(self, data: bytes) -> bool:
+        """Return whether the read succeeded."""
+        fields = _only_success(data, READ_RESULTS, self._request_id, 1)
+        if fields is None:
+            return False
+        value, index = fields[2][0], fields[1]
+        if self._asks_codec:
+            is_pair = type(value) is list and len(value) == 2
+            learn = _learning_codec(self._target, value[1], index) if is_pair else None
+            if learn is None:
+                return False
+            value, self.changes = value[0], (learn,)
+        self.value, self.index = value, index
+        commands, reads, seen_index, size_bytes, closes, considered = self._before
+        seen_index = index if index > seen_index else seen_index
+        self.progress = commands, reads + 1, seen_index, size_bytes, closes, considered
+        return True
+
+    def adopt(self, operation: Query, sent_at: float) -> None:
+        """Record the frame as sent, with `operation` as its read."""
+        core = self._loan.core
+        reads = core.reads
+        # A finalizer in the loop's thread may have queued something, which must go second.
+        queued, reads.queued = reads.queued, {}
+        outbox, core.pipeline.outbox = core.pipeline.outbox, {}
+        core.read(operation)
+        frames = core.traffic.take_reads()
+        assert len(frames) == 1, f"an idle session built {len(frames)} frames for one read"
+        reads.queued, core.pipeline.outbox = queued, outbox
+        core.connector.doubt.owe(sent_at)
+
+
+def _learning_codec(target: Target, record: object, index: int) -> Change | None:
+    """Return the change of `CodecState.learn`, or None if it needs the event loop."""
+    codec = target.codec
+    if type(record) is not str or codec.predecessors:
+        return None
+    return partial(vars(codec).update, codec.changes_for(record, index))
+
+
+def _only_success(data: bytes, frame_type: int, number: int, count: int) -> list[Any] | None:
+    """Return the fields if `data` is one whole frame with `count` values, for that number."""
     if len(data) < FRAME_HEADER.size:
         return None
     size_bytes, found_type, _ = FRAME_HEADER.unpack_from(data)
@@ -192,4 +293,4 @@ def _only_success(data: bytes, frame_type: int, number: int) -> list[Any] | None
         fields = decode(frame_type, data[FRAME_HEADER.size :])
     except RemoteProtocolError:
         return None
-    return fields if fields[0] == number and len(fields[2]) == 1 and not fields[3] else None
+    return fields if fields[0] == number and len(fields[2]) == count and not fields[3] else None

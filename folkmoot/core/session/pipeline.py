@@ -190,8 +190,7 @@ class Command(SentOperation):
         self.claim = CodecClaim(encoding.codec, follows=encoding.convert is not None)
         if encoding.convert is not None:
             self._original = encoding.convert, name, args, fence
-            codec = self.target.codec
-            if (likely := codec.hint or codec.followed) != encoding.codec:
+            if (likely := self.target.codec.likely) != encoding.codec:
                 with suppress(FolkmootError):  # it may be outdated, so let the servers decide
                     self.encode_as(likely)
 
@@ -200,6 +199,19 @@ class Command(SentOperation):
         convert, name, args, fence = self._original
         SentOperation.__init__(self, self.target, name, convert(args, codec), fence)
         self.claim = CodecClaim(codec, follows=True)
+
+    def head(self) -> tuple[bytes, bool]:
+        """Return what would precede its body now, and whether that is by name."""
+        if self.claim is not None:
+            return self.target.head_with_claim(self.claim, fenced=self.fenced)
+        return self.target.head(fenced=self.fenced), not self.target.known
+
+    def add_head(self) -> None:
+        """Put its head before its body, as it enters a frame."""
+        head, self.by_name = self.head()
+        self.head_bytes, self.resource_id, self.body = len(head), self.target.id, head + self.body
+        if self.by_name:
+            self.target.named_by = self.number
 
     @property
     def size_bytes(self) -> int:
@@ -319,21 +331,33 @@ class Pipeline:
             taken = self._take_lone() or self._gather()
             if not taken:
                 break
-            first = self.last_sequence + 1
-            for command in taken:
-                self.last_sequence += 1
-                command.sequence = self.last_sequence
-                command.session_id = session_id
-                self.flight_bytes += len(command.body)
-            self.in_flight.extend(taken)
-            self.sent_sequence = self.last_sequence
-            load_bytes = self.flight_bytes + COMMAND_BYTES * len(self.in_flight)
-            self._frames.append((first, now, load_bytes))
+            first = self._send(taken, session_id, now)
             bodies = list(map(_body, taken))
             frames.append(commands_frame(session_id, first, self.low_water, event_index, bodies))
         if not self.outbox:
             self._congestion = None
         return frames
+
+    def adopt(self, commands: list[Command], session_id: int, sent_at: float) -> None:
+        """Record commands that a borrower of the session has sent in one frame."""
+        for command in commands:
+            command.number = self.issued = self.issued + 1
+            command.add_head()
+        self._send(commands, session_id, sent_at)
+
+    def _send(self, commands: list[Command], session_id: int, now: float) -> int:
+        """Put the commands of one frame in flight, and return their first sequence."""
+        first = self.last_sequence + 1
+        for command in commands:
+            self.last_sequence += 1
+            command.sequence = self.last_sequence
+            command.session_id = session_id
+            self.flight_bytes += len(command.body)
+        self.in_flight.extend(commands)
+        self.sent_sequence = self.last_sequence
+        load_bytes = self.flight_bytes + COMMAND_BYTES * len(self.in_flight)
+        self._frames.append((first, now, load_bytes))
+        return first
 
     def _take_lone(self) -> list[Command] | None:
         """Shortcut for `_gather`: an idle session's only command, if it is sent by resource ID."""
@@ -413,15 +437,7 @@ class Pipeline:
         size_bytes = sum(one.size_bytes for one in behind)
         if begin == 0 and len(behind) <= most and (size_bytes <= bytes_left or not self.in_flight):
             for command in behind[len(taken) :]:
-                target = command.target
-                head, by_name = target.head(fenced=command.fenced), not target.known
-                if command.claim is not None:
-                    head, by_name = target.head_with_claim(command.claim, fenced=command.fenced)
-                command.by_name, command.head_bytes = by_name, len(head)
-                command.resource_id = command.target.id
-                if command.by_name:
-                    command.target.named_by = command.number
-                command.body = head + command.body
+                command.add_head()
                 taken.append(command)
             return
         for command in taken[begin:]:

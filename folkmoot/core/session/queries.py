@@ -56,7 +56,7 @@ class Query(SentOperation):
 
     def head(self) -> bytes:
         """What goes before `body`."""
-        self.asks_codec = not self.target.known and self.target.codec.is_supported
+        self.asks_codec = not self.target.known and self.target.takes_claims
         self.resource_id = self.target.id
         return self.target.head(fenced=False)
 

@@ -1,31 +1,43 @@
-"""The resources that a client's operations name: by name until the id is known, then by id.
+"""The resources that a client's operations name: by name until the ID is known, then by ID.
 
 Pure: no I/O, no clock, no randomness. Driven by `core/session/session.py`.
 
-A TARGET is one holder's resource. Its first command names it by name, type and configuration, which
-opens it for the session; the answer tells the id. When the session ends the id is forgotten, and
-the next command opens the resource again.
+A *target* is the session's side of one resource handle. Its first command carries the name, type
+and configuration, which opens the resource for the session, and the answer has the ID. When the
+session ends the ID is forgotten, and the next command opens the resource again.
+
+Any thread may create and register a target, so that a blocking proxy costs no trip to the event
+loop. Everything else here belongs to the loop, unless its docstring says otherwise.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
+from functools import partial
 from typing import Any
+from weakref import ref
 
 from folkmoot.core.errors import TooLarge, UsageError
-from folkmoot.core.protocol.client_frames import DIRECTORY, pack_resource
+from folkmoot.core.protocol.client_frames import DIRECTORY, FENCED_HEAD, PLAIN_HEAD, pack_resource
 from folkmoot.core.protocol.codec_record import (
     CODEC_KEY,
     DEFAULT_CODEC,
     TYPES_WITH_CODEC,
     CodecClaim,
 )
-from folkmoot.core.session.codec_state import CodecState
+from folkmoot.core.session.codec_state import CodecState, CodecSupport
 from folkmoot.core.types import integer
+from folkmoot.transport.codec import pack_checked
 
 CODEC_HINTS_MAX = 1024
 """The number of dropped resources whose codec is remembered."""
 _CLAIM_BYTES_MAX = 64
+_NO_CODEC = CodecSupport()
+_NOT_REGISTERED: Iterator[object] = iter(())
+
+_Heads = tuple[bytes, bytes, object]
+"""A head without and with a fence, and the reference in them. Any thread may cache the triple."""
+_NO_HEADS: _Heads = b"", b"", None
 
 
 def check_name(name: object, bytes_max: int) -> None:
@@ -43,16 +55,16 @@ class Target:
 
     - Operations name the `id` while it is `known`. It is forgotten with its session.
     - Once it `is_left` it is never `known` again; it still learns its `id`, to get its events.
-    - `deleted` is for ever: the resource of that id is gone, and its name may mean another one.
+    - `deleted` is permanent: the resource with that ID is gone, and its name may mean another one.
     """
 
     __slots__ = (
         "_heads",
+        "_support",
         "by_name",
         "codec",
         "config",
         "deleted",
-        "head_bytes_max",
         "id",
         "is_left",
         "is_refused",
@@ -63,194 +75,274 @@ class Target:
         "owner",
         "type_name",
         "type_version",
+        "unregistering",
     )
 
-    def __init__(self, name: str, type_name: str, type_version: int, config: Mapping[str, Any]):
+    def __init__(
+        self,
+        name: str,
+        type_name: str,
+        type_version: int,
+        config: Mapping[str, Any],
+        support: CodecSupport = _NO_CODEC,
+    ) -> None:
         self.name = name
         self.type_name = type_name
         self.id = 0
         self.known = False
         self.deleted = False
         self.is_left = False
-        """The session may have left the resource, so the id is not relied on any more."""
+        """Whether the session may have left the resource, so that the ID is no longer reliable."""
         self.named_by = 0
         """The number of the latest request that was sent by name, and so may create it."""
-        self.is_refused = False
-        """Its last operation by name was refused: nothing was made with this configuration."""
         self.note = ""
-        """How the configuration differs from what the resource was created with; empty: it does
-        not.
-        """
-        self.owner: Any = None
-        """Whatever the driver keeps here to find its own object again."""
+        """How the configuration differs from that of the existing resource, if it does."""
+        self.owner: Callable[[], Any] | None = None
+        """A weak reference to its handle."""
+        self.unregistering = _NOT_REGISTERED
+        """Removes its name from `Targets` in one C call, the first time that it is advanced."""
         self.codec = CodecState()
+        self._support = support
+        self._heads: _Heads = _NO_HEADS
         self.configure(type_version, config)
 
     def configure(self, type_version: int, config: Mapping[str, Any]) -> None:
-        """Say what it is to be made with, if it does not exist."""
-        self.type_version = type_version
-        self.config = dict(config)
-        self.by_name = [self.name, self.type_name, type_version, self.config]
-        self._heads: tuple[bytes, bytes] | None = self._make_heads(self._reference())
-        """What stands before its operations; None: to be made."""
-        self.head_bytes_max = len(self._heads[0])
-        """How long that is at most: by name."""
-        if self.type_name in TYPES_WITH_CODEC:
-            self.head_bytes_max += _CLAIM_BYTES_MAX
+        """Set the arguments for creating it. Raises UsageError unless they are plain data."""
+        config = dict(config)
+        by_name = [self.name, self.type_name, type_version, config]
+        if config or not (self.name.isascii() and self.type_name.isascii()):
+            pack_resource(by_name)
+        self.type_version, self.config, self.by_name = type_version, config, by_name
         self.is_refused = False
+        """Whether its last operation by name failed, so that this configuration created nothing."""
 
-    def support_codecs(self, is_supported: bool) -> None:
-        """Note whether the connected server accepts codec claims."""
-        if self.type_name in TYPES_WITH_CODEC:
-            self.codec.is_supported, self._heads = is_supported, None
+    @property
+    def takes_claims(self) -> bool:
+        """Whether its type has a codec record, and the connected server accepts claims."""
+        return self._support.is_supported
 
-    def declare_codec(self, name: str) -> None:
-        """Note a proxy's explicit codec."""
-        if name != self.codec.declared:
-            self.codec.declared, self._heads = name, None
+    @property
+    def head_bytes_max(self) -> int:
+        """The size of its longest head, which is by name."""
+        claim_bytes = _CLAIM_BYTES_MAX if self.type_name in TYPES_WITH_CODEC else 0
+        return len(self._pack(self.by_name, fenced=False)) + claim_bytes
+
+    def warns_of(self, note: str | None) -> bool:
+        """Return whether an answer's note about the configuration calls for a warning."""
+        if not note or note == self.note:
+            return False
+        return bool(self.config) or "exists: version is" in note
 
     def learn(self, resource_id: int) -> None:
-        """From now on operations name the id."""
+        """Name the resource by this ID from now on."""
         self.id = resource_id
         self.known, self.is_refused = not self.is_left, False
-        self._heads = None
 
     def leave(self) -> None:
-        """From now on operations name the name: what is idle is removed when its last session
-        leaves, and the id would then say that somebody had deleted it.
+        """Name the resource by name from now on.
+
+        An idle resource is removed when its last session leaves. Its ID would then look deleted.
         """
-        self.is_left, self.known, self._heads = True, False, None
+        self.is_left, self.known = True, False
         self.codec.is_settled = False
 
     def forget(self) -> None:
-        """The session that learned the id has ended: the next operation opens it anew, by name."""
+        """Forget the ID, because its session has ended. The next operation opens it by name."""
         if self.name:
             self.known = self.codec.is_settled = False
             self.id = 0
-            self._heads = None  # of thousands, when their session ends
 
     def head(self, *, fenced: bool) -> bytes:
-        """What stands before a packed operation in its array."""
-        if self._heads is None:
-            self._heads = self._make_heads(self.id if self.known else self._reference())
-        return self._heads[fenced]
+        """Return what precedes a packed operation in its array. Safe from any thread."""
+        reference = self.id if self.known else self._reference()
+        heads = self._heads
+        if heads[2] != reference:
+            plain = self._pack(reference, fenced=False)
+            heads = self._heads = plain, FENCED_HEAD + plain[1:], reference
+        return heads[1] if fenced else heads[0]
 
     def head_by_name(self, claim: CodecClaim | None = None, *, fenced: bool = False) -> bytes:
-        """The head of an operation that must not rely on the id."""
-        return pack_resource(self._reference(claim), fenced=fenced)
+        """Return the head of an operation that must not rely on the ID."""
+        return self._pack(self._reference(claim), fenced=fenced)
 
     def head_with_claim(self, claim: CodecClaim, *, fenced: bool) -> tuple[bytes, bool]:
         """Return the head of a command that has a codec claim, and whether it is by name."""
         codec = self.codec
         holds = codec.is_settled and (not claim.follows or claim.codec == codec.followed)
-        if holds or not codec.is_supported:
+        if holds or not self.takes_claims:
             return self.head(fenced=fenced), not self.known
-        claim = claim._replace(resource_id=self.id if self.known else 0)
+        if self.known:
+            claim = claim._replace(resource_id=self.id)
         return self.head_by_name(claim, fenced=fenced), True
 
     def _reference(self, claim: CodecClaim | None = None) -> object:
         """Return `by_name`, with a claim if the server accepts one."""
-        if not self.codec.is_supported:
+        if not self._support.is_supported:
             return self.by_name
         if claim is None and self.codec.declared:
             claim = CodecClaim(self.codec.declared)
         return [*self.by_name[:3], {**self.config, CODEC_KEY: None if claim is None else [*claim]}]
 
     @staticmethod
-    def _make_heads(named: object) -> tuple[bytes, bytes]:
-        """Raises UsageError for what is no plain data."""
-        return pack_resource(named), pack_resource(named, fenced=True)
+    def _pack(reference: object, *, fenced: bool) -> bytes:
+        """Like `pack_resource`, for what `configure` has checked."""
+        return (FENCED_HEAD if fenced else PLAIN_HEAD) + pack_checked(reference)
 
     def __repr__(self) -> str:
         known_id = f" {self.id}" if self.known else ""
         return f"<{self.type_name} {self.name!r}{known_id}>"
 
 
-class Targets:
-    """All targets that have a holder.
+class Owner(ref[Any]):
+    """A weak reference to a target's handle."""
 
-    - Per name and type the newest target is known here; older ones go on, but are never closed.
-    - `_by_id` holds those that the present session has opened. One that was deleted, and made anew
-      by its target, stays until its last event has come.
-    - `_open` have no holder any more, and the present session owned something in them when they
-      were to be closed. They are closed later, one with each that is dropped.
+    __slots__ = ("target",)
+    target: Target
+
+
+class Targets:
+    """The targets of one client.
+
+    - `_by_name` has the newest target of each name and type. Only that one closes the resource.
+      An entry is added only by `setdefault`, and removed only by its own `unregistering`. Both are
+      atomic, so threads and signal handlers need no lock to agree on one handle.
+    - `_by_id` has those that the current session has opened. A deleted resource stays until its
+      last event arrives, even if its target has created another.
+    - `_open` were dropped but could not be closed: the session owned something in them, or a newer
+      target had the name. One of them is tried again with each later drop.
     """
 
     def __init__(self) -> None:
         self.directory = Target("", "directory", 1, {})
-        """The directory itself, which is always there."""
+        """The directory itself, which always exists."""
         self.directory.learn(DIRECTORY)
+        self.dropped: list[Owner] = []
+        """Those whose handle was garbage collected, oldest first. Any thread may append."""
         self._by_name: dict[tuple[str, str], Target] = {}
         self._by_id: dict[int, Target] = {}
         self._open: dict[int, Target] = {}
-        self._supports_codecs = False
+        self._support = CodecSupport()
         self._codec_hints: dict[str, str] = {}
+
+    # In any thread
+
+    def new(self, name: str, type_name: str, version: int, config: Mapping[str, object]) -> Target:
+        """Return a target that is not registered yet. Raises UsageError for a wrong argument."""
+        if type(type_name) is not str:
+            raise UsageError(f"{name!r} is of type {type_name!r}: a type is called by its name")
+        if type(version) is not int or version != 1:
+            integer(version, "type_version", 1)
+        if type_name not in TYPES_WITH_CODEC:
+            return Target(name, type_name, version, config)
+        target = Target(name, type_name, version, config, self._support)
+        earlier = self._by_name.get((name, type_name))
+        hint = self._codec_hints.get(name) if earlier is None else earlier.codec.likely
+        if hint and hint != DEFAULT_CODEC and self._support.is_supported:
+            target.codec.hint = hint
+        return target
+
+    def make(self, name: str, type_name: str, version: int, config: Mapping[str, object]) -> Target:
+        """Return a new target that has no handle, in place of any earlier one."""
+        target = self.new(name, type_name, version, config)
+        self._register(target)
+        return target
+
+    def handle(self, name: str, type_name: str) -> Any:
+        """Return the handle of a resource, or None if there is none that can still be used."""
+        return _usable_handle(self._by_name.get((name, type_name)))
+
+    def share(self, target: Target, handle: object) -> Any:
+        """Register a new target's handle and return it, or return one that was registered first."""
+        owner = Owner(handle, self.dropped.append)  # a C function, which no signal can interrupt
+        owner.target, target.owner = target, owner
+        return self._register(target) or handle
+
+    def handles(self) -> list[Any]:
+        """Return the newest handle of each resource."""
+        owners = [target.owner for target in list(self._by_name.values())]
+        return [handle for owner in owners if owner and (handle := owner()) is not None]
+
+    def must_close(self, target: Target) -> bool:
+        """Return whether dropping a target closes its resource.
+
+        A newer target of that name may already have sent commands, which a close would undo.
+        """
+        is_open = target.known and not target.deleted
+        return is_open and self._by_name.get((target.name, target.type_name)) is target
+
+    def learning(self, target: Target, resource_id: int) -> list[Callable[[], object]]:
+        """Return C functions that do what `learned` does, for the commit of a direct call."""
+        return [
+            partial(self._by_id.update, {resource_id: target}),
+            partial(self._open.pop, resource_id, None),
+        ]
+
+    def _register(self, target: Target) -> Any:
+        """Make it the newest of its name, unless another has a usable handle. Return that."""
+        key = target.name, target.type_name
+        target.unregistering = map(self._by_name.pop, [key])
+        while (found := self._by_name.setdefault(key, target)) is not target:
+            if (handle := _usable_handle(found)) is not None:
+                return handle
+            next(found.unregistering, None)
+        return None
+
+    # In the event loop
 
     def support_codecs(self, is_supported: bool) -> None:
         """Note whether the connected server accepts codec claims."""
-        if is_supported != self._supports_codecs:
-            self._supports_codecs = is_supported
-            for target in self._by_name.values():
-                target.support_codecs(is_supported)
-
-    def make(self, name: str, type_name: str, version: int, config: Mapping[str, object]) -> Target:
-        """Make a target for a new holder. Raises UsageError for what names no type."""
-        if type(type_name) is not str:
-            raise UsageError(f"{name!r} is of type {type_name!r}: a type is called by its name")
-        integer(version, "type_version", 1)
-        target = Target(name, type_name, version, config)
-        if self._supports_codecs and type_name in TYPES_WITH_CODEC:
-            target.support_codecs(True)
-            if earlier := self._by_name.get((name, type_name)):
-                self._remember_codec(earlier)
-            target.codec.hint = self._codec_hints.pop(name, "")
-        self._by_name[name, type_name] = target
-        return target
+        self._support.is_supported = is_supported
 
     def of(self, resource_id: int) -> Target | None:
-        """Find whose events those of this resource are."""
+        """Return the target that receives a resource's events."""
         return self._by_id.get(resource_id)
 
     def learned(self, target: Target) -> None:
-        """The session has opened the target's resource."""
+        """Note that the session has opened the target's resource."""
         self._by_id[target.id] = target
+        self._open.pop(target.id, None)
 
     def deleted(self, resource_id: int, target: Target) -> None:
-        """The resource is gone: this was its last event. Where the target has made another one in
-        its place before it heard of that, it goes on with that.
-        """
+        """Note a resource's last event. A target that has since created another one continues."""
         del self._by_id[resource_id]
         target.deleted = target.deleted or target.id == resource_id
 
-    def drop(self, target: Target) -> bool:
-        """The target has no holder any more; tell whether its resource is to be closed.
+    def take_dropped(self) -> list[Target]:
+        """Remove and return the targets of `dropped`."""
+        targets = [owner.target for owner in self.dropped[:]]
+        del self.dropped[: len(targets)]
+        for target in targets:
+            target.owner = None  # a reference cycle
+        return targets
 
-        It is not where a newer target names the same resource: closing it would take it from that.
-        """
+    def drop(self, target: Target) -> bool:
+        """Forget a target that has no handle, and return whether to close its resource now."""
+        must_close = self.must_close(target)
         if self._by_id.get(target.id) is target:
             del self._by_id[target.id]
-        key = (target.name, target.type_name)
-        if self._by_name.get(key) is not target:
-            return False
-        del self._by_name[key]
-        if target.codec.is_supported:
-            self._remember_codec(target)
-        return target.known and not target.deleted
+            if target.known and not target.deleted and not must_close:
+                self.stays_open(target)  # the newer target may never open it
+        if self._by_name.get((target.name, target.type_name)) is target:
+            if target.takes_claims:
+                self._remember_codec(target)
+            next(target.unregistering, None)
+        return must_close
 
     def _remember_codec(self, target: Target) -> None:
         """Save a program that creates a proxy for each call a rejected write each time."""
-        hints, codec = self._codec_hints, target.codec.hint or target.codec.followed
+        hints, codec = self._codec_hints, target.codec.likely
+        hints.pop(target.name, None)
         if codec != DEFAULT_CODEC:
             hints[target.name] = codec
             if len(hints) > CODEC_HINTS_MAX:
                 del hints[next(iter(hints))]
 
     def stays_open(self, target: Target) -> None:
-        """The resource of a target that was dropped could not be closed yet."""
+        """Note a dropped target whose resource could not be closed yet."""
         self._open[target.id] = target
 
     def take_open(self) -> Target | None:
-        """Return the next of them that is to be closed, unless it is in use again."""
+        """Return the next of those to close, unless it is in use again."""
         if not self._open:
             return None
         target = self._open.pop(next(iter(self._open)))
@@ -260,14 +352,19 @@ class Targets:
         return None
 
     def leave_all_but(self, resource_ids: Container[int]) -> None:
-        """The session is about to leave all other resources, and goes on."""
-        for target in self._by_name.values():
+        """Note that the session is about to leave all other resources."""
+        for target in list(self._by_name.values()):
             if target.id not in resource_ids:
                 target.leave()
 
     def session_ended(self) -> None:
-        """Whatever was opened is to be opened again."""
+        """Forget what was open."""
         self._open.clear()
         for target in self._by_id.values():
             target.forget()
         self._by_id.clear()
+
+
+def _usable_handle(target: Target | None) -> Any:
+    owner = None if target is None or target.deleted else target.owner
+    return None if owner is None else owner()

@@ -30,6 +30,7 @@ from folkmoot.core.session.liveness import SignsOfLife
 from folkmoot.core.session.pipeline import Command, Pipeline, SentOperation
 from folkmoot.core.session.queries import Reads
 from folkmoot.core.session.resources import Target, Targets
+from folkmoot.transport.codec import pack_checked
 
 PAUSE_S = 0.05
 """Before a command is sent again that an overloaded server has refused."""
@@ -37,7 +38,7 @@ _FRAME_OVERHEAD_BYTES = 64
 """What a frame has beside its operations, at most."""
 
 
-class _Close(Command):
+class Close(Command):
     """Says that this client does not use a resource any more."""
 
     __slots__ = ("_left", "_targets")
@@ -47,6 +48,11 @@ class _Close(Command):
         super().__init__(targets.directory, "close", ([left.id],))
         self._targets = targets
         self._left = left
+
+    @staticmethod
+    def packed(targets: Targets, left: Target) -> bytes:
+        """Return the bytes that it has in a frame."""
+        return pack_checked((targets.directory.id, "close", ((left.id,),)))
 
     def finished(self) -> None:
         """Remember what stays open, as the session owns something in it."""
@@ -68,7 +74,8 @@ class Traffic:
         self.reads = Reads(self._frame_bytes, config.limits)
         self.targets = Targets()
         self.events = EventChain(self.targets)
-        self._closes = 0
+        self.closes = 0
+        """The number of `Close` commands issued."""
         self.seen_index = 0
         """Highest index that any answer, event or sign of life came with."""
 
@@ -141,17 +148,17 @@ class Traffic:
         through a new target of that name, which so opens the resource again.
         """
         if self.targets.drop(target):
-            self._closes += 1
-            self.pipeline.issue(_Close(self.targets, target))
+            self.closes += 1
+            self.pipeline.issue(Close(self.targets, target))
         again = self.targets.take_open()
         if again is not None:
-            self._closes += 1
-            self.pipeline.issue(_Close(self.targets, again))
+            self.closes += 1
+            self.pipeline.issue(Close(self.targets, again))
 
     @property
     def asked_by_application(self) -> int:
         """How many commands and reads were issued, without those of `release`."""
-        return self.pipeline.issued - self._closes + self.reads.issued
+        return self.pipeline.issued - self.closes + self.reads.issued
 
     def saw(self, index: int) -> None:
         """Something has come with this index."""
@@ -198,7 +205,7 @@ class Traffic:
         """
         commands: list[Command] = []
         for one in reversed(effects.answers[begin:]):
-            if isinstance(one, _Close):
+            if isinstance(one, Close):
                 continue
             is_mismatch = one.claim and one.error and one.error.code == CodecMismatch.code
             if not (is_mismatch and isinstance(one, Command) and one.is_alone):

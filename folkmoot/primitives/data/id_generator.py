@@ -5,6 +5,7 @@ The machine behind it is in `id_generator_machine.py`.
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Unpack
 
 import anyio
@@ -36,7 +37,10 @@ class IdGenerator(Proxy):
         self._counter = Counter(resource)
         self._block = integer(block, "block", 1)
         self._left = range(0)
-        self._fetching = anyio.Lock()
+
+    @cached_property  # anyio binds a lock to the library that runs in the creating thread
+    def _fetching(self) -> anyio.Lock:
+        return anyio.Lock()
 
     async def next(self, **options: Unpack[WriteOptions]) -> int:
         """Return the next ID, reserving a new block if necessary.

@@ -32,9 +32,10 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import FolkmootError, TooLarge, UsageError
 from folkmoot.core.protocol.codec_record import BUILT_IN_CODECS, CUSTOM_CODEC, DEFAULT_CODEC
 from folkmoot.core.session.codec_state import CodecState, Encoding
-from folkmoot.core.session.loan import DIRECT_CALL, NeedsLoop
+from folkmoot.core.session.loan import DIRECT_CALL
 from folkmoot.core.session.resources import Target
 from folkmoot.primitives.values import mixed_codecs
+from folkmoot.primitives.values.interruption import raise_interruption
 from folkmoot.primitives.values.mixed_codecs import Functions
 from folkmoot.primitives.values.plain_values import json_default, pack_value, unpack_value
 from folkmoot.primitives.values.unknown_fields import restore_unknown
@@ -91,7 +92,6 @@ SMALL_BYTES = 64
 """A value of so many bytes is never too large; were it, the servers would say so."""
 _OF_ONE_FORM = (type(None), bool, int, str, bytes)
 """Types whose equal values are always equal bytes."""
-_PLAIN_TYPES = (None, bool, int, float, str, bytes)
 UNSUPPORTED_VALUE = "_unsupported_value"
 """The attribute of a codec's UsageError that states the problem without the Python advice."""
 _UNSUPPORTED = re.compile(r"this \w+ cannot be encoded: (.*?)(?:; only None, .*)?")
@@ -157,7 +157,7 @@ class Values(Generic[V]):
             self._codecs = _Codecs(type, given.explicit, follows=given.explicit is None)
             self._state = given.target.codec
             if self._codecs.record:
-                given.target.declare_codec(self._codecs.record)
+                self._state.declared = self._codecs.record
         else:
             self._codecs, self._state = _Codecs(type, given, follows=False), CodecState()
             self._state.is_settled = True
@@ -172,9 +172,9 @@ class Values(Generic[V]):
         return self._codecs[self._state.followed].name
 
     @property
-    def _is_plain(self) -> bool:
-        """Whether encoding and decoding run no code of the application or its libraries."""
-        return self._codecs.is_plain
+    def _is_thread_safe(self) -> bool:
+        """Whether the codec is built in. A custom one may have state that one thread must own."""
+        return self._codecs.is_built_in
 
     def encode(self, key: str, value: V) -> bytes:
         """Return the encoded value.
@@ -187,9 +187,12 @@ class Values(Generic[V]):
             UsageError: The value cannot be encoded.
             TooLarge: The result exceeds the size limit.
         """
+        codec = self._state.followed
+        encode = self._codecs[codec].encode
         try:
-            data = self._codecs[self._state.followed].encode(value)
+            data = encode(value)
         except Exception as error:
+            raise_interruption(error, encode, value)
             raise self._cannot_encode(key, value, error) from error
         if type(data) is not bytes:
             made = type(data).__name__
@@ -200,8 +203,8 @@ class Values(Generic[V]):
                 f"{self._limit()} are allowed (value_bytes_max){self._if_larger_in_json()}"
             )
         if not self._state.is_settled:
-            self._announce(self._state.followed, data)
-        self._note_conflict(self._state.followed, data)
+            self._announce(codec, data)
+        self._note_conflict(codec, data)
         return data
 
     def decode(self, key: str, data: bytes) -> V:
@@ -214,9 +217,11 @@ class Values(Generic[V]):
         Raises:
             DecodeError: The bytes cannot be decoded.
         """
+        decode = self._codecs[self._state.followed].decode
         try:
-            value: V = self._codecs[self._state.followed].decode(data)
+            value: V = decode(data)
         except Exception as error:
+            raise_interruption(error, decode, data)
             raise DecodeError(self._cannot_decode(key, data, error)) from error
         return value
 
@@ -327,8 +332,9 @@ class Values(Generic[V]):
     def _announce(self, codec: str, data: bytes) -> None:
         """Tell the next command how its values were encoded."""
         state, codecs = self._state, self._codecs
-        if (direct := DIRECT_CALL.get()) is not None and direct.resource.target.codec is state:
-            raise NeedsLoop  # only the event loop may set `pending`
+        direct = DIRECT_CALL.get()
+        if direct is not None and direct.resource.target.codec is state:
+            state = direct  # it has its own `pending`
         if codecs.follows:
             state.pending = Encoding(codec, partial(self._convert_args, codec, data))
         elif codecs.can_mix and (
@@ -361,9 +367,14 @@ class Values(Generic[V]):
         if type(argument) is not bytes:
             return argument
         where = self._at("")
+
+        def recode(stored: bytes) -> bytes:
+            return self._codecs[codec].encode(self._codecs[source].decode(stored))
+
         try:
-            data = self._codecs[codec].encode(self._codecs[source].decode(argument))
+            data = recode(argument)
         except Exception as error:
+            raise_interruption(error, recode, argument)
             raise UsageError(
                 f"{where}: the recorded codec, {codec}, cannot encode this value: {error}; "
                 "pass codec= to override the record"
@@ -413,8 +424,7 @@ class _Codecs(dict[str, Functions]):
         self.follows = follows
         self.can_mix = follows or explicit == DEFAULT_CODEC
         """Whether the proxy reads both JSON and MessagePack if the record is JSON."""
-        is_built_in = follows or (type(explicit) is str)
-        self.is_plain = is_built_in and any(kind is one for one in _PLAIN_TYPES)
+        self.is_built_in = follows or (type(explicit) is str)
         self.record = ""
         """What an explicit codec records. Raw access is to values of any codec, so it has none."""
         if isinstance(explicit, PreEncoded):

@@ -20,6 +20,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from folkmoot.primitives.values.interruption import raise_interruption
+
 _UINT8 = b"\xcc"
 
 
@@ -70,7 +72,8 @@ def json_first(json: Functions, msgpack: Functions) -> Functions:
     def encode(value: object) -> bytes:
         try:
             return json.encode(value)
-        except Exception:
+        except Exception as error:
+            raise_interruption(error, json.encode, value)
             with suppress(Exception):
                 return unambiguous(msgpack.encode(value))
             raise

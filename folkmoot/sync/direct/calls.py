@@ -17,16 +17,23 @@ import sys
 import threading
 from asyncio import _get_running_loop  # what `asyncio` offers to event loops
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from folkmoot.api.surroundings import SURROUNDINGS
-from folkmoot.core.client.resource import Call, ReadCall, ResourceHandle, fence_pair
-from folkmoot.core.errors import FolkmootError, UsageError
+from folkmoot.core.client.resource import (
+    Call,
+    ReadCall,
+    ResourceHandle,
+    check_explicit_codec,
+    fence_pair,
+)
 from folkmoot.core.protocol.client_frames import weigh_operation
-from folkmoot.core.protocol.codec_record import DEFAULT_CODEC
-from folkmoot.core.session.loan import DIRECT_CALL, NeedsLoop
+from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.core.session.codec_state import Encoding
+from folkmoot.core.session.loan import DIRECT_CALL, LentCommand, LentRead, NeedsLoop
+from folkmoot.core.session.pipeline import Command, Scope
 from folkmoot.core.types import Consistency, Duration, integer, level, seconds
-from folkmoot.primitives.values.encoding import DecodeError
 from folkmoot.sync import thread
 from folkmoot.sync.direct.exchange import Exchange
 from folkmoot.sync.direct.lender import Lane
@@ -39,7 +46,6 @@ R = TypeVar("R")
 
 TIMEOUT_MIN_S = 0.05
 """A call with a shorter timeout goes through the event loop, because a borrower waits longer."""
-_CODEC_ERRORS = (FolkmootError, TypeError, ValueError, OverflowError, RecursionError)
 
 
 def borrow(lane: Lane | None, process: Process, *, is_cleanup: bool = False) -> Loan | None:
@@ -55,7 +61,6 @@ def borrow(lane: Lane | None, process: Process, *, is_cleanup: bool = False) -> 
         process is not this_process()
         or loop is None
         or loop.posted  # a direct call must not overtake an abandoned one
-        or client._dropped  # noqa: SLF001 - the next turn closes these resources
         or client.now() >= loan.session.until
         or (client.telemetry is not None and client.telemetry.is_active)
         or loop.lock_type is not threading.Lock
@@ -71,45 +76,53 @@ def borrow(lane: Lane | None, process: Process, *, is_cleanup: bool = False) -> 
     return loan
 
 
-def is_plain(proxy: Any) -> bool:
-    """Return whether an async proxy runs no code of the application to encode and decode values."""
+def may_call_directly(proxy: Any) -> bool:
+    """Return whether an async proxy is built in, and any thread may run its codec."""
     if not type(proxy).__module__.startswith("folkmoot."):
         return False
     # For a missing attribute, `getattr` would build an error message, which is slow.
     inner = getattr(proxy, "__dict__", {}).get("_map", proxy)
-    values = getattr(inner, "_values", None)
-    return values is None or bool(getattr(values, "_is_plain", False))
+    values = getattr(inner, "__dict__", {}).get("_values")
+    return values is None or bool(getattr(values, "_is_thread_safe", False))
+
+
+class _Write(Call[Any]):
+    """A command that a borrower builds. Unlike `Call`, it takes nothing from the client."""
+
+    __slots__ = ()
+
+    def __init__(
+        self, resource: ResourceHandle, name: str, args: tuple[Any, ...], fence: Scope | None
+    ) -> None:
+        Command.__init__(self, resource.target, name, args, fence)
+        self.resource = resource
 
 
 class DirectCall(Exchange):
     """One call of a proxy's method, in the calling thread."""
 
-    __slots__ = ("_adopted", "_body", "_fence", "_loan", "_read", "resource")
-    _adopted: Any
-    _body: bytes
-    _fence: tuple[int, int] | None
+    __slots__ = ("_loan", "_operation", "_read", "pending", "resource")
+    _operation: Any
 
     def __init__(self, loan: Loan, resource: ResourceHandle) -> None:
         self.results = []
         self.resource = resource
+        self.pending: Encoding | None = None
+        """How its values were encoded. `CodecState.pending` belongs to the event loop."""
         self._loan = loan
-        self._read: tuple[Consistency, int] | None = None
+        self._read: tuple[bytes, Consistency, int] | None = None
 
     def run(self, method: Callable[[Any], Any], proxy: object) -> Any:
         """Return the result of `await method(proxy)`. Raises NeedsLoop."""
-        if self.resource.target.codec.followed != DEFAULT_CODEC:
-            raise NeedsLoop  # a mix of codecs takes any exception for a reason to try the other
         outer = DIRECT_CALL.get()
         try:
             DIRECT_CALL.set(self)
             awaited = method(proxy).send(None)
         except StopIteration as end:
             return end.value
-        except BaseException as error:
+        except BaseException:
             if self._loan.pending is self:
                 thread.wake_loop()
-            if isinstance(error, UsageError | DecodeError):
-                _raise_interruption(error)
             raise
         finally:
             DIRECT_CALL.set(outer)
@@ -119,19 +132,21 @@ class DirectCall(Exchange):
         self, operation: Any, args: tuple[Any, ...], fence: object, timeout_s: float | None
     ) -> Any:
         """Send a command and return its result, as `Proxy._write` does."""
-        loan, resource = self._loan, self.resource
-        target, session, progress = resource.target, loan.session, loan.progress
+        loan, resource, name = self._loan, self.resource, operation.__name__
+        target, progress = resource.target, loan.progress
         timeout_s = self._check(timeout_s)
-        if not target.known or target.codec.pending is not None or target.codec.unchecked:
-            raise NeedsLoop
-        self._fence = fence = None if fence is None else fence_pair(fence)
-        self._body, parts = weigh_operation(operation.__name__, args, fence)
-        packed = session.operation(target, self._body, parts, fenced=fence is not None)
-        self.frame, self.sent_at = session.command_frame(progress, packed), loan.client.now()
-        answer = session.command_answer(progress, loan.exchange(progress, self))
-        if answer is not None and loan.commit(answer[2], loan.acknowledgement(self)):
-            return answer[0]
-        return self._finish_in_loop(lambda left_s: self._adopted.wait(left_s), timeout_s)
+        pair = None if fence is None else fence_pair(fence)
+        call = self._operation = _Write(resource, name, args, pair)
+        if self.pending is not None:
+            call.is_alone = True
+            call.claim_codec(self.pending, name, args, pair)
+        request = self.request = LentCommand(loan.session, progress, call)
+        is_answered = loan.exchange(progress, self) and not target.warns_of(request.note)
+        if is_answered and loan.commit(self, loan.acknowledgement(self)):
+            if target.codec.unchecked:
+                check_explicit_codec(target)
+            return request.value
+        return self._finish_in_loop(call.wait, timeout_s)
 
     async def read(
         self,
@@ -143,27 +158,31 @@ class DirectCall(Exchange):
     ) -> tuple[Any, int]:
         """Send a query and return its result and index, as `Proxy._read` does."""
         loan, target = self._loan, self.resource.target
-        session, progress, codec = loan.session, loan.progress, target.codec
+        progress = loan.progress
         if type(at_least) is not int or at_least:
             at_least = integer(at_least, "at_least", 0)
         timeout_s = self._check(None if timeout is None else seconds(timeout))
         if type(consistency) is not Consistency:
             consistency = level(consistency)
-        self._read = consistency, at_least
-        has_record = not target.known and codec.is_supported
-        if has_record and (codec.hint or not codec.index):
-            raise NeedsLoop
-        self._body, parts = weigh_operation(operation.__name__, args)
-        packed = session.operation(target, self._body, parts, fenced=False)
-        self.frame = session.read_frame(progress, packed, consistency, at_least)
-        self.sent_at = loan.client.now()
-        answer = session.read_answer(progress, loan.exchange(progress, self))
-        if answer is not None:
-            value, index, progress = answer
-            is_expected = not has_record or (type(value) is list and value[1:] == [codec.record])
-            if is_expected and loan.commit(progress):
-                return value[0] if has_record else value, index
+        body, _ = weigh_operation(operation.__name__, args)
+        self._read = body, consistency, at_least
+        request = LentRead(loan.session, progress, target, body, consistency, at_least)
+        self.request = request
+        if loan.exchange(progress, self) and loan.commit(self):
+            return request.value, request.index
         return self._finish_in_loop(self._read_in_loop, timeout_s)
+
+    @staticmethod
+    def raise_interruption(error: Exception, attempt: Callable[[], object]) -> None:
+        """Raise the exception of a signal handler, if that is why a codec failed with `error`.
+
+        No handler runs in the event loop's thread. So an exception that does not recur when the
+        codec's `attempt` is repeated there did not come from the codec.
+        """
+        own = thread.evaluate(partial(_failures_of, attempt))
+        for found in reversed(_with_causes(error)):
+            if type(found) not in own:
+                raise found from None
 
     def _check(self, timeout_s: float | None) -> float | None:
         """Return the timeout that applies. Raises NeedsLoop for what only the loop handles."""
@@ -194,14 +213,15 @@ class DirectCall(Exchange):
     def adopt(self) -> Call[Any] | ReadCall:
         """Return an ordinary operation with the bytes that were sent."""
         if self._read is None:
-            self._adopted = Call(self.resource, "", (), self._fence)
+            self._operation.waiter = Waiter()
         else:
-            self._adopted = ReadCall(self.resource, "", (), *self._read)
-        self._adopted.body = self._body
-        return self._adopted  # type: ignore[no-any-return]
+            body, consistency, at_least = self._read
+            self._operation = ReadCall(self.resource, "", (), consistency, at_least)
+            self._operation.body = body
+        return self._operation  # type: ignore[no-any-return]
 
     async def _read_in_loop(self, timeout_s: float | None) -> tuple[Any, int]:
-        call = self._adopted
+        call = self._operation
         if timeout_s is not None:
             self.resource.client.expire_after(call, timeout_s)
         try:
@@ -212,10 +232,19 @@ class DirectCall(Exchange):
                 call.waiter.set_result(None)  # or it would stay among the timeouts
 
 
-def _raise_interruption(error: BaseException) -> None:
-    """Raise a signal handler's exception that a codec has reported as its own failure."""
-    cause = error.__cause__
-    if type(cause) is TypeError:  # a typed value is read back, and that failed
-        cause = cause.__cause__
-    if cause is not None and not isinstance(cause, _CODEC_ERRORS):
-        raise cause from None
+def _failures_of(attempt: Callable[[], object]) -> set[type]:
+    DIRECT_CALL.set(None)  # in a copy of the caller's context
+    try:
+        attempt()
+    except Exception as error:  # noqa: BLE001 - whatever a codec raises
+        return {type(one) for one in _with_causes(error)}
+    return set()
+
+
+def _with_causes(error: BaseException) -> list[BaseException]:
+    """Return an exception and those that it wraps, outermost first."""
+    found = [error]
+    for one in found:
+        inner = one.exceptions if isinstance(one, BaseExceptionGroup) else (one.__cause__,)
+        found += [cause for cause in inner if cause is not None and cause not in found]
+    return found

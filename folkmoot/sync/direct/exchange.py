@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from folkmoot.core.session.loan import LentRequest
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import Query
 
@@ -14,8 +15,8 @@ PUBLISHED, SENT, RECEIVED, STEPS = 2, 5, 7, 10
 class Exchange:
     """One request of a borrower. Subclasses say what it becomes if the loop has to finish it."""
 
-    __slots__ = ("frame", "results", "sent_at")
-    frame: bytes
+    __slots__ = ("request", "results", "sent_at")
+    request: LentRequest
     sent_at: float
     results: list[Any]
     """What the functions of its atomic step have returned. Empty at first."""

@@ -91,12 +91,13 @@ class Loan:
 
     # In the borrower
 
-    def exchange(self, progress: Progress, exchange: Exchange, before: Step = NO_STEP) -> bytes:
-        """Send the frame that follows `progress`, and return what arrives first, or nothing.
+    def exchange(self, progress: Progress, exchange: Exchange, before: Step = NO_STEP) -> bool:
+        """Send the request that follows `progress`, and return whether it accepts the reply.
 
         `before` runs only if the exchange is published, and before anything is sent.
         """
-        sock, frame, results = self._socket, exchange.frame, exchange.results
+        sock, frame, results = self._socket, exchange.request.frame, exchange.results
+        exchange.sent_at = self.client.now()
         steps = (
             partial(self._turns.pop, progress, False),
             self._acquire,
@@ -111,15 +112,17 @@ class Loan:
         )
         self._run(steps, results)
         if len(results) < STEPS or results[RECEIVED] <= 0:
-            return b""
-        return sock.received[: results[RECEIVED]].tobytes()
+            return False
+        return exchange.request.accept(sock.received[: results[RECEIVED]].tobytes())
 
-    def commit(self, progress: Progress, *changes: Step) -> bool:
+    def commit(self, exchange: Exchange, *changes: Step) -> bool:
         """Complete the pending exchange with these changes. False: the loop has adopted it."""
+        progress = exchange.request.progress
         steps: tuple[Step, ...] = (
             self._acquire,
             partial(setattr, self, "progress", progress),
             partial(setattr, self, "pending", None),
+            *exchange.request.changes,
             *changes,
             self._release,
             partial(self._turns.setdefault, progress, True),
@@ -167,7 +170,7 @@ class Loan:
             sent_bytes, received_bytes = (
                 max(results[at], 0) if len(results) > at else 0 for at in (SENT, RECEIVED)
             )
-            self.session.adopt(exchange.adopt(), exchange.sent_at)
+            exchange.request.adopt(exchange.adopt(), exchange.sent_at)
             sock.link.take_back(
-                exchange.frame[sent_bytes:], sock.received[:received_bytes].tobytes()
+                exchange.request.frame[sent_bytes:], sock.received[:received_bytes].tobytes()
             )

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from folkmoot.core.client.resource import Call, ResourceHandle, Undo
 from folkmoot.core.errors import ClosedError, GrantLost, OperationTimeout
 from folkmoot.core.session.claim_states import TRANSITIONS, Input, State
-from folkmoot.core.session.loan import Answer, NeedsLoop, Progress
+from folkmoot.core.session.loan import LentCommand, NeedsLoop
 from folkmoot.core.types import Duration
 from folkmoot.primitives.grants.acquire import Acquisition
 from folkmoot.primitives.grants.claim import Claim
@@ -35,15 +35,6 @@ _KIND = Lock._words  # noqa: SLF001 - its blocking form
 _RELEASING = TRANSITIONS[State.HELD][Input.RELEASE][0], None
 
 
-def _exchange(
-    loan: Loan, progress: Progress, exchange: Exchange, call: Call[Any], *before: Any
-) -> Answer | None:
-    session = loan.session
-    packed = session.operation(call.target, call.body, call.parts, fenced=False)
-    exchange.frame, exchange.sent_at = session.command_frame(progress, packed), loan.client.now()
-    return session.command_answer(progress, loan.exchange(progress, exchange, *before))
-
-
 class DirectAcquire(Exchange):
     """One request for a lock."""
 
@@ -55,12 +46,10 @@ class DirectAcquire(Exchange):
         "_context",
         "_loan",
         "_process",
-        "_progress",
         "_resource",
         "_timeout",
     )
     _args: tuple[Any, ...]
-    _progress: Progress
 
     def __init__(
         self, loan: Loan, resource: ResourceHandle, caller: object, timeout: Duration | None
@@ -79,7 +68,7 @@ class DirectAcquire(Exchange):
         """Request the lock. Return its grant if it was free, which counts only after `commit`."""
         loan, claim, resource = self._loan, self._claim, self._resource
         progress, target = loan.progress, resource.target
-        if not target.known or target.deleted or loan.client.requests.of(resource):
+        if target.deleted or loan.client.requests.of(resource):
             return None
         for other in tuple(loan.claims):
             if other.resource is resource:
@@ -87,24 +76,27 @@ class DirectAcquire(Exchange):
         self._args = (claim.key, Acquisition(claim, self._timeout).timeout_ms, *options)
         call = claim.call = Call(resource, "acquire", self._args, None)
         try:
-            answer = _exchange(loan, progress, self, call)
+            request = self.request = LentCommand(loan.session, progress, call)
         except NeedsLoop:
             return None
-        if answer is None or type(answer[0]) is not int or answer[0] <= 0:
+        if not loan.exchange(progress, self):
             return None
-        token, index, self._progress = answer
-        call.session_id, call.sequence = loan.session.session_id, loan.session.sequence(progress)
-        call.succeed(token, index)
+        token = request.value
+        if type(token) is not int or token <= 0 or target.warns_of(request.note):
+            return None
+        call.session_id, call.sequence = loan.session.session_id, request.sequence
+        call.succeed(token, request.index)
         call.finished()
         claim.answer = token
         claim.grant(token)
+        claim.fence = request.resource_id, token  # the handle learns its ID only in the commit
         return Grant(claim) if claim.is_held else None
 
     def commit(self) -> bool:
         """Publish the claim. False: the event loop has adopted the request instead."""
         loan = self._loan
         hold = partial(loan.claims.setdefault, self._claim)
-        return loan.commit(self._progress, hold, loan.acknowledgement(self))
+        return loan.commit(self, hold, loan.acknowledgement(self))
 
     def abandon(self) -> None:
         """Withdraw the request, or release its grant, without waiting."""
@@ -174,10 +166,13 @@ class DirectRelease(Exchange):
         try:
             # Other threads must see the new state before the lock can pass on.
             mark = partial(setattr, claim, "status", _RELEASING)
-            answer = _exchange(loan, progress, self, self._command(), mark)
             drop = partial(loan.claims.pop, claim)
-            if answer is None or not loan.commit(answer[2], drop, loan.acknowledgement(self)):
+            self.request = LentCommand(loan.session, progress, self._command())
+            is_answered = loan.exchange(progress, self, mark)
+            if not is_answered or not loan.commit(self, drop, loan.acknowledgement(self)):
                 return False
+        except NeedsLoop:
+            return False
         except BaseException:
             thread.wake_loop()
             raise
