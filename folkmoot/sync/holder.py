@@ -138,6 +138,12 @@ class Holder(Guard):
             for interrupt in tuple(block.calls):
                 interrupt(error)
 
+    def on_final(self) -> None:
+        """Detach after a bare release. The reference cycle would keep the resource open."""
+        is_bare = self.role is Role.ACQUIRER and not self.has_epilogue
+        if is_bare and self.claim.state is State.RELEASED:
+            self.leave()
+
     def _describe(self, error: GrantLost) -> str:
         claim = claim_of(self._grant)
         if claim.state is not State.REVOKED or error.cause == EXPIRED:

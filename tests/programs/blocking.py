@@ -47,6 +47,12 @@ class TimeLimit(Exception):
     """Like Celery's soft time limit: unlike Ctrl-C, `except Exception` catches it."""
 
 
+@attrs.frozen
+class Point:
+    number: int
+    path: list[int]
+
+
 def is_signal_point(frame: FrameType, event: str) -> bool:
     """Whether Python can run a signal handler at this profiler event, and lets it raise."""
     code, caller = frame.f_code, frame.f_back
@@ -241,6 +247,22 @@ class Program:
         with self.cluster.lock(self.prefix + "third"):
             self.cluster.counter(self.prefix + "count").add()
 
+    def new_name(self) -> None:
+        """A first use of everything. The audit expects the lock to be removed afterwards."""
+        key = str(next(self.numbers))
+        with self.cluster.lock(f"{self.prefix}fresh/{key}").hold() as grant:
+            self.cluster.map(self.prefix + "results").set(key, 53, fence=grant)
+
+    def typed_value(self) -> None:
+        """Run codecs in the calling thread, through proxies that have yet to learn the record."""
+        name, key = self.prefix + "json", threading.current_thread().name
+        for codec in ("json", None):
+            point = Point(next(self.numbers), [53])
+            self.cluster.map(name, Point, codec=codec).set(key, point)
+            found = self.cluster.map(name, codec="json").get(key)
+            self.demand(found == attrs.asdict(point), f"read {found} after {point}")
+        self.demand(self.cluster.map(name, Point).get(key) == point, f"did not read {point}")
+
     # faults
 
     def take_step(self, name: str, fault: str = "", point: int = 0) -> None:
@@ -383,6 +405,8 @@ class Program:
         ends_at = time.monotonic() + self.rest_s
         while (left := self.left_over()) and time.monotonic() < ends_at:
             time.sleep(0.002)
+            if any(isinstance(one, folkmoot.ResourceInfo) for one in left):
+                gc.collect()  # the traceback of an interruption refers to the proxy
         self.demand(not left, f"left over: {left}")
 
     rest_s = WITHIN_S
@@ -391,11 +415,14 @@ class Program:
         async def holders() -> list[object]:
             names = (self.prefix + name for name in ("lock", "other", "third"))
             found = [await self.rival.cluster.lock(name).describe() for name in names]
-            return [one for one in found if one.holder or one.waiting]
+            unused = await self.rival.cluster.resources(prefix=self.prefix + "fresh/")
+            return [*(one for one in found if one.holder or one.waiting), *unused]
 
         async def requests() -> list[object]:
             sessions = self.cluster._session, self.mutex._lock._session
             clients = [one.cluster.client for one in sessions]
+            if clients[0].core.targets.dropped:
+                clients[0]._take_turn()  # rather than wait for its timer
             tables = [(c.requests.all(), c.requested, c.core.pipeline.in_flight) for c in clients]
             return [one for three in tables for table in three for one in table]
 
@@ -416,6 +443,8 @@ STEPS = (
     "nested_locks",
     "acquire",
     "new_proxy",
+    "new_name",
+    "typed_value",
 )
 _RUNS = itertools.count()
 

@@ -20,6 +20,8 @@ on_linux = pytest.mark.skipif(sys.platform != "linux", reason="the direct path n
 SLOW_FAULTS = ("disconnect", "expire")
 """The client waits before it connects again."""
 
+LONG_STEPS = ("new_name", "typed_value")
+
 
 @pytest.fixture(scope="module")
 def rival() -> Iterator[Rival]:
@@ -50,6 +52,7 @@ def lend(program: Program, step: str) -> None:
     [
         *itertools.product(["write", "with_lock"], ["time limit", "call", "disconnect"]),
         *itertools.product(["overwrite_and_read", "hold", "with_mutex"], ["time limit"]),
+        *itertools.product(["new_name", "typed_value"], ["time limit", "call"]),
         ("read", "wake"),
         ("acquire", "evict"),
         ("with_lock", "expire"),
@@ -59,7 +62,8 @@ def test_a_fault_at_every_point_of_the_direct_path(rival: Rival, step: str, faul
     with blocking.program(rival, 0, Plan(steps=(step,), faults=(fault,))) as program:
         program.random.random = lambda: 1.0  # each step takes the same route
         program.random.choice = lambda choices: choices[0]
-        for point in itertools.count(0, scaled(3, 1) * (15 if fault in SLOW_FAULTS else 1)):
+        stride = 15 if fault in SLOW_FAULTS else scaled(4, 1) if step in LONG_STEPS else 1
+        for point in itertools.count(0, scaled(3, 1) * stride):
             lend(program, step)
             struck = program.counts[fault]
             program.take_step(step, fault, point)

@@ -12,10 +12,12 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
+import attrs
 import pytest
 
 import folkmoot
 import folkmoot.sync
+from folkmoot.core.session.loan import CLOSES_MAX, OPERATION_BYTES_MAX
 from folkmoot.sync import thread
 from folkmoot.sync.direct import lender
 from tests.programs.blocking import Rival, serving
@@ -61,9 +63,19 @@ def directly(cluster: folkmoot.sync.Cluster, function: Callable[[], Any]) -> Any
     for _ in range(ATTEMPTS):
         loan = lent(cluster)
         progress, result = loan.progress, function()
-        if loan.progress is not progress and loan.pending is None:
+        if loan.progress is not progress and loan.pending is None and not loan.was_adopted:
             return result
     raise AssertionError("the call never took the direct path")
+
+
+def within_one_loan(cluster: folkmoot.sync.Cluster, function: Callable[[int], Any]) -> Any:
+    """Return the result of an attempt during which the event loop never woke."""
+    for attempt in range(ATTEMPTS):
+        loan = lent(cluster)
+        result = function(attempt)
+        if cluster.session().lane.loan is loan:
+            return result
+    raise AssertionError("the event loop woke in every attempt")
 
 
 ARGUMENTS = {
@@ -80,10 +92,6 @@ def test_each_listed_method_is_one_operation(cluster: folkmoot.sync.Cluster, met
     proxy = getattr(cluster, kind.replace("rM", "r_m").lower())(method)
     table = ARGUMENTS.get(kind, {"": ("k",)})
     args = next(args for names, args in table.items() if name in names.split() or not names)
-    if kind in ("Map", "Value", "Set"):  # the first write settles the codec
-        getattr(proxy, "add" if kind == "Set" else "set")(
-            *table.get("", ()), *[1] * (kind != "Set")
-        )
     directly(cluster, lambda: getattr(proxy, name)(*args))
 
 
@@ -238,12 +246,93 @@ def test_no_collection_starts_within_an_atomic_step(cluster: folkmoot.sync.Clust
 
 
 def test_unused_loans_become_rare(cluster: folkmoot.sync.Cluster, monkeypatch) -> None:
-    """A proxy per call cannot use a loan, so offering one for each call only costs time."""
+    """A large value cannot use a loan, so offering one for each call only costs time."""
     loans, take_back = [], lender.Lane.take_back
     monkeypatch.setattr(lender.Lane, "take_back", lambda lane: loans.append(take_back(lane)))
-    for number in range(300):
-        cluster.map(f"per call {number}").get("key")
+    values = cluster.map("large")
+    for _ in range(300):
+        values.set("key", bytes(OPERATION_BYTES_MAX))
     assert len(loans) < 100
+
+
+@attrs.frozen
+class User:
+    name: str
+
+
+def invoice(cluster: folkmoot.sync.Cluster, name: str) -> Any:
+    with cluster.lock(name).hold(timeout=5) as held:
+        cluster.map("receipts").set(name, "paid", fence=held)
+    return cluster.map("receipts").get(name)
+
+
+def round_trip(value: Any, *args: Any, **options: Any) -> Callable[..., Any]:
+    def use(cluster: folkmoot.sync.Cluster, name: str) -> bool:
+        cluster.map(name, *args, **options).set("k", value)
+        return cluster.map(name, *args).get("k") == value
+
+    return use
+
+
+FIRST_USES = {
+    "the README's example": invoice,
+    "counter": lambda cluster, name: cluster.counter(name).add() == 1,
+    "msgpack": round_trip(53),
+    "json": round_trip(5, codec="json"),
+    "typed": round_trip(User("ada"), User),
+    "typed json": round_trip(User("ada"), User, codec="json"),
+}
+
+
+@pytest.mark.parametrize("kind", FIRST_USES)
+def test_a_first_use_needs_no_event_loop(cluster: folkmoot.sync.Cluster, kind: str) -> None:
+    assert within_one_loan(cluster, lambda attempt: FIRST_USES[kind](cluster, f"{kind} {attempt}"))
+
+
+def test_direct_commands_close_dropped_resources(cluster, rival) -> None:
+    """Otherwise a program that names a new lock for each request would exceed a small quota."""
+
+    def use(attempt: int) -> int:
+        for number in range(5):
+            cluster.lock(f"dropped {attempt}/{number}").acquire().release()
+        return len(rival.call(lambda: rival.cluster.resources(prefix=f"dropped {attempt}/")))
+
+    assert within_one_loan(cluster, use) == 1
+
+
+def test_more_dropped_resources_than_a_frame_closes(cluster, rival) -> None:
+    def use(attempt: int) -> int:
+        locks = [cluster.lock(f"many {attempt}/{number}") for number in range(CLOSES_MAX + 3)]
+        [lock.acquire().release() for lock in locks]
+        del locks
+        cluster.counter("closer").add(), cluster.counter("closer").add()
+        return len(rival.call(lambda: rival.cluster.resources(prefix=f"many {attempt}/")))
+
+    assert within_one_loan(cluster, use) == 0
+
+
+def test_a_new_proxy_outlives_a_deletion_that_it_has_not_heard_of(cluster, rival) -> None:
+    directly(cluster, lambda: cluster.map("replaced").set("k", 1))
+    rival.call(lambda: rival.cluster.delete("replaced"))
+    assert cluster.map("replaced").get("k") is None
+
+
+def test_a_first_use_warns_of_another_configuration(cluster, rival) -> None:
+    rival.call(lambda: rival.cluster.counter("bounded", bounds=(0, 5)).add())
+    lent(cluster)
+    with pytest.warns(UserWarning, match="high is 5, not 9"):
+        assert cluster.counter("bounded", bounds=(0, 9)).add() == 2
+
+
+def test_a_codec_s_own_failure_is_not_taken_for_an_interruption(cluster) -> None:
+    @attrs.frozen
+    class Strict:
+        name: str = attrs.field(validator=lambda *_: 1 / 0)
+
+    cluster.map("strict", User).set("k", User("ada"))
+    lent(cluster)
+    with pytest.raises(folkmoot.DecodeError):
+        cluster.map("strict", Strict).get("k")
 
 
 @pytest.mark.parametrize(

@@ -73,8 +73,8 @@ class Client(SessionDriver[ResourceHandle]):
             name = plain_scalar(name)
         config = {key: plain_scalar(one) for key, one in dict(config).items()} if config else {}
         targets = self.core.targets
-        handle: ResourceHandle | None = targets.handle(name, type_name)
-        if handle is None:
+        handle: ResourceHandle = targets.handle(name, type_name)
+        if not handle:
             target = targets.new(name, type_name, type_version, config)
             created = (ResourceHandle if self.telemetry is None else ObservedHandle)(self, target)
             handle = targets.share(target, created)

@@ -39,7 +39,7 @@ from folkmoot.core.errors import FolkmootError, RemoteProtocolError, UsageError,
 from folkmoot.core.protocol.batch import COMMANDS_HEADER
 from folkmoot.core.protocol.lease_scope import is_lease_scope
 from folkmoot.core.types import plain_scalar
-from folkmoot.transport.codec import announced, count_parts, pack, pack_checked, unpack
+from folkmoot.transport.codec import announced, count_parts, is_dict_of, pack, pack_checked, unpack
 from folkmoot.transport.frame import encode_frame
 
 PROTOCOL_VERSION = 2
@@ -276,6 +276,13 @@ def pack_operation(
     return weigh_operation(name, args, fence)[0]
 
 
+def _is_flat(argument: object) -> bool:
+    """Return whether it is an integer, or encoded values by key: neither needs a trial decoding."""
+    if type(argument) is dict:
+        return {str}.issuperset(map(type, argument)) and is_dict_of(bytes, argument)
+    return type(argument) is int
+
+
 def weigh_operation(
     name: str, args: Sequence[object], fence: Sequence[object] | None = None
 ) -> tuple[bytes, int]:
@@ -288,9 +295,10 @@ def weigh_operation(
     if type(name) is not str:
         raise UsageError(f"an operation is called by its name, a text, not by {name!r}")
     fields: list[object] = [name, [*args]] if fence is None else [name, [*args], [*fence]]
-    if _LEAVES.issuperset(map(type, args)):
+    are_leaves = _LEAVES.issuperset(map(type, args))
+    if are_leaves or all(map(_is_flat, args)):
         try:
-            return pack_checked(fields)[1:], 0
+            return pack_checked(fields)[1:], 0 if are_leaves else sum(map(count_parts, args))
         except (ValueError, OverflowError):
             pass  # a number is too large, or a text is no UTF-8: `pack` says which
     # Packed at the depth that it has in a READ, so that what passes here passes the server's gate.

@@ -148,7 +148,7 @@ class LentCommand(LentRequest):
         self.frame = commands_frame(loan.session_id, last + 1, last, loan.event_index, operations)
 
     def _to_close(self) -> list[Target]:
-        targets, found = self._loan.core.targets, []
+        targets, found = self._loan.core.targets, list[Target]()
         for owner in targets.dropped[self._considered :]:
             if targets.must_close(owner.target):
                 if len(found) >= self._loan.closes_max:
@@ -191,7 +191,7 @@ class LentCommand(LentRequest):
         self.resource_id, self.value, self.note, *record = answer
         if self.resource_id <= 0 or target.is_left or target.id not in (0, self.resource_id):
             return False
-        changes = [
+        changes: list[Change] = [
             partial(setattr, target, "id", self.resource_id),
             partial(setattr, target, "known", True),
             partial(setattr, target, "is_refused", False),

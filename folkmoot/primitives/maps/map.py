@@ -24,7 +24,7 @@ The machine behind it is in `map_machine.py`.
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from enum import Enum
 from itertools import repeat
 from typing import TYPE_CHECKING, Generic, TypeVar, Unpack, overload
@@ -395,10 +395,11 @@ class Map(Proxy, Watchable, Generic[V]):
     async def _set_many(
         self, values: Mapping[str, V], ttl_ms: int, **options: Unpack[WriteOptions]
     ) -> int:
-        data = {
-            self._key(key): self._values.encode(key, value) for key, value in dict(values).items()
-        }
-        size_bytes = sum(4 * len(key) + len(value) + 10 for key, value in data.items())
+        values = dict(values)
+        keys = self._keys(values)
+        encoded = self._values._encode_many(values)  # noqa: SLF001 - not part of its public API
+        data = dict(zip(keys, encoded, strict=True))
+        size_bytes = 4 * sum(map(len, data)) + sum(map(len, data.values())) + 10 * len(data)
         bytes_max = self._client.limits.frame_bytes_max - _FRAME_OVERHEAD_BYTES
         if size_bytes > bytes_max:
             raise TooLarge(
@@ -1190,6 +1191,13 @@ class Map(Proxy, Watchable, Generic[V]):
     async def _entries(self, rows: Iterable[tuple[str, Row]]) -> dict[str, Entry[V]]:
         decode = self._values.decode_among
         return await to_dict((key, _entry(decode(key, row[0]), row)) for key, row in rows)
+
+    def _keys(self, keys: Collection[str]) -> Collection[str]:
+        """Return what `_key` would for each key."""
+        are_plain = {str}.issuperset(map(type, keys))
+        if are_plain and 4 * max(map(len, keys), default=0) <= self._client.limits.key_bytes_max:
+            return keys
+        return [self._key(key) for key in keys]
 
     def _key(self, key: str) -> str:
         bytes_max = self._client.limits.key_bytes_max

@@ -23,10 +23,10 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Mapping
 from contextlib import suppress
-from functools import cached_property, partial
-from typing import Any, Generic, Literal, NamedTuple, NoReturn, Protocol, TypeVar, cast
+from functools import cached_property, lru_cache, partial
+from typing import Any, Generic, Literal, NamedTuple, NoReturn, Protocol, TypeGuard, TypeVar, cast
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import FolkmootError, TooLarge, UsageError
@@ -90,6 +90,7 @@ class ResourceCodec(NamedTuple):
 
 SMALL_BYTES = 64
 """A value of so many bytes is never too large; were it, the servers would say so."""
+TYPES_CACHED_MAX = 256
 _OF_ONE_FORM = (type(None), bool, int, str, bytes)
 """Types whose equal values are always equal bytes."""
 UNSUPPORTED_VALUE = "_unsupported_value"
@@ -194,6 +195,36 @@ class Values(Generic[V]):
         except Exception as error:
             raise_interruption(error, encode, value)
             raise self._cannot_encode(key, value, error) from error
+        if type(data) is not bytes or len(data) > SMALL_BYTES:
+            self._check_encoded(key, data)
+        if not self._state.is_settled:
+            self._announce(codec, data)
+        self._note_conflict(codec, data)
+        return data
+
+    def _encode_many(self, values: Mapping[str, V]) -> list[bytes]:
+        """Return what `encode` would for each value, with the common checks made in bulk."""
+        codec = self._state.followed
+        encode, encoded = self._codecs[codec].encode, list[bytes]()
+        for key, value in values.items():
+            try:
+                encoded.append(encode(value))
+            except Exception as error:
+                raise_interruption(error, encode, value)
+                raise self._cannot_encode(key, value, error) from error
+        are_bytes = {bytes}.issuperset(map(type, encoded))
+        if not are_bytes or max(map(len, encoded), default=0) > self._limit():
+            for key, data in zip(values, encoded, strict=True):
+                self._check_encoded(key, data)
+        # Only in a mix of JSON and MessagePack do these two depend on the value.
+        if not self._state.is_settled:
+            for data in encoded[:1] if self._codecs.follows else encoded:
+                self._announce(codec, data)
+        for data in encoded if codec == "json" else encoded[:1]:
+            self._note_conflict(codec, data)
+        return encoded
+
+    def _check_encoded(self, key: str, data: object) -> None:
         if type(data) is not bytes:
             made = type(data).__name__
             raise UsageError(f"{self._at(key)}: codec {self.name} encodes into {made}, not bytes")
@@ -202,10 +233,6 @@ class Values(Generic[V]):
                 f"{self._at(key)}: a value of {len(data)} bytes; "
                 f"{self._limit()} are allowed (value_bytes_max){self._if_larger_in_json()}"
             )
-        if not self._state.is_settled:
-            self._announce(codec, data)
-        self._note_conflict(codec, data)
-        return data
 
     def decode(self, key: str, data: bytes) -> V:
         """Return the decoded value.
@@ -419,7 +446,7 @@ class _Codecs(dict[str, Functions]):
     """A proxy's functions for each codec that the record may call for."""
 
     def __init__(self, kind: object, explicit: Any, *, follows: bool) -> None:
-        self[DEFAULT_CODEC] = _functions(kind, DEFAULT_CODEC if follows else explicit)
+        self[DEFAULT_CODEC] = _shared_functions(kind, DEFAULT_CODEC if follows else explicit)
         self._kind = kind
         self.follows = follows
         self.can_mix = follows or explicit == DEFAULT_CODEC
@@ -447,7 +474,7 @@ class _Codecs(dict[str, Functions]):
 
     def _built_in(self, codec: str) -> Functions:
         try:
-            return _functions(self._kind, codec)
+            return _shared_functions(self._kind, codec)
         except UsageError as error:
             fail = partial(_unusable, f"{error}; pass codec= to override the recorded codec")
             return Functions(codec, fail, fail, fail)
@@ -455,6 +482,27 @@ class _Codecs(dict[str, Functions]):
 
 def _unusable(reason: str, value: object) -> NoReturn:
     raise TypeError(reason)
+
+
+def _shared_functions(kind: object, codec: Any) -> Functions:
+    """Like `_functions`, but cached: building the converter of a type takes a millisecond."""
+    if type(codec) is not str or not _is_hashable(kind):
+        return _functions(kind, codec)
+    # Equal annotations can convert differently, for example unions in another order.
+    return _cached_functions(kind, "" if kind is None else repr(kind), codec)
+
+
+def _is_hashable(kind: object) -> TypeGuard[Hashable]:
+    try:
+        {kind}  # noqa: B018 - `Hashable` does not look at the arguments of a generic type
+    except TypeError:
+        return False
+    return True
+
+
+@lru_cache(maxsize=TYPES_CACHED_MAX)
+def _cached_functions(kind: Hashable, _spelling: str, codec: str) -> Functions:
+    return _functions(kind, codec)
 
 
 def _functions(kind: object, codec: Any) -> Functions:

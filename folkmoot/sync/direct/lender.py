@@ -90,7 +90,7 @@ class Lane:
             loan.end()
         except Exception as error:  # noqa: BLE001 - a bug, which the client's own task raises
             client._failure = error
-        if loan.pending is not None:
+        if loan.was_adopted:
             self.back_off()
         elif loan.progress is loan.session.start:
             self._loans_left -= 1
@@ -100,7 +100,7 @@ class Lane:
             self._loans_left, self._pause = UNUSED_LOANS_MAX, self._pause // 2
         self.loan = None
         is_due = client.core.due_at < loan.session.until
-        if loan.pending is not None or is_due or client._failure is not None:
+        if loan.was_adopted or is_due or client._failure is not None:
             client._take_turn()
 
 

@@ -83,6 +83,8 @@ class Loan:
         self.session = SessionLoan(client.core)
         self.progress = self.session.start
         self.pending: Exchange | None = None
+        self.was_adopted = False
+        """Whether it ended with a pending exchange, which the event loop then adopted."""
         self.claims: dict[Claim, None] = {}
         self._socket = sock
         self._turns = {self.progress: True}
@@ -161,8 +163,9 @@ class Loan:
         self.session.end(self.progress)
         for claim in self.claims:
             claim.open()
-        exchange = self.pending
+        exchange, self.pending = self.pending, None  # a cycle would keep its resource open
         if exchange is not None:
+            self.was_adopted = True
             results = exchange.results
             if len(results) < STEPS:
                 with suppress(OSError):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ from folkmoot.core.errors import TooLarge, UsageError
 from folkmoot.core.protocol.client_frames import DIRECTORY, pack_operation
 from folkmoot.core.session.resources import Target, Targets, check_name
 from folkmoot.transport.codec import unpack
+from tests.programs.blocking import at_point
 
 
 def opened(targets: Targets, name: str = "n", resource_id: int = 5) -> Target:
@@ -107,3 +109,40 @@ def test_what_the_session_leaves_goes_by_name_also_when_it_is_opened_again() -> 
     assert (named(kept), named(left)) == (5, left.by_name)
     left.learn(7)
     assert (left.id, named(left)) == (7, left.by_name)
+
+
+def test_what_a_newer_target_never_opens_is_still_closed() -> None:
+    """As after `cluster.map(name).set(...)` and then `cluster.map(name).get(...)`."""
+    targets = Targets()
+    writer = opened(targets)
+    reader = targets.make("n", "counter", 1, {})
+    assert not targets.drop(writer)
+    assert not targets.drop(reader)
+    assert targets.take_open() is writer
+
+
+class Handle:
+    pass
+
+
+@pytest.mark.parametrize("earlier", ["none", "collected", "deleted"])
+def test_an_interrupted_registration_agrees_with_the_one_that_interrupts(earlier: str) -> None:
+    def share() -> None:
+        found.append(targets.share(targets.new("n", "counter", 1, {}), Handle()))
+
+    for point in itertools.count():
+        targets, found = Targets(), []
+        if earlier != "none":
+            share()
+            old = found.pop()
+            if earlier == "deleted":
+                targets._by_name["n", "counter"].deleted = True
+            else:
+                del old
+        at_point(point, share, share)
+        for target in targets.take_dropped():
+            targets.drop(target)
+        assert set(found) == {targets.handle("n", "counter")}, f"at point {point}"
+        if len(found) == 1:
+            break
+    assert point > 5
