@@ -83,8 +83,10 @@ nav:
       - gateway.md
       - shared-configuration.md
       - transactions.md
+      - wait-any.md
       - leases.md
       - restarts.md
+      - handover.md
       - recipes.md
       - shell-jobs.md
       - testing.md

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import ast
 import re
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,8 @@ from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).parent.parent
 _COMMENT = re.compile(r"^<!-- (?:ci|snippet): .*?-->\n", re.M)
-_HELP = "`folkmoot COMMAND --help`"
+_HELP = re.compile(r"`help\((folkmoot\.[\w.]+)\)`")
+_COMMAND_HELP = re.compile(r"`folkmoot ([a-z ]+|COMMAND) --help`")
 _GENERATED_FROM = {
     "../folkmoot/core/config.py": "reference/all-settings.md",
     "../folkmoot/admin/metrics.py": "reference/metrics.md",
@@ -88,14 +90,12 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
         readme = (ROOT / "README.md").read_text(encoding="utf-8")
         readme = readme.partition("\n## Documentation")[0].replace("](docs/", "](")
         markdown = readme + "\n\n" + markdown.replace("# Documentation", "## All pages", 1)
-    if page.file.src_uri.startswith("primitives/"):
-        link = rf"the [`\1` reference](../reference/{page.file.name}.md)"
-        markdown = re.sub(r"`help\(folkmoot\.(\w+)\)`", link, markdown)
+    up = "../" * page.file.src_uri.count("/")
+    if not page.file.src_uri.startswith("reference/"):
+        markdown = _HELP.sub(r"[\g<0>][\1]", markdown)
+        markdown = _COMMAND_HELP.sub(partial(_link_to_command, up), markdown)
     for source, generated in _GENERATED_FROM.items():
         markdown = markdown.replace(f'({source} "Reference")', f"({generated})")
-    if page.file.src_uri == "command-line.md":
-        markdown = markdown.replace(_HELP, f"[{_HELP}](reference/commands.md)")
-    up = "../" * page.file.src_uri.count("/")
     markdown = re.sub(r"\]\((?:\.\./)*examples/(\w+)\.py\)", rf"]({up}examples/\1.md)", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*examples\)", f"]({up}examples/index.md)", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*CONTRIBUTING\.md", f"]({up}contributing.md", markdown)
@@ -106,3 +106,8 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
         markdown = markdown.replace("](docs/", "](")
     markdown = re.sub(r"\[([^]]+)\]\((?:LICENSE|changes/README\.md)\)", r"\1", markdown)
     return _COMMENT.sub("", markdown)
+
+
+def _link_to_command(up: str, match: re.Match[str]) -> str:
+    anchor = "" if match[1] == "COMMAND" else f"#folkmoot-{match[1].replace(' ', '-')}"
+    return f"[{match[0]}]({up}reference/commands.md{anchor})"
