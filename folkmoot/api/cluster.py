@@ -36,11 +36,16 @@ import attrs
 
 from folkmoot.api.background_task import BackgroundTask
 from folkmoot.api.closing import Closing, closes
+from folkmoot.api.explanation import Explanation, explanation
+from folkmoot.api.hand_over import HandOver, take_over
 from folkmoot.api.lock_names import lock_chooser
+from folkmoot.api.occurrences import Cron, Every
 from folkmoot.api.relative_path import as_given, data_directory, with_certificates
+from folkmoot.api.stored_values import describe_stored, record_codec
 from folkmoot.api.surroundings import REDIRECTION, SURROUNDINGS
 from folkmoot.api.transaction import Transaction
 from folkmoot.api.url import SCHEME, shared_path
+from folkmoot.api.wait_any import wait_any
 from folkmoot.core import lazy_attrs
 from folkmoot.core.client.client import Client, ResourceHandle, StateChanges
 from folkmoot.core.client.deadline import Deadline, Retry
@@ -58,6 +63,7 @@ from folkmoot.core.errors import (
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.resources import check_name
 from folkmoot.core.state.machine import Machine
+from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import ConnectionState, Duration, SessionLifetime
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.coordination.barrier import Barrier
@@ -97,8 +103,6 @@ from folkmoot.primitives.values.encoding import ResourceCodec
 from folkmoot.transport.link import Transport
 
 if TYPE_CHECKING:
-    from folkmoot.api.explanation import Explanation
-    from folkmoot.api.hand_over import HandOver
     from folkmoot.primitives.values.encoding import Codec, CodecName
 
 P = ParamSpec("P")
@@ -704,8 +708,6 @@ class Cluster:
         Raises:
             UsageError: Both `cron` and `every` are given, or one is invalid.
         """
-        from folkmoot.api.occurrences import Cron, Every
-
         if cron is not None and every is not None:
             raise UsageError(
                 f"schedule({name!r}, {cron!r}, every={every!r}): pass cron or every, not both"
@@ -831,8 +833,6 @@ class Cluster:
             OperationTimeout: The timeout expired.
             LimitExceeded: 1,000 calls are already waiting.
         """
-        from folkmoot.api.wait_any import wait_any
-
         return await wait_any(self._client, what, timeout)
 
     @overload
@@ -1023,8 +1023,6 @@ class Cluster:
         Returns:
             One `ResourceInfo` for each resource.
         """
-        from folkmoot.core.state.resource_directory import Directory
-
         directory, found, after = self._client.directory, Resources(), ""
         left = Deadline(timeout)
         while True:
@@ -1048,8 +1046,6 @@ class Cluster:
         Returns:
             Whether the resource existed.
         """
-        from folkmoot.core.state.resource_directory import Directory
-
         check_name(name, self._client.limits.name_bytes_max)
         directory, left = self._client.directory, Deadline(timeout)
         row, _ = await directory.query(Directory.find, name, timeout=left.seconds())
@@ -1071,8 +1067,6 @@ class Cluster:
             name: The resource's name.
             timeout: Seconds to wait for the response.
         """
-        from folkmoot.api.stored_values import describe_stored
-
         return await describe_stored(self._client, name, timeout=timeout) is not None
 
     async def codec_of(self, name: str, *, timeout: Duration | None = None) -> str | None:
@@ -1085,8 +1079,6 @@ class Cluster:
         Returns:
             `"msgpack"`, `"json"`, `"bytes"` or `"custom"`; `None` without a record or resource.
         """
-        from folkmoot.api.stored_values import describe_stored
-
         info = await describe_stored(self._client, name, timeout=timeout)
         return None if info is None else info.codec
 
@@ -1104,8 +1096,6 @@ class Cluster:
             UsageError: The resource does not exist, or has no choice of codec.
             BadCommand: The cluster is below feature level 3.
         """
-        from folkmoot.api.stored_values import record_codec
-
         await record_codec(self._client, name, codec, timeout=timeout)
 
     def hand_over(self, *, within: Duration = 30, timeout: Duration | None = 10) -> HandOver:
@@ -1127,8 +1117,6 @@ class Cluster:
         Returns:
             An async context manager that yields the offer, a string.
         """
-        from folkmoot.api.hand_over import HandOver
-
         return HandOver(self._client, within, timeout)
 
     async def take_over(
@@ -1147,8 +1135,6 @@ class Cluster:
         Returns:
             The names of the resources. Empty if the offer has expired or was already used.
         """
-        from folkmoot.api.hand_over import take_over
-
         return await take_over(self._client, offer, within, timeout)
 
     async def lease(
@@ -1230,8 +1216,6 @@ class Cluster:
         Returns:
             An `Explanation`, which prints as a readable report.
         """
-        from folkmoot.api.explanation import explanation
-
         check_name(name, self._client.limits.name_bytes_max)
         return explanation(name, await self._ask("explain", name, timeout=timeout))
 

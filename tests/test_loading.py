@@ -1,0 +1,89 @@
+"""What a client loads, and that it needs nothing more from its installation once it is running."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import folkmoot.sync
+
+pytestmark = pytest.mark.slow
+
+SCRIPT = """
+import json, sys, attrs
+built, define = [], attrs.define
+attrs.define = lambda kind, **options: built.append(kind.__name__) or define(kind, **options)
+import folkmoot.sync
+with folkmoot.sync.open(sys.argv[1]) as cluster, cluster.lock("lock"):
+    print(json.dumps([list(sys.modules), built]))
+"""
+NOT_IN_A_CLIENT = (
+    *("cattrs", "click", "cronsim", "cryptography", "h11", "prometheus_client", "rich", "trio"),
+    *(f"folkmoot.{name}" for name in ("admin", "cli", "history", "node", "settings", "views")),
+    *(f"folkmoot.core.{name}" for name in ("budget", "raft", "replica", "server", "snapshot")),
+    *("folkmoot.core.state.multiplexer", "folkmoot.core.storage.log_store"),
+    "folkmoot.transport.tcp",
+)
+
+WORKER = """
+import sys, folkmoot.sync
+from folkmoot.primitives import BUILTIN_MACHINES
+OPTIONS = {
+    "barrier": {"parties": 1}, "double_barrier": {"parties": 1}, "latch": {"count": 1},
+    "rate_limiter": {"rate": 1}, "schedule": {"every": 60},
+}
+with folkmoot.sync.open(sys.argv[1]) as cluster:
+    cluster.wait_ready()
+    cluster.counter_map("typed")  # only the first typed proxy imports cattrs, which takes 0.1 s
+    print(folkmoot.__file__, flush=True)
+    input()
+    for name in (machine.type_name for machine in BUILTIN_MACHINES):
+        proxy = getattr(cluster, name)(name, **OPTIONS.get(name, {}))
+        getattr(proxy, "describe", str)()
+    values = cluster.map("json", codec="json")
+    with values.watch() as changes, cluster.mutex("mutex"), cluster.lock("a").hold() as held:
+        with cluster.transaction() as transaction:
+            transaction.do(values.set, "a", 1)
+        for number in range(50):  # enough to take the direct path
+            values.set("b", number, fence=held)
+            assert values.get("b") == number
+        assert next(changes).key == "a"
+    with cluster.lease(5), values.cached() as view:
+        assert view["a"] == 1
+    with cluster.wait_any(cluster.lock("a"))[1]:
+        assert cluster.exists("a") and cluster.resources() and str(cluster.explain("a"))
+"""
+
+
+@pytest.fixture
+def url(tmp_path):
+    with folkmoot.sync.open(url := f"shared://{tmp_path}/data") as cluster:
+        cluster.wait_ready()
+        yield url
+
+
+def test_a_script_that_takes_a_lock_loads_no_server_and_builds_few_classes(url):
+    modules, built = json.loads(subprocess.check_output([sys.executable, "-c", SCRIPT, url]))
+    assert set(modules) & set(NOT_IN_A_CLIENT) == set()
+    assert len([name for name in modules if name.startswith("folkmoot")]) <= 345
+    assert len(built) <= 35, built
+
+
+def test_a_running_worker_survives_the_deletion_of_its_installation(url, tmp_path):
+    release = tmp_path / "release"
+    shutil.copytree(Path(folkmoot.__file__).parent, release / "folkmoot")
+    with subprocess.Popen(
+        [sys.executable, "-P", "-c", WORKER, url],
+        env={**os.environ, "PYTHONPATH": str(release)},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as worker:
+        assert Path(worker.stdout.readline()).is_relative_to(release)
+        shutil.rmtree(release)
+        worker.communicate("\n")
+    assert worker.returncode == 0
