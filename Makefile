@@ -75,6 +75,7 @@ fix: $(STAMP) ## repair what ruff can, and format
 
 bench: $(STAMP) ## measure, beside the peers that are installed; then as the state grows
 	$(BIN)/python -m benchmarks $(ARGS)
+	$(BIN)/python -m benchmarks.everyday
 	$(BIN)/python -m benchmarks.sizes $(if $(SIZES),--sizes $(SIZES))
 	$(BIN)/python -m benchmarks.compaction $(COMPACTION)
 	$(BIN)/python -m benchmarks.capacity

@@ -9,12 +9,9 @@ from __future__ import annotations
 import argparse
 import logging
 import math
-import os
-import platform
 import signal
 import sys
 import tempfile
-import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
@@ -22,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks import connections, operations, publish, report
-from benchmarks.processes import busy_percent, processor_name
+from benchmarks.processes import host_settings
 from benchmarks.report import Results
 from benchmarks.systems import SYSTEMS, Folkmoot, FolkmootSingle, System, ZooKeeper, client_run
 from benchmarks.workloads import WARM_UP_S
@@ -161,15 +158,9 @@ def main() -> int:
             else:
                 systems.append(SYSTEMS[name](base / name))
                 stack.callback(systems[-1].processes.kill_all)
-        settings = {
-            "date": time.strftime("%Y-%m-%d", time.gmtime()),
+        settings = host_settings() | {
             "seconds": arguments.seconds,
             "repeats": arguments.repeats,
-            "cores": len(os.sched_getaffinity(0)),
-            "processor": processor_name(),
-            "busy_percent": busy_percent(),
-            "python": platform.python_version(),
-            "uvloop": connections.LOOP_OPTIONS["use_uvloop"],
             "versions": {system.name: system.version for system in systems},
             "settings": {system.name: system.settings for system in systems},
         }

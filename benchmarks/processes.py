@@ -13,6 +13,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from importlib.util import find_spec
 from pathlib import Path
 
 from folkmoot.cli.local.ports import HOST as HOST
@@ -120,6 +121,18 @@ def busy_percent(seconds: float = 0.5) -> int:
     before = idle_s()
     time.sleep(seconds)
     return max(0, round(100 * (1 - (idle_s() - before) / seconds)))
+
+
+def host_settings() -> dict[str, object]:
+    """Describe the conditions of a run that starts now."""
+    return {
+        "date": time.strftime("%Y-%m-%d", time.gmtime()),
+        "cores": len(os.sched_getaffinity(0)),
+        "processor": processor_name(),
+        "busy_percent": busy_percent(),
+        "python": platform.python_version(),
+        "uvloop": find_spec("uvloop") is not None,
+    }
 
 
 def rss_mib(pid: int) -> float:

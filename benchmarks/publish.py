@@ -19,11 +19,20 @@ from benchmarks.systems import Etcd, missing_go
 
 ROOT = Path(__file__).parent.parent
 PUBLISHED = report.RESULTS / "published.json"
+PUBLISHED_EVERYDAY = report.RESULTS / "everyday.json"
 SYSTEMS = ["folkmoot", "etcd"]
 GROUPS = {
     "Many connections, against etcd's Go client": ["C64w", "C64r", "C64l", "C500w"],
     "One request at a time, against etcd's Python client": ["W1", "R1", "L1", "E1a"],
     "Many tasks per client, against etcd's Python client": ["W2", "R2", "W3"],
+}
+EVERYDAY_GROUPS = {
+    "The sync example above, over TLS on three servers, against etcd": ["example-tls"],
+    "The same on `shared://`, against Redis": ["example"],
+    "Eight blocking workers on `shared://`, against Redis": [
+        f"workers-{name}" for name in ("write", "read", "lock")
+    ],
+    "A mutex on `shared://`, against filelock": ["mutex"],
 }
 WORKLOADS = [name for names in GROUPS.values() for name in names]
 ROWS = [*WORKLOADS, "memory"]
@@ -40,6 +49,20 @@ def _summary(results: Results) -> str:
         versions = " and ".join(sorted({_version(results, name) for name in names}))
         lines.append(f"- {title}: {min(ratios):.2f} to {max(ratios):.2f} times ({versions})")
     return "\n".join(lines)
+
+
+def _everyday_summary(results: Results) -> str:
+    lines = []
+    for title, names in EVERYDAY_GROUPS.items():
+        ratios = sorted(median(results.ratios(report.EVERYDAY[name][1], name)) for name in names)
+        span = " to ".join(dict.fromkeys(f"{ratio:.2f}" for ratio in (ratios[0], ratios[-1])))
+        lines.append(f"- {title}: {span} times ({_version(results, names[0])})")
+    return "\n".join(lines)
+
+
+def _everyday_table(results: Results, *peers: str) -> str:
+    names = [name for name, (_, peer) in report.EVERYDAY.items() if peer in peers]
+    return "\n".join([report.EVERYDAY_HEADER, *(report.everyday_line(results, n) for n in names)])
 
 
 def _version(results: Results, workload: str) -> str:
@@ -96,16 +119,19 @@ def _fill(path: Path, **blocks: str) -> tuple[Path, str]:
     return path, text
 
 
-def render(results: Results) -> list[tuple[Path, str]]:
+def render(results: Results, everyday: Results) -> list[tuple[Path, str]]:
     """Return each file that shows the results, with its new text."""
     lines = [line for name in WORKLOADS for line in report.workload_lines(results, name)]
     return [
         (ROOT / "docs/pictures/benchmark.svg", chart.draw(results, GROUPS)),
-        _fill(ROOT / "README.md", summary=_summary(results)),
+        _fill(ROOT / "README.md", summary=f"{_summary(results)}\n{_everyday_summary(everyday)}"),
         _fill(
             ROOT / "docs/comparison.md",
             throughput="\n".join([report.HEADER, *lines]),
             conditions=_conditions(results),
+            redis=_everyday_table(everyday, "redis"),
+            others=_everyday_table(everyday, "filelock", "etcd"),
+            everyday_conditions=report.conditions(everyday),
         ),
         _fill(
             ROOT / "docs/capacity.md",
@@ -129,10 +155,19 @@ def write(results: Results) -> None:
             f"--systems folkmoot etcd --only {' '.join(incomplete)}`, "
             "then `python -m benchmarks.publish FIRST.json SECOND.json`."
         )
-    for path, text in render(results):
+    _write_docs(results, Results.load(PUBLISHED_EVERYDAY))
+    results.save(PUBLISHED)
+
+
+def write_everyday(everyday: Results) -> None:
+    _write_docs(Results.load(PUBLISHED), everyday)
+    everyday.save(PUBLISHED_EVERYDAY)
+
+
+def _write_docs(results: Results, everyday: Results) -> None:
+    for path, text in render(results, everyday):
         path.write_text(text)
         print(f"wrote {path.relative_to(ROOT)}")
-    results.save(PUBLISHED)
 
 
 def main() -> None:

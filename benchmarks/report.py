@@ -29,6 +29,21 @@ WORKLOADS = {
     "E2": "Burst of events to one watcher",
     "E3": "Write to the last of 1,000 watchers",
 }
+EVERYDAY = {
+    "example": ("The README's example: a new lock and a write", "redis"),
+    "lock": ("Lock and release, with a new name", "redis"),
+    "get": ("`cluster.map(name).get(key)`", "redis"),
+    "set": ("`cluster.map(name).set(key, value)`", "redis"),
+    "set_many": ("`set_many()` of 1,000 keys", "redis"),
+    "script": ("A script that takes a lock", "redis"),
+    "script-closed": ("The same, starting and stopping the server", "redis"),
+    "workers-write": ("Eight workers: write", "redis"),
+    "workers-read": ("Eight workers: read", "redis"),
+    "workers-lock": ("Eight workers: lock and release", "redis"),
+    "mutex": ("A mutex on `shared://`: acquire and release", "filelock"),
+    "example-tls": ("The README's example, over TLS on three servers", "etcd"),
+}
+"""The title and the peer of each row of `benchmarks.everyday`."""
 TRIALS = {
     "memory": "Server memory and idle CPU",
     "failover": "Startup and failover",
@@ -45,7 +60,13 @@ NAMES = {
     "folkmoot-single": "Embedded",
     "etcd": "etcd",
     "zookeeper": "ZooKeeper",
+    "redis": "Redis",
+    "filelock": "filelock",
 }
+EVERYDAY_HEADER = (
+    "| Workload | Peer | Folkmoot, ops/s | Peer, ops/s | Folkmoot ÷ peer (range) |\n"
+    "|---|---|--:|--:|--:|"
+)
 HEADER = (
     "| Workload | System | Ops/s | Folkmoot ÷ peer (range) | p50, ms | p99, ms "
     "| CPU µs/op: leader / follower / client |\n|---|---|--:|--:|--:|--:|--:|"
@@ -120,10 +141,20 @@ def workload_lines(results: Results, workload: str) -> list[str]:
         rate, p50, p99, *cpu = (results.cell(system, workload, key) for key in keys)
         ratio = ""
         if not system.startswith("folkmoot") and (ratios := results.ratios(system, workload)):
-            ratio = f"**{median(ratios):.2f}** ({min(ratios):.2f} to {max(ratios):.2f})"
+            ratio = _spread(ratios)
         title = "" if lines else f"{WORKLOADS[workload]} (`{workload}`)"
         lines.append(line(title, NAMES[system], rate, ratio, p50, p99, " / ".join(cpu)))
     return lines
+
+
+def everyday_line(results: Results, workload: str) -> str:
+    title, peer = EVERYDAY[workload]
+    rates = (results.cell(system, workload, "rate") for system in ("folkmoot", peer))
+    return line(title, NAMES[peer], *rates, _spread(results.ratios(peer, workload)))
+
+
+def _spread(ratios: list[float]) -> str:
+    return f"**{median(ratios):.2f}** ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
 def trial_table(results: Results, trial: str) -> str:

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 import psutil
 import pytest
 
-from benchmarks import fleet, publish, report, systems, workloads
+from benchmarks import everyday, fleet, publish, report, systems, workloads
 from benchmarks.report import Results
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmark needs Linux")
@@ -39,7 +39,8 @@ def test_fleet_counts_the_sessions_that_are_lost(tmp_path, monkeypatch):
 
 
 def test_docs_show_the_published_run():
-    for path, text in publish.render(Results.load(publish.PUBLISHED)):
+    runs = map(Results.load, (publish.PUBLISHED, publish.PUBLISHED_EVERYDAY))
+    for path, text in publish.render(*runs):
         assert path.read_text() == text, "run `python -m benchmarks.publish`"
 
 
@@ -101,3 +102,15 @@ def test_no_process_outlives_the_benchmark(name, tmp_path):
     if name != "SIGKILL":
         assert status == 130
         assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("peer", everyday.PEERS)
+def test_everyday_measures_each_row_of_a_peer(peer):
+    if reason := everyday.missing(peer):
+        pytest.skip(reason)
+    program = "from benchmarks import everyday, report; report.keep = id; everyday.main()"
+    command = [sys.executable, "-c", program, f"--peers={peer}", "--seconds=0.05", "--repeats=1"]
+    table = subprocess.check_output(command, cwd=publish.ROOT, text=True)
+    titles = [line.split(" | ")[0][2:] for line in table.splitlines() if "**" in line]
+    assert titles == [title for title, one in report.EVERYDAY.values() if one == peer]
