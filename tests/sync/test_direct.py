@@ -19,7 +19,7 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.core.session.loan import CLOSES_MAX, OPERATION_BYTES_MAX
 from folkmoot.sync import thread
-from folkmoot.sync.direct import lender
+from folkmoot.sync.direct import lender, patches
 from tests.programs.blocking import Rival, serving
 from tests.sync.generator import DIRECT
 
@@ -89,6 +89,7 @@ ARGUMENTS = {
 @pytest.mark.parametrize("method", DIRECT)
 def test_each_listed_method_is_one_operation(cluster: folkmoot.sync.Cluster, method: str) -> None:
     kind, name = method.split(".")
+    assert name in patches.DIRECT_METHODS
     proxy = getattr(cluster, kind.replace("rM", "r_m").lower())(method)
     table = ARGUMENTS.get(kind, {"": ("k",)})
     args = next(args for names, args in table.items() if name in names.split() or not names)

@@ -4,25 +4,39 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache
+from operator import attrgetter
 from types import FunctionType
+
+DIRECT_METHODS = (
+    *("get", "entry", "contains", "size"),
+    *("set", "create", "replace", "get_and_set", "touch", "pop", "delete", "discard"),
+    *("add", "get_and_add", "compare_and_set", "put", "publish", "hold", "acquire"),
+)
+"""The names of the async methods that a direct call runs or stands in for."""
 
 
 class Methods:
-    """The methods of a built-in proxy class, its bases, and the map that it may wrap."""
+    """Those methods of a built-in proxy class, and of the map that it may wrap."""
 
     def __init__(self, kinds: tuple[type, ...]) -> None:
-        bases = {base for kind in kinds for base in kind.__mro__}
-        self._namespaces = [vars(one) for one in bases if one.__module__.startswith("folkmoot.")]
+        self.outer, self.inner = kinds
+        owners = {"outer": self.outer} | ({} if self.inner is self.outer else {"inner": self.inner})
+        paths = [
+            f"{owner}.{name}"
+            for owner, kind in owners.items()
+            for name in DIRECT_METHODS
+            if hasattr(kind, name)
+        ]
+        self._look_up = attrgetter("outer", "inner", *paths)
         self._last: tuple[object, bool] = None, False
-        """A copy of the namespaces, and the verdict on it."""
+        """What was found last time, and the verdict on it."""
 
     def are_patched(self) -> bool:
         """Return whether application code has replaced any of them. Safe from any thread."""
         seen, verdict = self._last
-        if seen != self._namespaces:
-            copies = [one.copy() for one in self._namespaces]
-            verdict = any(_is_foreign(*item) for one in copies for item in one.items())
-            self._last = copies, verdict
+        if seen != (found := self._look_up(self)):
+            verdict = any(map(_is_foreign, found[2:]))
+            self._last = found, verdict
         return verdict
 
 
@@ -34,10 +48,8 @@ def methods_of(proxy: object) -> Methods:
     return _shared((type(proxy), type(getattr(proxy, "__dict__", {}).get("_map", proxy))))
 
 
-def _is_foreign(name: str, member: object) -> bool:
-    if name.startswith("_") or isinstance(member, type | staticmethod):
-        return False
+def _is_foreign(member: object) -> bool:
     if type(member) is not FunctionType:
-        return callable(member)
+        return True
     module = member.__globals__.get("__name__", "")  # `functools.wraps` copies `__module__`
     return not module.startswith("folkmoot.")
