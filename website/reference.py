@@ -230,6 +230,8 @@ def _block(entry: Entry) -> str:
             show_bases=issubclass(value, Exception | folkmoot.Machine),
             show_if_no_docstring=_is_record(value) or issubclass(value, enum.Enum),
         )
+        if name in map(proxy_name, PRIMITIVES):  # source order would start with inherited members
+            options["members_order"] = "alphabetical"
     return _directive(path, **options)
 
 

@@ -19,15 +19,7 @@ VIEW_BYTES = 64 << 20
 
 @instead({"with": "async with resource.cached() as view:"})
 class View(Contents):
-    """A local copy that follows the cluster. Await it or enter it with `async with` to load it.
-
-    `max_bytes` (64 MiB by default) counts keys, encoded values and 250 bytes per entry. Decoded
-    objects are extra, and a reload briefly holds two copies. Each burst of changes costs one small
-    read and a shallow copy of the view's dict.
-
-    Scalars, tuples and frozen classes of them are decoded once. Mutable values, such as dicts, are
-    copied or decoded on every read.
-    """
+    """A local copy that follows the cluster. Await it or enter it with `async with` to load it."""
 
     def __init__(self, watch: Watch[Any], max_bytes: int, timeout: Duration | None) -> None:
         self._follower = Follower(watch, max_bytes, timeout)
@@ -78,7 +70,15 @@ class View(Contents):
 
 
 class MapView(View, MapContents[V]):
-    """A live, read-only `Mapping` of a map or registry. Any thread can read it, without I/O."""
+    """A live, read-only `Mapping` of a map or registry. Any thread can read it, without I/O.
+
+    `max_bytes` (64 MiB by default) counts keys, encoded values and 250 bytes per entry. Decoded
+    objects are extra, and a reload briefly holds two copies. Each burst of changes costs one small
+    read and a shallow copy of the view's dict.
+
+    Scalars, tuples and frozen classes of them are decoded once. Mutable values, such as dicts, are
+    copied or decoded on every read. All this also applies to the views of sets and values.
+    """
 
 
 class SetView(View, SetContents):
