@@ -74,7 +74,7 @@ class Parts:
 
     def extend(self, parts: Iterable[tuple[int, int]]) -> None:
         """Add several."""
-        self._numbers.extend(chain.from_iterable(parts))
+        self._numbers.fromlist([*chain.from_iterable(parts)])  # faster than `extend`
 
     def __iter__(self) -> Iterator[tuple[int, int]]:
         numbers = iter(self._numbers)

@@ -229,9 +229,13 @@ class Rule:
             checks = self.of(kind)
             if not checks:
                 continue
-            doubtful: list[Any] = [one for one in values if type(one) is kind]
+            doubtful: Collection[Any] = values
+            if len(kinds) > 1:
+                doubtful = [one for one in values if type(one) is kind]
             if all(isinstance(check, SizeCheck) for check in checks):
                 short = min(check.short(kind) for check in checks if isinstance(check, SizeCheck))
+                if max(map(len, doubtful)) <= short:
+                    continue
                 doubtful = [one for one in doubtful if len(one) > short]
             for one in doubtful:
                 wrong = _first_fault(checks, one)

@@ -34,7 +34,7 @@ Which entry owns which key's value and expiry: see `_map_compaction.py`.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence, Set
-from itertools import islice, takewhile
+from itertools import islice, repeat, takewhile
 from typing import Annotated, Any, ClassVar, Self, TypedDict, cast
 
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
@@ -714,9 +714,9 @@ class MapMachine(HistoryMachine):
                 self._limit(context, key, ttl, ordinal)
         stored, versions, ordinals = self._values, self._versions, self._ordinals
         before, parts = list(map(stored.get, values)), []
-        for key in values:
-            if key in ordinals:
-                parts.append((versions[key], ordinals[key]))
+        for key, ordinal in zip(values, map(ordinals.get, values), strict=True):
+            if ordinal:
+                parts.append((versions[key], ordinal))
             elif key in stored:
                 context.supersede(versions[key])
             else:
@@ -724,7 +724,7 @@ class MapMachine(HistoryMachine):
                 self._size_bytes += len(key)
         context.supersede_all((), parts)
         stored.update(values)
-        versions.update(dict.fromkeys(values, context.index))
+        versions.update(zip(values, repeat(context.index)))
         ordinals.update(zip(values, range(len(values)), strict=True))
         del ordinals[next(iter(values))]
         new_bytes, old_bytes = sum(map(len, values.values())), sum(map(len, filter(None, before)))
