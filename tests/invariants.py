@@ -124,6 +124,7 @@ HELD_BY = {
     "ForwardedReads": "tests/core/raft/test_bugs_reads.py",
     "Transfer": "tests/core/raft/test_rules_elections.py",
     "AnswerFrame": "tests/core/replica/serving/test_output.py",
+    "InstantReads": "tests/core/replica/serving/test_instant_reads.py",
     "Backlog": "tests/core/replica/serving/test_backlog.py",
     "SessionDelivery": "tests/sim/checks/events.py",
     "Reserve": "tests/core/replica/test_storage_full.py",

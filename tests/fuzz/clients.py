@@ -141,7 +141,7 @@ class Client:
             self.world.report.frames += len(frames)
             self.world.said.extend((self.world.step, self.number, frame) for frame in frames)
             if self._held is None:
-                self.backlog.add(self.connection, taken)
+                self.member.replica.clients.receive(self.connection, taken)
             else:
                 self._held.extend(taken)
             if len(taken) < len(frames):

@@ -494,7 +494,7 @@ class Member:
             self.replica.clients.backlog.end(server)
         else:
             self.world.trace.frame("", connection.client.name, self.name, data)
-            self.replica.clients.backlog.add(server, reader.feed(data))
+            self.replica.clients.receive(server, reader.feed(data))
         self.wake()
 
     def on_durable(self, number: int) -> None:

@@ -79,6 +79,7 @@ from folkmoot.core.replica.serving.command_gate import CommandGate
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
 from folkmoot.core.replica.serving.handshake import ClientHandshake
+from folkmoot.core.replica.serving.instant_reads import InstantReads
 from folkmoot.core.replica.serving.output import ClientOutput
 from folkmoot.core.replica.serving.read_gate import ReadGate
 from folkmoot.core.replica.serving.read_queue import PendingRead, ReadQueue
@@ -265,7 +266,8 @@ class Replica:
             FrameType.CLOSE_SESSION: sessions.close_session,
             FrameType.ADMIN: self._create_admin(read_gate, meter).take,
         }
-        self.clients = Clients(table, backlog, answers, self.timer, handlers)
+        instant = InstantReads(local, answers, access, self.timer, self.counts, self.timings)
+        self.clients = Clients(table, backlog, answers, instant, self.timer, handlers)
         for part in (backlog, answers, self.reads, self.snapshots.backups, sessions):
             table.on_closed.append(part.forget)
 

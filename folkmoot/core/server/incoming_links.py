@@ -81,8 +81,8 @@ class _ClientLink:
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
         if not self.connection.greeted:
             self.owner.end_turn(self)
-        self.owner.replica.clients.backlog.add(self.connection, frames)
-        self.owner.wake()
+        if self.owner.replica.clients.receive(self.connection, frames):
+            self.owner.wake()
 
     def on_room(self) -> None:
         self.owner.replica.clients.answers.has_room(self.connection)

@@ -16,12 +16,14 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.client_frames import (
     PROTOCOL_VERSION,
+    READ,
     FrameType,
 )
 from folkmoot.core.replica.maintenance_timer import MaintenanceTimer
 from folkmoot.core.replica.serving.backlog import Backlog
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
+from folkmoot.core.replica.serving.instant_reads import InstantReads
 from folkmoot.core.replica.serving.output import ClientOutput
 
 Handler = Callable[[ClientConnection, bytes, float], None]
@@ -38,14 +40,29 @@ class Clients:
         table: ConnectionTable,
         backlog: Backlog,
         answers: ClientOutput,
+        instant_reads: InstantReads,
         timer: MaintenanceTimer,
         handlers: Mapping[int, Handler],
     ) -> None:
         self.table = table
         self.backlog = backlog
         self.answers = answers
+        self._instant_reads = instant_reads
         self._timer = timer
         self._handlers = handlers
+
+    def receive(self, connection: ClientConnection, frames: list[tuple[int, int, bytes]]) -> bool:
+        """Take what a client's link has brought, between turns. Return whether it needs a turn."""
+        if (
+            len(frames) == 1
+            and frames[0][0] == READ
+            and not self.backlog.waiting
+            and connection in self.table.connections
+            and self._instant_reads.answer(connection, frames[0][2])
+        ):
+            return False
+        self.backlog.add(connection, frames)
+        return True
 
     def frames(
         self, connection: ClientConnection, frames: list[tuple[int, int, bytes]], now: float

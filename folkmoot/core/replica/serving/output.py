@@ -205,6 +205,14 @@ class ClientOutput:
                     break
         del self.unflushed[:done]
 
+    def send(self, connection: ClientConnection, frame: bytes) -> None:
+        """Write one frame between turns, to a connection that is owed nothing else."""
+        link = connection.link
+        link.send(connection.later + frame)
+        connection.later = b""
+        if link.is_full and connection in self._table.connections:
+            self._note_full(connection)
+
     def _note_full(self, connection: ClientConnection) -> None:
         """Keep to the limit on what all links hold."""
         unsent_bytes = connection.link.unsent_bytes
