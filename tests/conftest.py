@@ -2,6 +2,7 @@
 
 import gc
 import os
+import signal
 from collections.abc import Generator
 from types import SimpleNamespace
 from typing import Any
@@ -10,6 +11,7 @@ import pytest
 from hypothesis import settings
 
 from folkmoot.cli.local import ports
+from folkmoot.system.interrupts import available_signals
 from tests.thorough import scaled
 
 pytest_plugins = ["tests.suites", "tests.platforms.selection"]
@@ -17,6 +19,13 @@ pytest_plugins = ["tests.suites", "tests.platforms.selection"]
 # `folkmoot.open()` and the command line obey these: no test may touch the cluster of its user.
 for name in [name for name in os.environ if name.startswith("FOLKMOOT_")]:
     del os.environ[name]
+
+# A background job ignores SIGINT and SIGQUIT, nohup ignores SIGHUP, and child processes inherit
+# that. They do not inherit a handler, so they behave as if the tests ran in the foreground.
+for number in available_signals("SIGINT", "SIGQUIT", "SIGHUP"):
+    if signal.getsignal(number) == signal.SIG_IGN:
+        is_ctrl_c = number == signal.SIGINT
+        signal.signal(number, signal.default_int_handler if is_ctrl_c else lambda *_: None)
 
 # A deadline per example would measure the machine, not the code; pytest-timeout catches hangs.
 settings.register_profile("folkmoot", max_examples=scaled(30, 100), deadline=None, print_blob=True)

@@ -1,5 +1,8 @@
 """The split into a quick and a long suite."""
 
+import subprocess
+import sys
+
 import pytest
 
 from tests.suites import COLLECTED, PATTERNS, compile_patterns, is_all_long, suite_of
@@ -48,3 +51,12 @@ def test_every_entry_matches_a_test(pytestconfig):
         if not any(map(compile_patterns([pattern]).match, collected))
     ]
     assert not stale, "update or remove these entries in tests/suites.toml"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "win32", reason="needs a POSIX shell")
+def test_children_of_a_background_run_ignore_no_signal(pytestconfig):
+    child = "import signal as s; print(*(s.getsignal(one) == s.SIG_IGN for one in (1, 2, 3)))"
+    run = f"import tests.conftest, os, sys; os.execl(*[sys.executable] * 2, '-c', {child!r})"
+    command = ["sh", "-c", 'trap "" HUP INT QUIT; exec "$@"', "sh", sys.executable, "-c", run]
+    assert subprocess.check_output(command, cwd=pytestconfig.rootpath) == b"False False False\n"

@@ -252,7 +252,6 @@ def server(config: Path, *arguments: str) -> Iterator[subprocess.Popen[str]]:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
 def test_a_server_stops_gracefully_on_a_signal(tmp_path: Path, number: signal.Signals) -> None:
-    signal.signal(signal.SIGHUP, signal.SIG_DFL)  # under nohup it is ignored, by children as well
     with server(layout(tmp_path)) as process:
         process.send_signal(number)
         _, log = process.communicate(timeout=30)
@@ -264,7 +263,6 @@ def test_a_server_stops_gracefully_on_a_signal(tmp_path: Path, number: signal.Si
 def test_a_second_signal_stops_a_server_at_once_and_is_logged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    signal.signal(signal.SIGHUP, signal.SIG_DFL)
     buffering = (
         "from logging.handlers import MemoryHandler as M; logging.getLogger('folkmoot.server')"
         f".addHandler(M(999, target=logging.FileHandler({str(tmp_path / 'own.log')!r})))"
@@ -283,7 +281,6 @@ def test_a_second_signal_stops_a_server_at_once_and_is_logged(
 def test_a_second_signal_does_not_lose_what_was_printed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    signal.signal(signal.SIGHUP, signal.SIG_DFL)
     prints = "os.dup2(2, 1); h = logging.Handler(); h.flush = lambda: print('last words')"
     slow = "import time; os.write = lambda n, b, w=os.write: n == 1 and time.sleep(0.1) or w(n, b)"
     machine = with_machine(tmp_path, monkeypatch, f"{prints}; {slow}")
@@ -382,7 +379,6 @@ def test_a_second_signal_does_not_wait_for_a_handler_that_hangs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hangs = "import threading; h = logging.Handler(); h.flush = threading.Event().wait"
-    signal.signal(signal.SIGHUP, signal.SIG_DFL)
     with server(layout(tmp_path), with_machine(tmp_path, monkeypatch, hangs)) as process:
         until(lambda: "leading" in process.stderr.readline())  # type: ignore[union-attr]
         for number in (signal.SIGSTOP, signal.SIGHUP, signal.SIGTERM, signal.SIGCONT):

@@ -315,8 +315,6 @@ def test_threads_that_still_wait_do_not_keep_a_program(url: str) -> None:
 def test_ctrl_c_ends_a_wait(cluster: folkmoot.sync.Cluster, url: str) -> None:
     lock = cluster.lock("busy")
     text = """
-        import signal
-        signal.signal(signal.SIGINT, signal.default_int_handler)  # ignored in the background
         try:
             with cluster.lock("busy"):
                 print("entered")

@@ -2,10 +2,12 @@
 
 import itertools
 import threading
+from unittest import mock
 
 import pytest
 
 import folkmoot.sync
+from folkmoot.transport import shelter
 
 lock_tests = pytest.importorskip("test.lock_tests", reason="this Python has no `test` package")
 
@@ -17,9 +19,15 @@ class WithCluster:
     @classmethod
     def setUpClass(cls):
         cls.cluster = folkmoot.sync.open("memory://")
-        cls.addClassCleanup(cls.cluster.close)
+        cls.addClassCleanup(cls.close_cluster)
         cls.cluster.wait_ready()  # the tests fail if a thread starts during one of them
         cls.names = map(str, itertools.count())
+
+    @classmethod
+    def close_cluster(cls):
+        """Do not wait for the raw threads that some of these tests end while they hold a mutex."""
+        with mock.patch.object(shelter, "CLEANUP_TIMEOUT_S", 0.1):
+            cls.cluster.close()
 
     def mutex(self, *, reentrant):
         return self.cluster.mutex(next(self.names), reentrant)

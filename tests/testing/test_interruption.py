@@ -6,6 +6,7 @@ Reproduces simulations that hung for ever then, and others that went on as if no
 from __future__ import annotations
 
 import asyncio
+import gc
 import signal
 import threading
 from collections.abc import Iterator
@@ -95,7 +96,7 @@ def test_a_step_that_never_ends_is_interrupted(
 
 
 def test_what_swallows_everything_is_given_up(
-    error: type[BaseException], monkeypatch: pytest.MonkeyPatch
+    error: type[BaseException], monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def deaf() -> None:
         interrupt()
@@ -104,5 +105,9 @@ def test_what_swallows_everything_is_given_up(
                 await asyncio.sleep(0)
 
     monkeypatch.setattr(virtual_time, "_REPEAT_S", 0.05)
+    # conftest.py never unfreezes, so the abandoned task would be reported after the last test.
+    monkeypatch.setattr(virtual_time.gc, "freeze", lambda: None)
     with pytest.raises(error):
         virtual_time.run(deaf)
+    gc.collect()
+    assert caplog.text.count("Task was destroyed but it is pending") == 1
