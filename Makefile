@@ -26,7 +26,7 @@ PYTEST := pytest -q --dist worksteal
 QUICK := -n 2 -r fE --suite quick --hypothesis-profile seeded
 # Tests of real processes often wait for timeouts: a third worker keeps two cores busy. Each test
 # then gets less than a core, so it has longer before it counts as hung.
-LONG := -n 3 --timeout 120 --suite long
+LONG := -n 3 --timeout 120 --durations 25 --suite long
 # Only the packages that need one particular system are left out (see tests/platforms/lint.py).
 MYPY_ON = mypy --platform $1 --cache-dir .mypy_cache/$1 --follow-imports silent \
 	--exclude sync/direct/ $(if $(filter win32,$1),--exclude cli/jobs/)
