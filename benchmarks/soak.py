@@ -2,8 +2,8 @@
 
 Three servers with TLS and default settings. Server 1 is paused like the others but never ended: a
 restart would hide a leak. The load is paced, so that each part of the run has the same work to do.
-Exits with 1 if an acknowledged increment is missing, a token falls, a server ends by itself, or a
-figure of the last third is well above that of the first third.
+Exits with 1 if an acknowledged increment is missing, a replay misses a change, a token falls, a
+server ends by itself, or a figure of the last third is well above that of the first third.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ FAULTS = (
 )
 GROWTH_MAX = {"memory MiB": 1.05, "descriptors": 1.2, "disk MiB": 1.2, "p50 ms": 1.5, "p99 ms": 2.0}
 ROWS = 6
+HISTORY = 10_000
 Sample = dict[str, float]
 
 
@@ -48,7 +49,13 @@ class Load:
         self.url, self.one = url, one
         self.latencies: list[float] = []
         self.counts: Counter[str] = Counter()
-        self.token = 0
+        self.tokens: Counter[str] = Counter()
+        """The latest fencing token of each resource."""
+        self.terms: list[int] = []
+        """The tokens of leadership terms that have yet to be checked."""
+        self.journal = one.map("journal", history=HISTORY)
+        self.unreplayed: list[int] = []
+        """The revisions of acknowledged writes to the journal, from the last replayed one."""
         self.is_over = False
         self._numbers = itertools.count()
 
@@ -61,6 +68,10 @@ class Load:
                 (self.work, 1, 0.1),
                 (self.visit, 1, 0.2),
                 (self.watch, 1, 0.1),
+                (self.lease, 2, 0.2),
+                (self.campaign, 2, 0.1),
+                (self.record, 1, 0.05),
+                (self.replay, 1, 10),
             ):
                 for _ in range(workers):
                     tasks.start_soon(self._repeat, step, period_s)
@@ -75,11 +86,15 @@ class Load:
                 await step()
 
         print("filling the servers' caches: some minutes", file=sys.stderr)
-        for step, workers, count in (self.visit, 16, ENDED_MAX + 1000), (self.write, 50, 400_000):
+        for step, workers, count in (
+            (self.visit, 16, ENDED_MAX + 1000),
+            (self.write, 50, 400_000),
+            (self.record, 50, HISTORY),
+        ):
             async with anyio.create_task_group() as tasks:
                 for _ in range(workers):
                     tasks.start_soon(hurry, step, count // workers)
-        self.latencies = []
+        self.latencies, self.unreplayed = [], []
 
     async def _repeat(self, step: Callable[[], Awaitable[None]], period_s: float) -> None:
         while not self.is_over:
@@ -100,8 +115,51 @@ class Load:
 
     async def lock(self) -> None:
         async with self.one.lock("contended").hold(timeout=20) as held:
-            assert held.token > self.token, f"token {held.token} came after {self.token}"
-            self.token = held.token
+            self._check_token("contended", held.token)
+
+    def _check_token(self, name: str, token: int) -> None:
+        assert token > self.tokens[name], f"{name}: token {token} came after {self.tokens[name]}"
+        self.tokens[name] = token
+
+    async def lease(self) -> None:
+        """A lease with a lock and a key. Every tenth is left to expire."""
+        lease, name = await self.one.lease(ttl=10), f"leased/{next(self._numbers)}"
+        grant = await self.one.lock(name).acquire(lease=lease, timeout=20)
+        await self.one.map("leased").set(name, VALUE, lease=lease, fence=grant)
+        await lease.renew()
+        if self.counts["lease"] % 10:
+            await lease.revoke()
+
+    async def campaign(self) -> None:
+        """Lead for a second, and let the other candidate succeed."""
+        async with self.one.election("leader").campaign(on_elected=self._lead) as candidate:
+            await candidate.wait_elected()
+            await anyio.sleep(1)
+        while self.terms:
+            self._check_token("leader", self.terms.pop(0))
+
+    async def _lead(self, term: folkmoot.Term[None]) -> None:
+        self.terms.append(term.token)  # a campaign would only log a failed assertion
+
+    async def record(self) -> None:
+        revision = await self.journal.set(f"k{next(self._numbers) % 100}", VALUE)
+        self.unreplayed.append(revision)
+
+    async def replay(self) -> None:
+        """Expect each acknowledged write since the last replay, in order."""
+        if len(self.unreplayed) < 2:
+            return
+        (since, *expected), seen = self.unreplayed, list[int]()
+        async with self.journal.watch(since=since) as changes:
+            async for change in changes:
+                assert not isinstance(change, folkmoot.Resync), f"no history at {since}"
+                seen.append(change.revision)
+                if change.revision >= expected[-1]:
+                    break
+        assert seen == sorted(set(seen)), f"a replay is out of order: {seen}"
+        assert set(expected) <= set(seen), f"a replay missed {set(expected) - set(seen)}"
+        del self.unreplayed[: len(expected)]
+        self.counts["replayed changes"] += len(seen)
 
     async def work(self) -> None:
         await self.one.map("expiring").set(f"k{next(self._numbers)}", VALUE, ttl=5)
@@ -187,6 +245,8 @@ async def soak(cluster: LocalCluster, rounds: int, interval_s: float) -> list[Sa
         await cluster.wait_ready(30)
         counted = await one.counter("count").get()
     print(f"{rounds} faults; the counter is {counted}; {dict(load.counts)}")
+    idle = [step for step in ("lease", "campaign", "replayed changes") if not load.counts[step]]
+    assert not idle, f"never succeeded: {idle}"
     assert 0 <= counted - load.counts["count"] <= load.counts["count failed"]
     return samples
 
