@@ -138,7 +138,7 @@ class ConditionFailed(CommandError):
 
 
 class NotDone(CommandError):
-    """Another operation in the same transaction was rejected. Nothing changed."""
+    """This operation of a transaction had no effect, or another was rejected. Nothing changed."""
 
     code = "not_done"
 
