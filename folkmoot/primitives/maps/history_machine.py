@@ -197,12 +197,15 @@ class HistoryMachine(SubscribedMachine):
     ) -> None:
         """Add events of one kind to the history, if there is one."""
         history = self._folkmoot_history
-        if history is None or not history.add(
-            (context.index, context.time, kind, payloads), size_bytes
-        ):
-            return
-        # Without reports, the position of a watch on a quiet key would fall out of the history.
-        # They cost at most one event per change, on average.
+        run = context.index, context.time, kind, payloads
+        if history is not None and history.add(run, size_bytes):
+            self._folkmoot_report(context, history)
+
+    def _folkmoot_report(self, context: Context, history: MapHistory) -> None:
+        """Publish progress after a block is complete, at most one event per change on average.
+
+        Without it, the position of a watch on a quiet key would fall out of the history.
+        """
         sessions = self._subscriptions.everybody()
         number, revision = self._folkmoot_reported
         if revision < context.index and 0 < len(sessions) <= history.recorded - number:

@@ -703,9 +703,10 @@ class MapMachine(HistoryMachine):
             sessions = self._subscriptions.matching(key)
             if sessions:
                 context.publish(sessions, "set", [key, value, before])
-        if self._folkmoot_history is not None:
-            size_bytes = len(key) + len(value) + len(before or b"")
-            self._folkmoot_record(context, "set", ((key, value, before),), size_bytes)
+        if (history := self._folkmoot_history) is not None:  # `_folkmoot_record`, without the call
+            run = context.index, context.time, "set", ((key, value, before),)
+            if history.add(run, len(key) + len(value) + len(before or b"")):
+                self._folkmoot_report(context, history)
 
     def _folkmoot_put_all(self, context: Context, values: dict[str, bytes], ttl: int) -> None:
         """Do what `_limit` and `_put` do for each key, with fewer calls."""
@@ -714,9 +715,9 @@ class MapMachine(HistoryMachine):
                 self._limit(context, key, ttl, ordinal)
         stored, versions, ordinals = self._values, self._versions, self._ordinals
         before, parts = list(map(stored.get, values)), []
-        for key, ordinal in zip(values, map(ordinals.get, values), strict=True):
-            if ordinal:
-                parts.append((versions[key], ordinal))
+        for key, old_ordinal in zip(values, map(ordinals.get, values), strict=True):
+            if old_ordinal:
+                parts.append((versions[key], old_ordinal))
             elif key in stored:
                 context.supersede(versions[key])
             else:

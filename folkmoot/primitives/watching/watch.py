@@ -24,7 +24,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Protocol, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, Self, TypeVar, cast
 
 from anyio import CancelScope, sleep
 from anyio.lowlevel import cancel_shielded_checkpoint, checkpoint
@@ -171,8 +171,16 @@ def _detach(feed: Feed, number: int, request: SubscribeRequest) -> None:
     feed.resource.client.requests.cancel(request)
 
 
-@internal("take", "cut", "end", "source")
-@instead(READER)
+class _NoGet:
+    """The hint for `watch.get`. `instead` would add a `__getattr__`, which slows every event."""
+
+    def __get__(self, watch: object, kind: type) -> NoReturn:
+        text = f"{kind.__name__!r} object has no attribute 'get': write `{READER['get']}`"
+        raise AttributeError(text, name="get", obj=watch)
+
+
+@internal("take", "cut", "end", "source", "get")
+@instead({slip: form for slip, form in READER.items() if slip != "get"})
 class Watch(Generic[C]):
     """An async iterator over a resource's changes.
 
@@ -189,6 +197,9 @@ class Watch(Generic[C]):
     - During resynchronization, buffered changes update the snapshot instead of being delivered.
     - An ended watch stays ended, but delivers its buffered changes first.
     """
+
+    if not TYPE_CHECKING:
+        get = _NoGet()
 
     def __init__(
         self,
