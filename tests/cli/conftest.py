@@ -3,6 +3,7 @@
 import io
 import shlex
 import sys
+from unittest import mock
 
 import pytest
 from anyio.from_thread import start_blocking_portal
@@ -11,13 +12,18 @@ import folkmoot.sync
 from folkmoot import Node, NodeConfig
 from folkmoot.cli import app
 from folkmoot.cli.local.processes import free_ports
+from folkmoot.core.replica.membership import lifecycle
 
 
 @pytest.fixture(scope="module")
 def server_url():
     client, peer = (f"127.0.0.1:{port}" for port in free_ports(2))
     node = Node(NodeConfig(client_address=client, peer_address=peer))
-    with start_blocking_portal() as portal, portal.wrap_async_context_manager(node):
+    with (
+        mock.patch.object(lifecycle, "ALONE_S", 0),  # no earlier cluster can claim it
+        start_blocking_portal() as portal,
+        portal.wrap_async_context_manager(node),
+    ):
         yield f"folkmoot://{node.client_address}"
 
 

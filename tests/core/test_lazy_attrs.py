@@ -84,6 +84,7 @@ def test_an_interrupted_completion_is_resumed(point):
     assert deferred_in(point) == []
 
 
+@pytest.mark.slow
 def test_every_class_of_the_package_has_the_members_that_attrs_gives_it():
     subprocess.run([sys.executable, "-m", __name__], cwd=ROOT, check=True)
 
