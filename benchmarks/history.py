@@ -80,11 +80,13 @@ async def prepare_etcd_replay(adapter: Any) -> Measure:
 
 
 async def compare(title: str, rounds: int, measures: dict[str, Measure]) -> None:
-    """Print each rate, and its ratio to the first."""
+    """Print each rate, and the median and range of its per-round ratios to the first."""
     found = [[await measure() for measure in measures.values()] for _ in range(rounds)]
-    rates = [statistics.median(column) for column in zip(*found, strict=True)]
-    for name, one in zip(measures, rates, strict=True):
-        print(f"{title:24} {name:18} {one:10,.0f}/s {one / rates[0]:6.2f}", flush=True)
+    for column, name in enumerate(measures):
+        one = statistics.median(rates[column] for rates in found)
+        ratios = [rates[column] / rates[0] for rates in found]
+        spread = f"{statistics.median(ratios):6.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+        print(f"{title:24} {name:18} {one:10,.0f}/s {spread}", flush=True)
 
 
 async def compare_replays(address: str, etcd: str, rounds: int) -> None:
