@@ -60,7 +60,7 @@ FOR_TASKS = {
 
 
 def public(kind: type) -> set[str]:
-    return {name for name in dir(kind) if name[0] != "_"}
+    return {name for name in dir(kind) if name[0] != "_" and hasattr(kind, name)}
 
 
 def test_the_generated_module_is_up_to_date(rewrite: bool) -> None:
