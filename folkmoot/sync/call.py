@@ -7,6 +7,7 @@ import contextvars
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Generic, TypeVar
 from weakref import ref
 
@@ -228,8 +229,9 @@ class Call(Generic[R]):
             if self._undo is not None and self.error is None:
                 await self._undo(self._value)
         finally:
-            with suppress(ClosedError):  # after any release that the undo has only posted
-                self._thread.post(self._undone.set)
+            # A release that the undo has only posted becomes a task, whose first step sends it.
+            with suppress(ClosedError):
+                self._thread.post(partial(self._thread.loop.call_soon, self._undone.set))
 
     async def call_back(self, function: Callable[[], Any], cancelled: Callable[[], None]) -> Any:
         """Run a function in the thread that waits for this call, and return what it returns.

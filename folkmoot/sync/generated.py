@@ -958,14 +958,13 @@ class Lock(Watchable, Entered[_lock.Lock]):
     A lock allows 10,000 waiters, of which `describe()` lists the first 1,000. `lock_delay` can be
     at most 24 hours.
 
-    Deadlock detection has these limits:
+    Deadlock detection misses cycles that involve a bare `acquire()`, `wait_any()`, a wait for
+    another task or thread, a mutex that another thread of the process holds or awaits, or shrinking
+    a semaphore. The search stops after 1,000 tasks or threads, the first 1,000 waiters of a
+    resource, or about 40 resources with long queues.
 
-    - It misses cycles that involve a bare `acquire()`, `wait_any()`, a wait for another task or
-      thread, a mutex that another thread of the process holds or awaits, or shrinking a semaphore.
-    - On `shared://`, a cycle that mixes mutexes with other grants is found after half a second.
-      Such a wait lists a temporary lock named `folkmoot-wait/...`.
-    - The search stops after 1,000 tasks or threads, the first 1,000 waiters of a resource, or about
-      40 resources with long queues.
+    On `shared://`, a cycle that mixes mutexes with other grants is found after half a second. Such
+    a wait lists a temporary lock named `folkmoot-wait/...`.
     """
 
     def hold(

@@ -377,6 +377,28 @@ def test_a_lock_is_free_right_after_two_interrupted_acquisitions(
     assert calls[2].wait().held
 
 
+def test_a_call_waits_for_a_release_that_an_undo_posts_after_it(cluster):
+    """The event loop takes the call, the release and the end of the undo in one round."""
+    released, loop, caller = [], thread.this_process().thread, thread.this_caller()
+
+    async def release():
+        released.append(True)
+
+    async def look():
+        return bool(released)
+
+    async def undo(_):
+        loop.post(following.start)
+        thread.run_later(release)
+
+    call = thread.Call(caller, loop, anyio.lowlevel.checkpoint, undo, [], is_interruptible=True)
+    following = thread.Call(caller, loop, look, None, [], is_interruptible=True)
+    loop.post(call.start)
+    call.wait()
+    loop.post(call.abandon)
+    assert following.wait()
+
+
 @pytest.mark.parametrize("is_stuck", [False, True])
 def test_a_call_waits_for_the_undo_of_an_interrupted_one_but_not_forever(
     cluster, monkeypatch, is_stuck

@@ -73,13 +73,13 @@ class Client(SessionDriver[ResourceHandle]):
             name = plain_scalar(name)
         config = {key: plain_scalar(one) for key, one in dict(config).items()} if config else {}
         targets = self.core.targets
-        handle: ResourceHandle = targets.handle(name, type_name)
-        if not handle:
+        handle: ResourceHandle | None = targets.handle(name, type_name)
+        if handle is None:
             target = targets.new(name, type_name, type_version, config)
             created = (ResourceHandle if self.telemetry is None else ObservedHandle)(self, target)
             handle = targets.share(target, created)
             if handle is created:
-                return created
+                return handle
         _reconcile(handle.target, type_version, config)
         return handle
 

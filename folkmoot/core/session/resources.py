@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterator, Mapping
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 from weakref import ref
 
 from folkmoot.core.errors import TooLarge, UsageError
@@ -28,6 +28,8 @@ from folkmoot.core.protocol.codec_record import (
 from folkmoot.core.session.codec_state import CodecState, CodecSupport
 from folkmoot.core.types import integer
 from folkmoot.transport.codec import pack_checked
+
+H = TypeVar("H")
 
 CODEC_HINTS_MAX = 1024
 """The number of dropped resources whose codec is remembered."""
@@ -251,11 +253,12 @@ class Targets:
         """Return the handle of a resource, or None if there is none that can still be used."""
         return _usable_handle(self._by_name.get((name, type_name)))
 
-    def share(self, target: Target, handle: object) -> Any:
+    def share(self, target: Target, handle: H) -> H:
         """Register a new target's handle and return it, or return one that was registered first."""
         owner = Owner(handle, self.dropped.append)  # a C function, which no signal can interrupt
         owner.target, target.owner = target, owner
-        return self._register(target) or handle
+        first: H | None = self._register(target)
+        return handle if first is None else first
 
     def handles(self) -> list[Any]:
         """Return the newest handle of each resource."""
