@@ -22,6 +22,7 @@ from inspect import (
     iscoroutinefunction,
     isgeneratorfunction,
 )
+from operator import attrgetter
 from types import AsyncGeneratorType, GeneratorType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, ParamSpec, Self, TypeVar
 from weakref import finalize, ref
@@ -403,6 +404,10 @@ R = TypeVar("R")
 class Guarded(Generic[G]):
     """A single-use context manager that acquires a grant and guards its block."""
 
+    _on_collection: Callable[[], object] = int
+    # Only C functions: Python would discard a signal handler's exception in a `def __del__`.
+    __del__ = property(attrgetter("_on_collection"))
+
     def __init__(
         self,
         cluster: ClusterBase,
@@ -417,6 +422,8 @@ class Guarded(Generic[G]):
         self._make: Callable[[], _guarded_grant.Guarded[Any]] | None = make
         self._title = title
         self._grant: G | None = None
+        text = f"{title} was never entered, so nothing was guarded: write `with`"
+        self._on_collection = partial(warnings.warn, text, RuntimeWarning)
 
     def obtain(self) -> G:
         """Acquire the grant without guarding a block.
@@ -427,7 +434,7 @@ class Guarded(Generic[G]):
         Raises:
             UsageError: This object was already used.
         """
-        make, self._make = self._make, None
+        make, self._make, self._on_collection = self._make, None, int
         if make is None:
             raise UsageError(f"{self._title} was entered before: create a new one for each block")
         self._grant = obtain(self._cluster, self._kind, lambda: make().obtain(), self._request)
@@ -456,11 +463,6 @@ class Guarded(Generic[G]):
 
     def __repr__(self) -> str:
         return self._title
-
-    def __del__(self) -> None:
-        if getattr(self, "_make", None) is not None:
-            text = f"{self._title} was never entered, so nothing was guarded: write `with`"
-            warnings.warn(text, RuntimeWarning, stacklevel=2)
 
 
 class LockRequest(NamedTuple):

@@ -29,6 +29,13 @@ class _Latest(threading.local):
     """What this thread has last found as an `__exit__`."""
 
 
+class _Watcher(ref[partial[None]]):
+    """A weak reference that can be looked up after its death, even if it was never hashed."""
+
+    __slots__ = ()
+    __hash__ = object.__hash__
+
+
 _LATEST = _Latest()
 _WATCHED: dict[ref[partial[None]], tuple[Undo, int]] = {}
 """The open statements, each with its process. It does for them what `weakref.finalize` would."""
@@ -61,7 +68,7 @@ def unless_left(instance: object) -> Undo:
     found = None if latest is None else latest()
     undo: Undo = []
     if found is not None and found.args[1] is instance:
-        watcher = ref(found, _undo)
+        watcher = _Watcher(found, _undo)
         found.args[2].append(watcher)
         _WATCHED[watcher] = undo, os.getpid()
     return undo

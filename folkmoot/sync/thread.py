@@ -130,7 +130,8 @@ def _cannot_wait() -> UsageError:
     finalizer = next((code.co_qualname for code in codes if code.co_name == "__del__"), None)
     return UsageError(
         f"{finalizer or 'this'} runs in the event loop of folkmoot.sync, and may not wait for it: "
-        "a finalizer can only release, revoke and delete. Make this call from your own thread"
+        "a finalizer can only release, revoke and delete, and a codec cannot use the cluster. Make "
+        "this call from your own thread"
     )
 
 

@@ -22,7 +22,7 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.core.session.requests import Ending
-from folkmoot.sync import thread
+from folkmoot.sync import statement, thread
 from folkmoot.sync.generated import Cluster
 
 WITHIN_S = 5
@@ -421,3 +421,37 @@ def test_a_call_waits_for_the_undo_of_an_interrupted_one_but_not_forever(
     call.wait()
     loop.post(call.abandon)
     assert thread.run(look) is not is_stuck
+
+
+def test_no_finalizer_runs_after_a_block(cluster):
+    """Python discards the exception that a signal handler raises in a finalizer."""
+    lock, called = cluster.lock("job"), []
+    with (guarded := lock.hold()):
+        pass
+    sys.setprofile(lambda frame, event, _: event == "call" and called.append(frame.f_code.co_name))
+    del guarded
+    sys.setprofile(None)
+    assert "__del__" not in called
+
+
+def test_an_interrupted_statement_is_forgotten_quietly(cluster):
+    """The interrupt comes before its watcher was hashed, and the watcher outlives the statement."""
+
+    class Entered:
+        @statement.watched
+        def __exit__(self, *_):
+            pass
+
+    def interrupt(frame, event, function):
+        if event == "c_return" and function.__name__ == "append":
+            kept.append(frame.f_locals["watcher"])
+            raise KeyboardInterrupt
+
+    entered, kept = Entered(), []
+    found = entered.__exit__
+    with suppress(KeyboardInterrupt):
+        sys.setprofile(interrupt)
+        statement.unless_left(entered)
+    with cluster.lock("job"):  # an empty table would not hash the key
+        del found
+    assert kept[0]() is None  # pytest fails the test if its callback has raised
