@@ -44,7 +44,8 @@ def main(path: str) -> None:
     with closing(sqlite3.connect(path)) as db, folkmoot.sync.open() as cluster:
         db.executescript(SCHEMA)
         (position,) = db.execute("SELECT revision FROM position").fetchone()
-        prices = cluster.map("prices", history=100_000)
+        prices = cluster.map("prices")
+        prices.configure(history=100_000)  # a writer may have created the map already
         with prices.watch(since=position).batches() as batches:
             for batch in batches:
                 with db:

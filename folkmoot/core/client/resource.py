@@ -58,6 +58,9 @@ NO_TIMEOUT = float("inf")
 OVERLOAD_SHARE = 0.25
 """Under overload a command waits to be sent for this part of its timeout. If all waited to the end,
 each would be sent too late for its answer, and the queue would outlast the overload by far."""
+_CONFIGURE_ADVICE = (
+    "; these arguments apply only when a resource is created: call its configure(), if it has one"
+)
 
 Operation = Callable[[Any, Any, *Args], R]
 """A method of a machine's class, as in `HighScore.play`: what it says of its arguments (behind self
@@ -287,7 +290,7 @@ class Call(Awaited, Command, Generic[R]):
         note, self.note = self.note, None
         if note and self.target.warns_of(note):
             self.target.note = note
-            warn(note)
+            warn(f"{note}{_CONFIGURE_ADVICE if self.target.config else ''}")
 
 
 def check_explicit_codec(target: Target) -> None:
