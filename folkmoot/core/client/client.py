@@ -162,11 +162,16 @@ class Client(SessionDriver[ResourceHandle]):
 
 def _reconcile(target: Target, type_version: int, config: Mapping[str, object]) -> None:
     """Apply the arguments of a repeated request for a resource, or warn that they are ignored."""
-    held = (target.type_version, target.config)
+    is_same_version = target.type_version == type_version
     if target.is_refused:
         target.configure(type_version, config)
-    elif held != (type_version, config or held[1]):  # an empty configuration accepts any
-        is_same_version = held[0] == type_version
-        old, new = (held[1], config) if is_same_version else (held, (type_version, config))
-        text = f"{target.type_name} {target.name!r} is already open with {old}; {new} is ignored"
-        warn(f"{text}, because these arguments apply only when a resource is created")
+    elif not (is_same_version and config.items() <= target.config.items()):
+        old: object = target.config or "no settings"
+        new: object = config
+        if not is_same_version:
+            old, new = (target.type_version, target.config), (type_version, config)
+        warn(
+            f"{target.type_name} {target.name!r} is already open with {old} in this client, so "
+            f"{new} is ignored: pass the same arguments wherever you open it. They apply only "
+            "when a resource is created; change an existing one with configure(), if it has that"
+        )

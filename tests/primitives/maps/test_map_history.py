@@ -242,6 +242,14 @@ def test_the_history_counts_as_stored_within_its_limit():
     assert harness.machine.stored_bytes == 0
 
 
+async def test_a_map_that_is_opened_again_with_settings(cluster):
+    m = cluster.map("m")
+    with pytest.warns(UserWarning, match=r"open with no settings in this client.* configure\(\)"):
+        cluster.map("m", history=10)
+    await m.configure(history=10, history_bytes=2000)
+    cluster.map("m", history=10)
+
+
 async def test_mistakes(cluster):
     for wrong in ({"history": -1}, {"history": True}, {"history": "9"}, {"history_bytes": 1 << 40}):
         with pytest.raises(folkmoot.ConfigError, match="history"):
