@@ -26,6 +26,7 @@ from typing import NoReturn, TypeVar
 
 from folkmoot.core.diagnostics.usage_hints import warn
 from folkmoot.core.errors import ClosedError, UsageError
+from folkmoot.primitives.values.interruption import SafeThread
 from folkmoot.sync.blocks import update_request
 from folkmoot.sync.call import Call, pass_gate, present_call
 from folkmoot.sync.host import Caller, Host
@@ -123,6 +124,14 @@ def evaluate(function: Callable[[], R]) -> R:
     if errors:
         raise errors.pop()
     return results.pop()
+
+
+def _is_loop_elsewhere() -> bool:
+    thread = this_process().thread
+    return thread is not None and not thread.is_here and not thread.is_closing
+
+
+SafeThread.is_elsewhere, SafeThread.evaluate = _is_loop_elsewhere, evaluate
 
 
 def _cannot_wait() -> UsageError:

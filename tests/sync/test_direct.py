@@ -18,6 +18,7 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.core.session.loan import CLOSES_MAX, OPERATION_BYTES_MAX
+from folkmoot.primitives.values import typed_fields, typed_values
 from folkmoot.sync import thread
 from folkmoot.sync.direct import lender, patches
 from tests.programs.blocking import Rival, serving
@@ -323,6 +324,29 @@ def test_a_first_use_warns_of_another_configuration(cluster, rival) -> None:
     lent(cluster)
     with pytest.warns(UserWarning, match="high is 5, not 9"):
         assert cluster.counter("bounded", bounds=(0, 9)).add() == 2
+
+
+def test_converters_are_built_where_no_signal_handler_runs(cluster, monkeypatch) -> None:
+    """cattrs ignores any exception while it chooses a hook, and then keeps the wrong one."""
+
+    @attrs.define
+    class Order:
+        extra: Any
+        buyer: User | None
+        total: int = attrs.field(init=False, default=0)
+
+    def spy(function):
+        return lambda *args: threads.add(thread.is_in_loop()) or function(*args)
+
+    threads: set[bool] = set()
+    monkeypatch.setattr(typed_values, "_has_number_keys", spy(typed_values._has_number_keys))
+    monkeypatch.setattr(typed_fields, "field_types", spy(typed_fields.field_types))
+    orders = cluster.map("orders", Order)
+    for order in Order(1, None), Order([{"a": None}], User("ada")):
+        lent(cluster)
+        orders.set("k", order)
+        assert directly(cluster, lambda: orders.get("k")) == order
+    assert threads == {True}
 
 
 def test_a_codec_s_own_failure_is_not_taken_for_an_interruption(cluster) -> None:

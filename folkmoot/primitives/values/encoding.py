@@ -35,7 +35,7 @@ from folkmoot.core.session.codec_state import CodecState, Encoding
 from folkmoot.core.session.loan import DIRECT_CALL
 from folkmoot.core.session.resources import Target
 from folkmoot.primitives.values import mixed_codecs
-from folkmoot.primitives.values.interruption import raise_interruption
+from folkmoot.primitives.values.interruption import raise_interruption, uninterrupted
 from folkmoot.primitives.values.mixed_codecs import Functions
 from folkmoot.primitives.values.plain_values import json_default, pack_value, unpack_value
 from folkmoot.primitives.values.unknown_fields import restore_unknown
@@ -526,7 +526,7 @@ def _functions(kind: object, codec: Any) -> Functions:
         )
     if kind is None:
         return Functions(name, encode, decode, lambda data: encode(_in_order(decode(data))))
-    return _structured(kind, name, encode, decode)
+    return uninterrupted(_structured, kind, name, encode, decode)
 
 
 def _structured(

@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from typing import Any, ClassVar, Literal, TypeVar, get_args, get_origin, get_type_hints
 
 import attrs
 import cattrs
 
 from folkmoot.core import lazy_attrs
+from folkmoot.primitives.values.interruption import uninterrupted
 
 ABSENT: Any = object()
 """The value of a late field that was never set, and the default of a field that has none."""
@@ -83,7 +84,7 @@ class Fields:
     def __init__(self, converter: cattrs.Converter, *, is_brief: bool) -> None:
         self._converter = converter
         # Looked up at the first value: a class may be made of itself, and has no hooks before.
-        self._late = cache(self._late_types)
+        self._late = cache(partial(uninterrupted, self._late_types))
         self.stored: Callable[[Any], list[str]] = cache(self._stored_names)
         """The names of a class's fields that are stored."""
         converter.register_structure_hook_factory(_has_late, self._reader)

@@ -37,6 +37,7 @@ from cattrs.preconf.json import make_converter
 
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import plain_scalar
+from folkmoot.primitives.values.interruption import SafeThread, uninterrupted
 from folkmoot.primitives.values.typed_fields import (
     ABSENT,
     Fields,
@@ -265,7 +266,25 @@ def _converter(raw_bytes: bool, *, is_brief: bool) -> tuple[cattrs.Converter, Fi
     fields = Fields(converter, is_brief=is_brief)
     _need_containers(converter)
     register_models(converter, is_brief=is_brief)
+    _choose_hooks_uninterrupted(converter)
     return converter, fields
+
+
+def _choose_hooks_uninterrupted(converter: cattrs.Converter) -> None:
+    """Look up new types in the safe thread. This must be registered last, so that it applies first.
+
+    cattrs ignores any exception while it chooses a hook, and would then keep the wrong one.
+    """
+
+    def is_exposed(_: object) -> bool:
+        return SafeThread.is_elsewhere()
+
+    converter.register_structure_hook_factory(
+        is_exposed, lambda kind: uninterrupted(converter.get_structure_hook, kind)
+    )
+    converter.register_unstructure_hook_factory(
+        is_exposed, lambda kind: uninterrupted(converter.get_unstructure_hook, kind)
+    )
 
 
 def _tell_types_of_named_tuples(converter: cattrs.Converter) -> None:

@@ -17,7 +17,6 @@ import sys
 import threading
 from asyncio import _get_running_loop  # what `asyncio` offers to event loops
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from folkmoot.api.surroundings import SURROUNDINGS
@@ -172,18 +171,6 @@ class DirectCall(Exchange):
             return request.value, request.index
         return self._finish_in_loop(self._read_in_loop, timeout_s)
 
-    @staticmethod
-    def raise_interruption(error: Exception, attempt: Callable[[], object]) -> None:
-        """Raise the exception of a signal handler, if that is why a codec failed with `error`.
-
-        No handler runs in the event loop's thread. So an exception that does not recur when the
-        codec's `attempt` is repeated there did not come from the codec.
-        """
-        own = thread.evaluate(partial(_failures_of, attempt))
-        for found in reversed(_with_causes(error)):
-            if type(found) not in own:
-                raise found from None
-
     def _check(self, timeout_s: float | None) -> float | None:
         """Return the timeout that applies. Raises NeedsLoop for what only the loop handles."""
         assert not self.results, f"a direct call on {self.resource!r} sent a second operation"
@@ -230,21 +217,3 @@ class DirectCall(Exchange):
             if not call.done:
                 self.resource.client.core.reads.withdraw(call)
                 call.waiter.set_result(None)  # or it would stay among the timeouts
-
-
-def _failures_of(attempt: Callable[[], object]) -> set[type]:
-    DIRECT_CALL.set(None)  # in a copy of the caller's context
-    try:
-        attempt()
-    except Exception as error:  # noqa: BLE001 - whatever a codec raises
-        return {type(one) for one in _with_causes(error)}
-    return set()
-
-
-def _with_causes(error: BaseException) -> list[BaseException]:
-    """Return an exception and those that it wraps, outermost first."""
-    found = [error]
-    for one in found:
-        inner = one.exceptions if isinstance(one, BaseExceptionGroup) else (one.__cause__,)
-        found += [cause for cause in inner if cause is not None and cause not in found]
-    return found
