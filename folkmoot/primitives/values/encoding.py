@@ -25,7 +25,7 @@ import json
 import re
 from collections.abc import Callable, Hashable, Mapping
 from contextlib import suppress
-from functools import cached_property, lru_cache, partial
+from functools import lru_cache, partial
 from typing import Any, Generic, Literal, NamedTuple, NoReturn, Protocol, TypeGuard, TypeVar, cast
 
 from folkmoot.core import lazy_attrs
@@ -467,7 +467,7 @@ class _Codecs(dict[str, Functions]):
             self[codec] = self._built_in(codec) if self.follows else self[DEFAULT_CODEC]
         return self[codec]
 
-    @cached_property
+    @property  # `cached_property` has a lock, which a caller must not share with the event loop
     def json(self) -> Functions:
         """The functions for JSON alone."""
         return self._built_in("json")
