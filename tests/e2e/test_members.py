@@ -191,7 +191,9 @@ async def test_an_upgrade_under_load_and_the_refusal_to_go_back(
                     await anyio.to_thread.run_sync(machines.processes[number].wait)
                     machines.release[number] = later
                     machines.start(number)
-                    await machines.members(1, 2, 3)
+                    with anyio.fail_after(60):
+                        while (await machines.members(1, 2, 3)).health != "healthy":  # noqa: ASYNC110
+                            await anyio.sleep(0.05)
                     await anyio.sleep(0.5)
             assert await machines.levels() == {"": PROGRAM_LEVEL}
             finish = f"-m folkmoot upgrade finish --yes --url folkmoot://{machines.client[1]}"
