@@ -345,7 +345,8 @@ def commands_frame(
 ) -> bytes:
     """A COMMANDS frame of operations that are packed already (see `pack_operation`)."""
     header = COMMANDS_HEADER.pack(session_id, first_sequence, low_water, event_index)
-    return encode_frame(COMMANDS, header + _array(operations))
+    array = b"\x91" + operations[0] if len(operations) == 1 else _array(operations)
+    return encode_frame(COMMANDS, header + array)
 
 
 def read_frame(

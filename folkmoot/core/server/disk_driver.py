@@ -9,6 +9,7 @@ goes on.
 from __future__ import annotations
 
 import math
+import time
 from collections import deque
 from collections.abc import Sequence
 
@@ -40,7 +41,8 @@ class DiskDriver:
         self._wakeup = wakeup
         kind = InstantWriter if in_memory else StorageWriter
         self._clock = RunningClock()
-        self._writer = kind(store, self._on_durable, self._on_error, clock=self._clock.now)
+        clock = time.perf_counter if in_memory else self._clock.now  # only a watchdog ticks it
+        self._writer = kind(store, self._on_durable, self._on_error, clock=clock)
         self._housekeeping = Housekeeping(
             store, self._writer, config, wakeup.set_from_thread, self._on_error, in_memory=in_memory
         )

@@ -9,6 +9,7 @@ It holds together what must be in one order: answers teach the ids that events n
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import repeat
 from typing import Any
 
 from folkmoot.core.config import ClientConfig, LimitsConfig
@@ -368,7 +369,8 @@ class Sender:
             is_first_in_line = not pipeline.in_flight
             frames = pipeline.take_frames(session_id, traffic.events.last, now)
             if frames:
-                self.send(frames)
+                connector = self._connector
+                connector.effects.send += zip(repeat(connector.number), frames)
                 # Behind throttled commands, the acknowledgement in these frames would wait too.
                 if is_first_in_line:
                     signs.sent()

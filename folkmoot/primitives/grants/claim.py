@@ -265,7 +265,7 @@ class Claim(Request):
             self.token = token
             if self.scope is None:
                 self._period = self.call.session_id
-            self.fence = (self.resource.resource_id, token)
+            self.fence = (self.resource.target.id, token)
             self.apply(Input.GRANT)
             if self.client.telemetry is not None:
                 self.client.telemetry.granted(self)

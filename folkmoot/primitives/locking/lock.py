@@ -123,6 +123,7 @@ class Lock(Entered, Watchable):
 
     _words = held_words("lock", LockLost, LockTimeout)
     _waits_by = ("acquire",)
+    _hold_title = ""
 
     @staticmethod
     def configuration(lock_delay: Duration | None = None) -> dict[str, int]:
@@ -159,9 +160,10 @@ class Lock(Entered, Watchable):
         Raises:
             LockLost: The lock was lost before the block ended.
         """
+        self._hold_title = self._hold_title or f"{self!r}.hold()"
         return Guarded(
             lambda: self.acquire(timeout=timeout, ttl=ttl, label=label, lease=lease),
-            f"{self!r}.hold()",
+            self._hold_title,
         )
 
     @acquires
