@@ -543,3 +543,23 @@ def test_the_log_says_that_a_block_keeps_its_lock_after_the_ttl(cluster, caplog)
         assert held.lost.wait(10)
     (message,) = [one for one in logged(caplog) if "its thread was notified" in one]
     assert "must be released (ttl), and stays held until its block ends" in message
+
+
+def test_a_thread_that_decodes_a_task_does_not_block_the_event_loop(cluster):
+    """A converter may have to wait for the loop, which decodes the items of `get()`."""
+
+    class Codec:
+        def encode(self, value):
+            return value
+
+        def decode(self, data):
+            if data == b"first":
+                other = threading.Thread(target=lambda: found.append(queue.get()), daemon=True)
+                other.start()
+                other.join(10)
+            return data
+
+    found, queue = [], cluster.queue("decoded", codec=Codec())
+    queue.put(b"first"), queue.put(b"second")
+    with queue.take() as task:
+        assert (task.value, list(found)) == (b"first", [b"second"])

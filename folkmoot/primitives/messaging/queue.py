@@ -14,7 +14,7 @@ The machine behind it is in `queue_machine.py`.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack
 
@@ -151,6 +151,9 @@ class Task(Grant, Generic[V]):
     def value(self) -> V:
         """The item's value, or an `Undecodable` if it cannot be decoded."""
         return self._values.decode_among("", self._data or b"")
+
+    # Python 3.11 holds one lock for all tasks, and a thread's decoding may wait for the event loop.
+    vars(value)["lock"] = nullcontext()
 
     async def load(self, timeout_s: float | None) -> None:
         """Ask for a value that was too large to come by itself: before the task is handed out.
