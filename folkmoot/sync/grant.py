@@ -405,6 +405,7 @@ class Guarded(Generic[G]):
     """A single-use context manager that acquires a grant and guards its block."""
 
     _on_collection: Callable[[], object] = int
+    """Warns until the object is used. After that it is `int`, a C function with no effect."""
     # Only C functions: Python would discard a signal handler's exception in a `def __del__`.
     __del__ = property(attrgetter("_on_collection"))
 

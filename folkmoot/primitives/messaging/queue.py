@@ -152,7 +152,8 @@ class Task(Grant, Generic[V]):
         """The item's value, or an `Undecodable` if it cannot be decoded."""
         return self._values.decode_among("", self._data or b"")
 
-    # Python 3.11 holds one lock for all tasks, and a thread's decoding may wait for the event loop.
+    # In Python 3.11, `cached_property` has one lock for all instances. A thread could hold it while
+    # its converter waits for the event loop, which also reads `value`.
     vars(value)["lock"] = nullcontext()
 
     async def load(self, timeout_s: float | None) -> None:
