@@ -214,7 +214,12 @@ class Cluster:
     async def close(self) -> None:
         """Close the session, release its grants and stop any embedded server. Idempotent.
 
-        Blocks that hold a grant in other tasks are cancelled first, and get 10 seconds to end.
+        Other tasks that hold a grant get 10 seconds to end. Those that are already cancelled finish
+        first, and the other blocks are then cancelled.
+
+        If all asyncio tasks are cancelled, as by `asyncio.run()` after `sys.exit()`, the cluster
+        and any embedded server keep running until those tasks have ended, for up to 10 seconds. The
+        cluster then closes in the same way.
 
         Raises:
             StorageError: A storage failure had stopped the embedded server.
@@ -766,6 +771,12 @@ class Cluster:
         The requests are queued atomically, so two such calls cannot deadlock, whatever the order of
         the names.
 
+        The call holds the free locks while it waits for the rest. With `timeout=0` it acquires
+        nothing unless all are free.
+
+        If the process has taken over some of the locks, `locks` releases them first when keeping
+        them would put it ahead of earlier waiters.
+
         Args:
             *names: The names of the locks.
             timeout: Seconds to wait. `None` means no limit; 0 does not wait for other holders.
@@ -821,6 +832,18 @@ class Cluster:
         The cluster selects one winner, so no other lock is acquired and no other item is delivered.
         If several are ready, the earliest argument wins.
 
+        If one of the waits fails, its exception is raised. After an error or cancellation,
+        nothing is held, and a delivered job is requeued without using an attempt. In a thread,
+        Ctrl-C can lose a job that `queue.get` has just received. `timeout=0` checks without
+        waiting.
+
+        Losing the session raises `SessionExpired`. If all the waits outlive sessions, as those for
+        latches and counters do, the call continues instead.
+
+        If an overloaded server rejects the withdrawal of the other waits while 1,000 further calls
+        of this client complete, one may be granted temporarily. The application never sees that
+        grant.
+
         Args:
             *what: Locks, semaphores, elections, queues, latches or waiting methods. Bind arguments
                 with `partial(counter.wait_for, at_least=3)`.
@@ -866,6 +889,10 @@ class Cluster:
         Calls run one at a time across all processes. If the lock is lost, the call raises
         `LockLost`. A coroutine stops at once, but a blocking function runs to its end. To run a job
         only once per occurrence, use `schedule()`.
+
+        As with the `run` methods, the work counts as finished when the function returns, so wait
+        for anything that you submit to a pool. Braces have a meaning only in `key`, not in the
+        name.
 
         Args:
             name: The lock's name.
@@ -963,7 +990,26 @@ class Cluster:
     def session_lifetime(self) -> SessionLifetime | None:
         """The current session's lifetime, `"heartbeat"` or `"process"`, or `None` without one.
 
-        It is `"process"` only if that was requested and the server can verify it.
+        The lifetime is decided when the session opens. It is `"process"` only if that was requested
+        on `shared://`, from a server that supports it and is its cluster's only member.
+        `folkmoot lock` always uses heartbeats, because its command can outlive it.
+
+        With the process lifetime:
+
+        - From feature level 5, a process that is stopped while it waits blocks others for at most
+          its session timeout. If it resumes later, it joins the end of the queue.
+        - While the server is unavailable, a release waits at most `session_timeout_s`, and is
+          delivered later.
+        - If the servers end the session, as with `folkmoot session end`, the process is notified.
+          Its grants are released once it has left their blocks, or exited. `folkmoot unlock` does
+          not wait.
+        - The offer of a handover outlives the process, and expires as usual.
+        - The session counts as ended after a restore, or if the directory moves to another host.
+        - If the directory grows into a cluster, only the original member can see the process exit.
+          If that member has been removed, use `folkmoot session end`.
+
+        The server checks for exited processes every 40 ms, or less often with over 200 such
+        sessions.
         """
         return self._client.session_lifetime
 
@@ -1072,6 +1118,22 @@ class Cluster:
     async def codec_of(self, name: str, *, timeout: Duration | None = None) -> str | None:
         """Return a resource's recorded codec, without creating the resource.
 
+        A resource records the codec of its first value, or the `codec=` of a proxy that watches or
+        consumes it while it is empty. The record ends with the resource, including an empty one
+        that is removed when no client uses it.
+
+        An explicit `codec=` never changes an existing record, and a write that contradicts the
+        record logs one warning. `codec="bytes"` gives raw access to values of any codec, so its
+        writes leave no record and log no warning.
+
+        Without a record, or with the record `custom` that any codec object leaves, a proxy without
+        `codec=` uses MessagePack.
+
+        The first value that a proxy without `codec=` writes must also be valid MessagePack, or
+        valid in the codec that the client last saw. If the record differs, that write takes a
+        second round trip. Rarely, it raises `CommandError`, because the record or the connection
+        changed while later commands were in flight. It was not applied, so repeat it.
+
         Args:
             name: The resource's name.
             timeout: Seconds to wait for the response. `None` means no limit.
@@ -1086,6 +1148,26 @@ class Cluster:
         self, name: str, codec: str | None, *, timeout: Duration | None = None
     ) -> None:
         """Record the codec of a resource's existing values. They are not checked or converted.
+
+        This needs the `write` permission. Open proxies switch when the change reaches them. Reopen
+        a cached view to decode its values again.
+
+        Folkmoot can tell two codecs apart in just one case, MessagePack values in a resource whose
+        record is `json`:
+
+        - A proxy without `codec=` reads both. It writes JSON, or MessagePack for what JSON cannot
+          hold, such as `bytes`.
+        - With `codec="msgpack"`, it writes MessagePack and reads both, but a JSON number from 0 to
+          9 raises `DecodeError`. `if_value=`, `List.index` and `List.remove` take such a digit for
+          MessagePack.
+        - With `codec="json"`, it writes and reads JSON. MessagePack raises `DecodeError`.
+
+        The JSON numbers 0 to 9 have the same bytes as the MessagePack integers 48 to 57. In such a
+        resource, clients write those integers in a longer form, so a first write may be repeated as
+        `codec_of()` describes.
+
+        A multimap can hold a value once per codec. In a transaction, it finds only the proxy's own
+        encoding.
 
         Args:
             name: The resource's name.
@@ -1109,6 +1191,35 @@ class Cluster:
         Entering stops the guarded blocks and waits for them to exit. Leaving closes this cluster
         object. Its users get `GrantLost` with the cause `"handed over"`, or `ClosedError`. If the
         block raises, the grants are released instead.
+
+        Calling it inside a grant's block raises `UsageError`, because it would wait for itself. If
+        a holder does not finish within `timeout`, `OperationTimeout` is raised and nothing is
+        handed over. That holder keeps its lock until it finishes, and the other locks are released.
+        Holders get `LockLost` with the cause `hand-over failed`, and waiters `Unavailable`.
+
+        Other work is affected as follows:
+
+        - A queue job is stopped, and requeued without using an attempt. A running occurrence of a
+          schedule is stopped and not repeated.
+        - A grant from `acquire()`, outside a block, is handed over and marked lost immediately. The
+          code that uses it is not awaited.
+        - Grants that this process has taken over but not yet acquired are included.
+        - In the sync API, a holder that requests another grant meanwhile gets `ClosedError`.
+        - A mutex is awaited until `release()`, unless the calling thread acquired it. On
+          `shared://`, the new process needs 0.6.0 or later, and must acquire a mutex as a mutex and
+          a lock as a lock. The other form waits until `within` has passed.
+        - A lease's block, or a block with `lease=`, is stopped and awaited. The lease keeps its
+          grants.
+        - A write or transaction in flight may have been applied, so check before retrying.
+        - Group memberships and owned keys are removed when the offer is created. Beyond 1,000 names
+          or about 50,000 watches and keys, they are removed at the takeover.
+        - Watches and subscriptions end with this block. Until then, a watch continues with a
+          `Resync`.
+
+        A handover transfers at most 1,000 names and about 4,000 grants. Watchers and waiters lower
+        that limit, to about 400 grants with 60 watchers per lock. The rest are released at the
+        takeover and omitted from its result. The reservation lasts at least the session timeout,
+        and at most 600 seconds.
 
         Args:
             within: Seconds for which the grants stay reserved for `take_over()`.

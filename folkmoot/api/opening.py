@@ -55,6 +55,29 @@ def open(
 ) -> Cluster:
     """Create a cluster client. No I/O happens until you enter it with `async with`.
 
+    A client belongs to one process and one event loop. A child forked inside a running event loop
+    shares the parent's sockets and must end with `os._exit`, as `multiprocessing` children do.
+
+    A cluster that is not embedded can be pickled, as can its proxies. Each copy of a cluster has
+    its own session, and you must enter it: `async with lock.cluster`. Proxies that are pickled
+    together share that copy.
+
+    **The background server of `shared://`.** The server inherits the interpreter, environment and
+    `sys.path` of the process that starts it. Of the server settings, it reads only
+    `FOLKMOOT_STORAGE_KEYRING`. The command line cannot start a server for a directory that uses
+    custom machines, but can connect to a running one.
+
+    A process with a newer Folkmoot release, an additional machine or a higher `type_version`
+    replaces the server, once the new one has imported its code. Sessions survive, as after a crash.
+    Other edits to a machine take effect when the server next starts. A process that can neither use
+    nor replace the server raises `ConfigError`.
+
+    A running worker keeps working if a deploy deletes its installation. It cannot then start a
+    server, or create its first typed proxy or cron schedule, because those load further packages.
+
+    An application that is PID 1 of a container reaps the servers that it starts, but not those that
+    its child processes start.
+
     Args:
         url: `folkmoot://host:port,host:port` connects to servers (default port 7400), and
             `folkmoots://` requires TLS. `shared://./data` shares a directory with other processes

@@ -112,7 +112,16 @@ class Transaction:
     """An atomic group of writes: `async with cluster.transaction() as t`.
 
     The operations are sent when the block ends, unless it raises. A write that is called directly
-    in the block is applied at once, and logs a warning.
+    in the block is applied at once, and a nested transaction commits on its own. Both log a
+    warning, once for each kind of write. Writes from other tasks and threads are not reported.
+
+    A transaction can cause up to 100,000 events. Each watched change counts as an event, as does
+    each holder or waiter of the resources involved.
+
+    If a result cannot be decoded, the transaction is still applied, and that `value` raises
+    `DecodeError`. If a custom state machine fails after accepting its operation, the transaction
+    raises `ResourceBroken`. Its resource and those already changed are marked broken, so no partial
+    result is visible.
     """
 
     def __init__(self, client: Client, timeout: Duration | None = None) -> None:
@@ -132,6 +141,21 @@ class Transaction:
 
         Each operation sees the effects of earlier ones. Arguments are copied with
         `copy.deepcopy()`; one that cannot be copied must stay unchanged until the block ends.
+
+        A resource can appear only once in a transaction, except with these operations:
+
+        - Counter: `add`, `set`, `compare_and_set`.
+        - Maps, set, value: those that name their keys and do not use `owned=`; on a multimap, those
+          that name a value.
+        - Tree: `create`, `set`.
+        - List: all writes.
+        - Latch: `count_down`.
+        - Queue: `put`, `task.release`.
+        - Topic: `publish`, `message.ack`.
+
+        An operation can release a grant, as in `t.do(task.release)`. The grant counts as not held
+        while the transaction is in flight, and as held again if it is rejected. If you stop waiting
+        for the result, the block that holds the grant is cancelled.
 
         Args:
             operation: A primitive's method that issues a single command.

@@ -39,7 +39,12 @@ def without_secrets(text: str) -> str:
 
 
 class FolkmootError(Exception):
-    """Base class of all Folkmoot errors."""
+    """Base class of all Folkmoot errors.
+
+    Test `applied` rather than the class: `Map.delete_prefix`, `MultiMap.delete` and
+    `Tree.create(parents=True)` can take several commands, and report `"maybe"` on any error after
+    partial progress. Call them again to finish.
+    """
 
     code: str = "error"
     """A stable identifier for the kind of error."""
@@ -126,6 +131,29 @@ class ResourceBroken(CommandError):
     """The resource's state machine failed on all servers, and the resource is unusable.
 
     The message gives the log entry and the cause. Delete the resource to reuse its name.
+
+    A resource becomes broken if its machine:
+
+    - Raises anything but a `CommandError` from a command, or raises one after publishing,
+      retaining, superseding or changing a deadline.
+    - Raises from a callback such as `on_deadline`, `session_ended`, `cut_subscriptions`,
+      `holds_grant` or `idle`, or from its constructor after the configuration was admitted.
+    - Returns a result that is not plain data or is nested more than five levels.
+    - Calls `retain` twice, outside a command, under `STATE`, or for more than 2²⁴ items.
+    - Supersedes an item that it does not own, or uses a context after its call has returned.
+    - Publishes a kind that is not a string, or a `keep=True` event too large for a session.
+
+    Other failures of a machine have other results:
+
+    - If one member's outcome differs from the majority's, that member stops. Restart it with the
+      majority's code.
+    - If a single node fails on an entry that used to succeed, it stops without losing data. Restart
+      it with the old code. An entry from the log's last second breaks the resource instead.
+    - If `snapshot` or `remainder` raises, compaction is postponed. All members retry at one entry,
+      and a failure there breaks the resource.
+    - If `trim` raises, the entry is kept whole.
+    - If a restore method raises, the server cannot start.
+    - `MemoryError`, `OSError` and `KeyboardInterrupt` stop the server.
     """
 
     code = "resource_broken"
@@ -234,7 +262,25 @@ class NoLeader(Unavailable):
 
 
 class Overloaded(Unavailable):
-    """The capacity limit named in the message was reached. Back off and retry."""
+    """The capacity limit named in the message was reached. Back off and retry.
+
+    When a cluster is overloaded, excess requests queue in the clients:
+
+    - A write without a timeout waits, unless `client.outbox_max` operations are already queued.
+    - Once a client's queue has been growing for two seconds, a write with a timeout waits a quarter
+      of that timeout and then raises `Overloaded` without being sent. This lasts until the queue is
+      empty. A single burst, or a fixed number of tasks that await their results, does not trigger
+      it.
+    - Before that point, or if the timeout is under a few tenths of a second, writes can raise
+      `OperationTimeout` or `OutcomeUnknown` instead.
+    - A write that times out or is cancelled while queued at the server is usually dropped there.
+      Its outcome is still unknown to the caller.
+    - A rejected release or withdrawal keeps its position and is resent after 50 ms. Sequential
+      reads wait for it. A closing client does not resend, so a completed queue job may be delivered
+      again.
+    - Waiting for a lock does not count as overload. Neither does a slower disk or network, while a
+      write takes less than about a quarter of the session timeout.
+    """
 
     code = "overloaded"
 
@@ -253,7 +299,15 @@ class OutcomeUnknown(FolkmootError):
 
 
 class SessionEnded(FolkmootError):
-    """The session has ended, along with its grants and owned keys."""
+    """The session has ended, along with its grants and owned keys.
+
+    The log entry that ends a session also releases what it held. For a session with thousands of
+    resources, this takes a few more entries. A session that accumulates too many unread grants is
+    ended early, but its grants are reassigned only after its timeout.
+
+    A session that an operator ends raises the same errors as one that expires, such as
+    `SessionExpired`, and their message gives the reason.
+    """
 
     code = "session_ended"
 
@@ -262,6 +316,14 @@ class SessionExpired(SessionEnded):
     """The session expired, on the cluster or by the client's own deadline.
 
     The operation was not applied.
+
+    After a long pause, such as a breakpoint, the next call uses a new session if the client held no
+    grant or group membership.
+
+    If the client held a grant from a bare `acquire()`, the next write without `fence=` raises this
+    error. That is only a safety net, so pass `fence=` too. It stops one write, and only in the task
+    or thread that called `acquire()`. It does not apply once `check()`, `held` or `lost` has
+    reported the loss.
     """
 
     code = "session_expired"
@@ -365,7 +427,12 @@ class RemoteProtocolError(FolkmootError):
 
 
 class OtherCluster(RemoteProtocolError):
-    """The server belongs to a different cluster than the client expects."""
+    """The server belongs to a different cluster than the client expects.
+
+    If a whole cluster is rolled back, a running client ends with this error when it finds the log
+    shorter than it has seen, or its own session without writes that were acknowledged. It cannot
+    notice a rollback that shows neither.
+    """
 
     code = "other_cluster"
 
@@ -399,6 +466,18 @@ class StorageFull(StorageError):
 
     After a rejected command, the session, reads and commands that free space continue to work. The
     message names the server and what it lacks.
+
+    Retrying a rejected write does not grow the log. While disk space is low, deletes are slowed so
+    that compaction keeps up, to no less than 8 KiB/s with the default segment size. A single burst
+    of writes that could not be compacted is refused, even above the reserve.
+
+    If other programs fill the disks, the affected members still store heartbeats, and deletes with
+    up to 1 KiB of arguments, such as by position or prefix. Once the log has no space at all,
+    nothing commits until you free some. A server stops only if another program takes the space in
+    the moment between its check and its write.
+
+    Available memory is the lowest of what the host, the cgroup (v2, counting cached files as free)
+    and `ulimit -v` allow.
     """
 
     code = "storage_full"

@@ -7,7 +7,7 @@
     checking.py   runs these steps and returns a `Report`
     picture.py    draws a violation
 
-docs/history.md has the file format, and what each model checks.
+docs/internals/history.md has the file format, and what each model checks.
 
 May import `core` and `transport`, but not the primitives that it checks.
 """

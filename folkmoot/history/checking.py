@@ -99,6 +99,9 @@ def check(
 ) -> Report:
     """Check a recorded history against sequential models of the primitives.
 
+    A call with an unknown outcome may have taken effect at any later time, or never. A restored or
+    recreated cluster is checked separately.
+
     Args:
         history: The result of `read()`.
         in_log_order: Also require the order of the log indexes that the servers reported.

@@ -37,6 +37,9 @@ td { border-top: 1px solid var(--line); }
 def picture(report: Report, notes: list[str]) -> str:
     """Return an HTML page with a diagram of each finding.
 
+    The picture shows each call with its defaults filled in, such as 0 for no TTL and -1 for any
+    version.
+
     Args:
         report: The result of `check()`.
         notes: Remarks to include on the page.

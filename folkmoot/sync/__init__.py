@@ -84,6 +84,32 @@ def open(
     at import time: each forked worker opens its own session. See `folkmoot.open()` for the
     defaults.
 
+    **Copies.** Unless it is embedded, a cluster can be pickled or deep-copied, as can its proxies.
+    A copy of a proxy has the original's name and options, and its `cluster` attribute is a copy of
+    the cluster.
+
+    Copies with equal addresses and settings share one session in each process, apart from the
+    original's. Closing a copy, or dropping the last reference to it, releases its own grants and
+    leaves the others usable. The session ends when the last copy is closed, or 10 seconds after the
+    last is dropped.
+
+    Some state can end only with the session: keys written with `owned=True`, parties in a double
+    barrier, and a custom machine's session-owned state. It outlasts its copy until the other copies
+    hold nothing and have no call in flight. They then move to a new session. `hand_over()` raises
+    `UsageError` until that is possible.
+
+    **gevent.** Each greenlet is a separate caller, so one spawned inside a `with lock:` block is
+    outside that block. `gevent.Timeout` and `Greenlet.kill()` withdraw a waiting call. `on_lost`
+    callbacks and logging handlers run in greenlets. Heartbeats use an operating system thread, so a
+    greenlet that never yields does not cause session expiry.
+
+    **Finalizers.** Python may run `__del__` in the thread of Folkmoot's event loop, where no call
+    can wait. Releases, revocations and deletions are then queued and return `None`. Other calls
+    raise `UsageError`.
+
+    **Logging.** Records from the event loop reach your handlers in a separate thread, so a handler
+    may block or use the cluster.
+
     Args:
         url: A cluster URL, `shared://PATH`, `memory://` or a data directory.
         machines: Custom state machines for an embedded or `shared://` server.

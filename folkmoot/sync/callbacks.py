@@ -139,6 +139,11 @@ class Callback:
         In the child, a watch starts with a `Resync` that holds the current state. A topic continues
         after the last message that the parent had handled. The parent's callback keeps running.
 
+        The restart, or the warning about a callback that is not restarted, waits for the child's
+        first call to a cluster under uWSGI, which does not run Python's fork hooks by default. So
+        does the restart in gunicorn's gevent workers, unless the application calls
+        `gevent.monkey.patch_all()` before the fork.
+
         Args:
             enabled: `False` keeps the callback in this process, without a warning in the children.
 

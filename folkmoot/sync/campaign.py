@@ -109,6 +109,12 @@ class Campaign(Generic[V]):
     It is safe to create at import time. Each process becomes a separate candidate when it first
     uses the campaign, or calls `start()`. The master of gunicorn or uWSGI is never a candidate,
     nor is the parent process of Flask's or Django's reloader.
+
+    With Flask's `app.run(debug=True)`, however, the parent can lead until that call, and then
+    resigns. A forked child that uses its parent's leased campaign gets `UsageError`.
+
+    Temporary errors are retried. Others, such as `ResourceDeleted`, `LeaseLost` or `OtherCluster`,
+    end the campaign, and are logged and stored in `error`.
     """
 
     def __init__(

@@ -77,6 +77,23 @@ class Grant:
 
     `with grant` releases it on exit, and raises `GrantLost` if it was lost. A thread cannot be
     cancelled, so long-running code should use `check()` or `lost`.
+
+    If you call `queue.run`, `schedule.run` or `election.run` under an outer lock or leadership and
+    that is lost, the running function's `lost` event is set too. `run` raises the loss after the
+    function returns. A queue job is redelivered without using an attempt.
+
+    A grant belongs to no thread, and only code inside its block receives `GrantLost` or a re-entry
+    error. Other requests that the same pool thread serves are unaffected. Folkmoot tells requests
+    apart by their `contextvars` context or `ThreadPoolExecutor` job. If a custom pool leaves a
+    block open between jobs, run each job with `contextvars.copy_context().run()`.
+
+    A forked child does not inherit grants. Leaving an inherited `with` block raises `NotHeld`
+    (`RuntimeError` for a mutex), unless an exception such as `SystemExit` ends it.
+
+    A `with` statement releases the grant after an interrupt such as Ctrl-C. If the interrupt
+    arrives just as an `ExitStack`, a double barrier or `hand_over()` is entered or left, the grant
+    can remain held until the session ends. One that arrives between `hold()` and its `with` causes
+    a harmless "never entered" warning.
     """
 
     def __init__(

@@ -50,8 +50,20 @@ from folkmoot.sync.workers.sharing import Member, copy_of
 class Mutex:
     """A distributed lock with the interface of `threading.Lock`, or of `threading.RLock`.
 
-    Create one with `cluster.mutex(name)`. It can be pickled and used after a fork. The other
-    process then competes for the same lock, and inherits no ownership.
+    Create one with `cluster.mutex(name)`. It passes CPython's tests of the public methods of locks
+    and conditions. A thread that acquires a plain mutex twice waits for itself. It works with
+    `threading.Condition`, but `notify()` wakes only threads of the same process.
+
+    The threads of a process exclude each other even after a loss, because they queue locally. The
+    cluster does not list such a waiter, so a wait of 30 seconds is logged.
+
+    On `shared://`, it has the process lifetime. It uses a second session for that, so the cluster's
+    other primitives are unaffected. A transaction's `t.do(mutex.grant.release)` then releases it
+    just after the commit.
+
+    It can be pickled and used after a fork. The other process then competes for the same lock, and
+    inherits no ownership. Within one process, all copies are the same object. Closing a copy of the
+    cluster releases it only if no other copy is open.
     """
 
     def __init__(
@@ -355,7 +367,31 @@ class ClusterWithMutexes(ClusterBase):
     def close(self) -> None:
         """Close the session, release its grants and stop any embedded server. Idempotent.
 
-        This also happens at exit, and when the object is garbage collected.
+        Threads that hold a grant get 10 seconds to clean up, and running jobs return to their queue
+        without using an attempt. Other calls raise `ClosedError` or `SessionClosed`. Garbage
+        collection also closes the cluster, and logs a warning that names the grants it releases.
+
+        At exit, the cluster stays open until the last non-daemon thread ends, or a signal
+        interrupts Python's wait for it. Folkmoot then stops the remaining threads:
+
+        1. It sets `lost` on their grants and calls their `on_lost` functions. (Python 3.12 cannot
+           start the thread for those functions at exit.) The grants are still held, so `check()`
+           passes and the code can clean up.
+        2. Jobs that finish from now on are redelivered, and no new job starts. A call that would
+           acknowledge or take a job raises `SystemExit`, which ends the thread silently.
+        3. A thread that has seen `lost`, or has an `on_lost` function, gets 10 seconds to leave its
+           block or release its mutex. Others get half a second. Calls that are then still waiting
+           under a lock raise `LockLost`. A campaign's `on_lost` runs last, within the same 10
+           seconds.
+        4. Once all grants are released, the sessions close and further calls raise `SystemExit`. A
+           grant that is not released expires with its session.
+
+        `atexit` functions registered before `folkmoot.sync` was imported, including
+        `logging.shutdown`, run after the cluster has closed.
+
+        In a child forked by `multiprocessing`, the session closes after the last non-daemon thread.
+        After `os.fork()` outside the main thread, Python keeps the child alive until its last
+        thread ends, even a daemon thread, and the session closes then.
         """
         try:
             if self._session_type is Member:

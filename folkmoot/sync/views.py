@@ -175,7 +175,13 @@ class View(Contents):
 
 
 class MapView(View, MapContents[V]):
-    """A live, read-only `Mapping` of a map or registry. Any thread can read it, without I/O."""
+    """A live, read-only `Mapping` of a map or registry. Any thread can read it, without I/O.
+
+    One look-up, iteration, `items()` or `values()` sees one revision. Separate look-ups may not.
+    `dict(view)` makes one per key, so in a thread it can mix revisions, and raises `KeyError` if a
+    key is deleted meanwhile. To read related keys together, use `view.snapshot()` or
+    `dict(view.snapshot())`. Separate views advance independently.
+    """
 
 
 class SetView(View, SetContents):

@@ -178,6 +178,9 @@ class Simulation:
     `OperationTimeout`, `GrantLost`, `Fenced` and `NotHeld`. Await a process to see any exception it
     raised.
 
+    The failure report names the seed, also after Ctrl-C or pytest-timeout. A seed's behaviour can
+    change between releases.
+
     Args:
         seed: The seed for scheduling and faults.
         servers: Number of servers.

@@ -218,6 +218,11 @@ class Context(QueryContext, Protocol):
         called after the entry. Beyond 200,000 events in a batch, the rest are dropped and every
         session that has the resource open gets `"resync"`.
 
+        A watch receives the kinds listed in its `changes`. For direct access, pass
+        `resource.listen` an object with `on_event(index, kind, payload)` and
+        `on_state(state, cause)`. These callbacks must not block or raise, and such a client must
+        subscribe again after losing its session.
+
         Args:
             sessions: The recipients, in order. Ended sessions are skipped.
             kind: The event's name. `"resync"`, `"deleted"` and `"broken"` need feature level 2.
@@ -325,6 +330,13 @@ class RestoreContext(Protocol):
 
 def command(function: F) -> F:
     """Mark a method as a command, which is replicated through the log and may change state.
+
+    To reject a call, raise a `CommandError` before changing anything. The client receives the
+    error's message, `code` and `data`. A code reserved for the protocol, such as that of
+    `ResourceDeleted`, arrives only in the message.
+
+    Variadic and keyword-only parameters and mutable defaults are not allowed. Registration
+    validates the class and raises `UsageError` if a signature, name or required method is wrong.
 
     Args:
         function: The method to mark.
@@ -443,7 +455,20 @@ def query(function: F) -> F:
 
 
 class Retention(enum.Enum):
-    """How a machine's state survives log compaction."""
+    """How a machine's state survives log compaction.
+
+    With `ENTRIES`, an item must be reconstructible from its log entry alone. Some cases need more:
+
+    - If the result depends on earlier state, as in `add(key, 1)`, call
+      `context.restate("set", key, 8)` to restore the entry as that operation.
+    - For small state that belongs to no entry, implement `remainder()` and
+      `restore_remainder(data)`. It cannot have deadlines.
+    - If few items of a large entry remain, implement the class method `trim`.
+    - For watches, derive from `kit.SubscribedMachine`, and pass `subscribe` entries to
+      `self.restore_subscription(context, args)`.
+    - `restore_item` receives no version. Under a new `type_version`, use `context.restate` to
+      record an operation that is restored unambiguously.
+    """
 
     STATE = "state"
     """`snapshot()` and `restore()` carry the whole state. The default, suited to small states."""
@@ -461,6 +486,25 @@ class Machine:
     With `Retention.ENTRIES`, call `context.retain()` when a command creates an item and
     `context.supersede(index)` when one is removed. An item must be recoverable from its own entry:
     the name, arguments, index, log time and session.
+
+    The optional hooks, by purpose:
+
+    - Remove a resource when it is empty and unused: `idle()`, or `is_empty()` in kit classes.
+    - Validate `fence=(resource.resource_id, token)`: `holds_grant`.
+    - Take part in transactions: `can_be_tried = True` for one command, and `draft` for several;
+      `events_of` and `count_claims` for the event limit.
+    - Admit a command when disk or memory is low: `@kit.frees`.
+    - Require a permission other than `write` for a command or `read` for a query: `action`,
+      `@kit.needs("publish")`, `@kit.operates`.
+    - Report expensive work, so that other work moves to the next batch: `context.worked`.
+    - Count towards quotas: `stored_bytes`.
+    - Appear in the web console and `folkmoot explain`: `owned_by`, a `describe` query,
+      `context.note`.
+    - Take part in deadlock detection: `has_claim`, `is_before`, `held_up`.
+    - Support `wait_any`, as kit classes do: `context.lives`, `context.fulfilled`.
+    - Transfer grants in a handover: `hand_over`, `session_offered`.
+    - Keep unique numbers unique after a restore, which loses recent commands: `context.index`, or
+      skip ahead when `context.epoch` rises.
     """
 
     type_name: ClassVar[str] = ""
@@ -636,6 +680,11 @@ class Machine:
 
         This can run in a later batch if the session had thousands of resources open, or ended
         before its timeout.
+
+        A lease can own the same state, with no change to the machine. Pass `lease=` to the
+        resource's `command` or `send`, or to a proxy's `_write`, `_hold` or `_obtain`. The machine
+        then sees the lease's number as `context.session`, and this method runs when the lease
+        expires or is revoked.
 
         Args:
             context: The context of the current log entry.

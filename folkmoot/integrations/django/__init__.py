@@ -63,6 +63,14 @@ def transaction(
     As a decorator, it raises `UsageError` for an `async def` function, and for one that returns a
     generator such as `.iterator()`.
 
+    For several locks, acquire them yourself, in name order to avoid deadlocks:
+
+    ```python
+    with cluster().lock("account/7") as a, cluster().lock("account/8") as b, atomic(durable=True):
+        sql.fence(connection, "account/7", a)
+        sql.fence(connection, "account/8", b)
+    ```
+
     Args:
         name: The name of the lock and of its fence row.
         timeout: The maximum time to wait for the lock. `None` waits indefinitely.

@@ -33,7 +33,14 @@ Args = TypeVarTuple("Args")
 
 @internal("configuration")
 class Proxy:
-    """Base class of the client-side objects that represent a resource."""
+    """Base class of the client-side objects that represent a resource.
+
+    Given a resource or cluster of `folkmoot.sync` as its first argument, a subclass returns a
+    blocking form of the proxy. Public methods block. Grants, watches, async context managers and
+    async generators that they return become their blocking counterparts.
+
+    In both APIs, a pickled proxy is rebuilt from its constructor's arguments.
+    """
 
     _waits_by: ClassVar[tuple[str, ...]] = ()
     """The methods with which `Cluster.wait_any` can wait for it, the usual one first."""

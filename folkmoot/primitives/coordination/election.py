@@ -216,6 +216,9 @@ class Campaign(Generic[V]):
     """A candidate that runs in the background, returned by `Election.campaign()`.
 
     `async with campaign` starts it and closes it. It rejoins the election after each loss.
+
+    Temporary errors are retried. Others, such as `ResourceDeleted`, `LeaseLost` or `OtherCluster`,
+    end the campaign, and are logged and stored in `error`.
     """
 
     def __init__(
@@ -521,6 +524,11 @@ class Election(Proxy, Watchable, Generic[V]):
 
         After a resignation, transfer or close, the successor is elected only when both functions
         have returned.
+
+        With `lease=`, the leadership lasts as long as the lease. If the process crashes, or closes
+        its cluster without closing the campaign, a new campaign with the same lease continues the
+        term with the same token. Closing the campaign resigns. When the lease ends, so does the
+        campaign.
 
         Args:
             value: A value that other clients can read, such as this candidate's address.

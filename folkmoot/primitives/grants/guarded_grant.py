@@ -50,6 +50,12 @@ class Grant:
     """Ownership of a lock, permits, leadership or a queue item, with a fencing token.
 
     `async with grant` cancels the block if the grant is lost, and releases it on exit.
+
+    `held` tells whether it is still valid. `check()` raises if it is lost, and detects a process
+    pause. Repeating `release()` is harmless, but it raises `NotHeld` if the grant was already lost.
+
+    Releasing a grant is shielded from cancellation. If the reply never arrives, no error is raised,
+    and the grant ends with the session at the latest.
     """
 
     def __init__(self, holding: Claim) -> None:

@@ -75,6 +75,22 @@ class Lease:
     at the end.
 
     A lease is one holder: two callers that share it both get the same lock.
+
+    A lease never expires before its holder's deadline. That deadline counts from when the client
+    sent its latest acknowledged renewal, less `client.drift_margin`. When it passes, the client
+    treats the lease's grants as lost. A client that holds grants checks shortly before then whether
+    another process has renewed the lease.
+
+    Elections and restarts do not restart the TTL, but a lease does not age while the cluster has no
+    leader, and each failover can add another second. So `renew()` can succeed after the deadline
+    has passed; acquire again to get the grants back. A single-server directory also counts the time
+    for which it was closed, unless the host has rebooted.
+
+    From feature level 5, a lease's wait leaves the queue once all its callers have been stopped or
+    dead for their session timeout. A caller that resumes joins the end of the queue.
+
+    A cluster allows 250,000 leases, in addition to its sessions. Up to 1,000 clients can hold or
+    await grants of one lease.
     """
 
     def __init__(self, client: Client, lease_id: str) -> None:

@@ -183,7 +183,7 @@ class Lock(Entered, Watchable):
         was granted in the meantime.
 
         When the TTL expires, the next waiter gets the lock once the guarded block has exited, or
-        immediately if the grant was never entered.
+        immediately if the grant was never entered. In that case, a later `release()` does nothing.
 
         `release()` needs no grant in the task or thread that made this call, even if
         `asyncio.wait_for` or `shield` wrapped it. The grant can also be passed to another task or

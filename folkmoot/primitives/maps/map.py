@@ -600,6 +600,10 @@ class Map(Proxy, Watchable, Generic[V]):
 
         Each retry follows a short random delay.
 
+        `keep_unknown` applies at any depth. List elements are matched by content: they can be
+        added, removed and reordered, but editing one that has unknown fields raises `UsageError`.
+        Keep such records in a dict.
+
         Args:
             key: The key.
             function: Takes the current value or `None`, and returns the new value or `DELETE`. It
@@ -818,6 +822,9 @@ class Map(Proxy, Watchable, Generic[V]):
         The history counts towards quotas, and is part of backups but not of exports. A map with a
         history is never removed as idle. Each compaction copies it, which pauses a server for about
         0.1 s at 64 MiB.
+
+        `history_bytes` alone is an error, unless the map already has a history. `settings()`
+        returns both limits.
 
         Args:
             history: Number of recent changes to retain. 0 turns the history off.

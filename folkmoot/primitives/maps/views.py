@@ -78,6 +78,11 @@ class MapView(View, MapContents[V]):
 
     Scalars, tuples and frozen classes of them are decoded once. Mutable values, such as dicts, are
     copied or decoded on every read. All this also applies to the views of sets and values.
+
+    One look-up, iteration, `items()` or `values()` sees one revision. Separate look-ups may not.
+    `dict(view)` makes one per key, so in a thread it can mix revisions, and raises `KeyError` if a
+    key is deleted meanwhile. To read related keys together, use `view.snapshot()` or
+    `dict(view.snapshot())`. Separate views advance independently.
     """
 
 

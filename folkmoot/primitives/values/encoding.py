@@ -46,7 +46,35 @@ CodecName = Literal["msgpack", "bytes", "json"]
 
 
 class Codec(Protocol[V]):
-    """The interface of a custom serializer. Its exceptions are chained to a Folkmoot error."""
+    """The interface of a custom serializer. Its exceptions are chained to a Folkmoot error.
+
+    In `folkmoot.sync`, a custom codec runs in the library's event loop thread, where it cannot call
+    the cluster. That makes a call slower than with a built-in codec. A `type=` is converted in
+    either that thread or the caller's.
+
+    **Built-in codecs.** MessagePack values can contain NaN and nest to 64 levels. JSON has no NaN
+    or infinity, and without a declared type it turns dict keys such as `1` into strings.
+
+    Subclasses of `str` and `int`, such as `StrEnum` and `IntEnum` members, and NumPy scalars work
+    as keys, counts and values. Without a declared type, they are read back as plain values.
+    Collections and their views also accept a plain `Enum` member with a string value as a key.
+
+    **Declared types.** These cases need care:
+
+    - With `from __future__ import annotations`, Python treats `NotRequired` keys as required. Use
+      `total=False` instead.
+    - A field with `init=False` is stored and assigned after construction. It is skipped if it has
+      an unsupported type or `compare=False` (`eq=False` in attrs).
+    - Type checkers accept only classes as the type argument. For a union or `Literal`, write
+      `flags: folkmoot.Map[int | None] = cluster.map("flags", cast("Any", int | None))`.
+
+    **Equal values.** Conditions such as `if_value=` compare decoded data. The servers compare bytes
+    first. If those differ, the client reads the stored value and retries if it is equal. A
+    transaction is retried as a whole, within its timeout.
+
+    A missing field whose default changes each time, such as `uuid4`, never matches. Use `modify` or
+    `if_version=` for such values.
+    """
 
     def encode(self, value: V, /) -> bytes:
         """Return the bytes that represent a value.

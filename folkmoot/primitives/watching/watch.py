@@ -70,7 +70,27 @@ _CUTS_MAX = 8
 
 @lazy_attrs.frozen
 class Resync(Generic[S]):
-    """The current state, delivered at the start of a watch or in place of missed events."""
+    """The current state, delivered at the start of a watch or in place of missed events.
+
+    Replace your local state with its snapshot. A watch yields one:
+
+    - at the start, if you pass `initial=True`;
+    - after the session expires;
+    - if its unread events exceed 64 MiB, counting 300 bytes extra for each. With `buffer=N`, the
+      limit is N events or 16 MiB instead, and the largest unread write counts as one event;
+    - if the client has not acknowledged 65,536 events or 16 MiB, the default limits of a session,
+      because its event loop or network is too slow;
+    - if one command produces over 200,000 events, or over 50,000 for `clear`, `delete_prefix` or
+      the removal of a session's keys. Every watch of that resource is then resynchronized.
+
+    A map with a history replays missed events instead. A slow reader does not delay other readers.
+    A `Resync` is fetched in the background, so you can poll a watch with short timeouts.
+
+    If the resource is deleted or broken before the `Resync` is fetched, the watch raises
+    `ResourceDeleted` or `ResourceBroken`, and the last changes may be missing. A watch that is
+    between sessions does not see a deletion. It resumes with a `Resync` of whichever resource now
+    has that name.
+    """
 
     snapshot: S
     revision: int
