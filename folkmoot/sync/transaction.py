@@ -65,7 +65,7 @@ class Transaction:
 
         An operation can release a grant, as in `t.do(task.release)`. The grant counts as not held
         while the transaction is in flight, and as held again if it is rejected. If you stop waiting
-        for the result, the grant counts as lost.
+        for the result, the grant is released and its block is told to stop.
 
         Args:
             operation: A primitive's method that issues a single command.
