@@ -118,6 +118,12 @@ def figure(value: float, digits: int = 3) -> str:
     return f"{float(f'{value:.{digits}g}'):,.12g}"
 
 
+def print_counts(title: str, counts: dict[str, int]) -> None:
+    """Print what a long check covered, as a table that `tests.evidence` can read."""
+    rows = (line(name, f"{count:,}") for name, count in counts.items())
+    print(line(title, "count"), "|---|--:|", *rows, "", sep="\n", flush=True)
+
+
 def line(*cells: str) -> str:
     return "| " + " | ".join(cells) + " |"
 

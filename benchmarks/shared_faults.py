@@ -25,6 +25,7 @@ from pathlib import Path
 import anyio
 
 import folkmoot.sync
+from benchmarks.report import print_counts
 from folkmoot.core.errors import PASSING
 from folkmoot.shared.control import query
 from folkmoot.shared.layout import Layout
@@ -103,7 +104,7 @@ class Run:
                 os.kill(paused, signal.SIGCONT)
         self.workers += [self.start_worker() for _ in range(WORKERS - len(self.workers))]
 
-    def check_acknowledged(self) -> None:
+    def check_acknowledged(self) -> int:
         with folkmoot.sync.open(f"shared://{self.layout.root}") as cluster:
             final = {
                 "counter": cluster.counter("counter").get(),
@@ -114,7 +115,7 @@ class Run:
         assert len(lines) == len(set(lines)), "a value was acknowledged twice"
         for name, value in map(str.split, lines):
             assert int(value) <= (final[name] or 0), f"{name} lost the value {value}"
-        print(f"{len(lines)} acknowledged increments, none lost or repeated; final values {final}")
+        return len(lines)
 
 
 def main() -> None:
@@ -134,8 +135,8 @@ def main() -> None:
             faults[fault] += 1
     finally:
         run.kill_workers(run.workers[:])
-    print(faults.total(), "faults:", dict(faults))
-    run.check_acknowledged()
+    totals = {"acknowledged increments": run.check_acknowledged(), "faults": faults.total()}
+    print_counts("shared directory", totals | faults)
     subprocess.run(
         [sys.executable, "-m", "folkmoot", "check", place / "history.ndjson"], check=True
     )

@@ -22,6 +22,7 @@ import anyio
 import psutil
 
 import folkmoot
+from benchmarks.report import print_counts
 from benchmarks.workloads import KEYS, VALUE, percentile
 from folkmoot.cli.common.members import ask
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
@@ -244,7 +245,8 @@ async def soak(cluster: LocalCluster, rounds: int, interval_s: float) -> list[Sa
             load.is_over = True
         await cluster.wait_ready(30)
         counted = await one.counter("count").get()
-    print(f"{rounds} faults; the counter is {counted}; {dict(load.counts)}")
+    totals = {"minutes": round(rounds * interval_s / 60), "faults": rounds, "counter": counted}
+    print_counts("soak test", totals | dict(sorted(load.counts.items())))
     idle = [step for step in ("lease", "campaign", "replayed changes") if not load.counts[step]]
     assert not idle, f"never succeeded: {idle}"
     assert 0 <= counted - load.counts["count"] <= load.counts["count failed"]

@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import os
 import re
+import shlex
 import subprocess
 import sys
 import time
@@ -57,6 +58,14 @@ def _programs(table: Table) -> str:
     return f"{table['seeds']} programs, {table['faults']} faults"
 
 
+def _conversations(table: Table) -> str:
+    return f"{table['conversations']} conversations, {table['frames']} frames"
+
+
+def _tests(table: Table) -> str:
+    return f"{table['tests']} tests, {table['skipped']} skipped"
+
+
 AMOUNTS: dict[str, Callable[[Table], str]] = {
     "sim": _simulated,
     "disks": _simulated,
@@ -75,7 +84,18 @@ AMOUNTS: dict[str, Callable[[Table], str]] = {
         f"{table.total('mutants')} mutants: {table.total('killed')} killed, "
         f"{table.total('explained')} explained"
     ),
-    "thorough": lambda table: f"{table['tests']} tests",
+    "thorough": _tests,
+    "contract": _tests,
+    "protocol": _conversations,
+    "rules": _conversations,
+    "shared": lambda table: (
+        f"{table['faults']} faults, {table['acknowledged increments']} increments"
+    ),
+    "namespaces": lambda table: f"{len(table.rows)} faults",
+    "balancer": lambda table: f"{len(table.rows)} scenarios, {table.total('locks')} locks",
+    "soak": lambda table: (
+        f"{table['minutes']} minutes, {table['faults']} faults, {table['write']} writes"
+    ),
     "branches": lambda table: f"{table.rows[-1][3]} of {table.rows[-1][1]} branches",
     "recording": lambda table: f"{table.rows[-1][0].split()[3]} writes",
     "dist": lambda table: (
@@ -89,7 +109,7 @@ AMOUNTS: dict[str, Callable[[Table], str]] = {
 def renew(page: Path, name: str, commit: str) -> bool:
     """Run one check and put its result into the page; tell whether it has passed."""
     args, began = _blocks(page)[name]["args"], time.monotonic()
-    command = [sys.executable, *args.split()]
+    command = [sys.executable, *shlex.split(args)]
     environment = os.environ | {thorough.VARIABLE: "1"}
     done = subprocess.run(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True)
     print(done.stdout, flush=True)

@@ -32,7 +32,7 @@ def main(options: list[str]) -> int:
         command += [f"--junitxml={report}", *options, *sorted(map(str, paths))]
         code = subprocess.call(command, env=os.environ | {VARIABLE: "1"})
         (suite,) = ElementTree.parse(report).getroot()
-    print(f"\n| randomized tests | |\n|---|--:|\n| files | {len(paths)} |")
+    print("\n| result | count |\n|---|--:|")
     for name in ("tests", "skipped", "failures", "errors"):
         print(f"| {name} | {int(suite.attrib[name]):,} |")
     return code

@@ -83,7 +83,10 @@ def _trial(given: argparse.Namespace) -> None:
     run("mount", "-t", "tmpfs", "trial", str(directory))
     try:
         cluster = SYSTEMS[system](directory, has_proxies=fault == "silent-proxies")
-        print(line(fault, NAMES[system], *measure(cluster, fault, given.holders, given.settle)))
+        gap, *losses = measure(cluster, fault, given.holders, given.settle)
+        print(line(fault, NAMES[system], gap, *losses))
+        if given.check and (gap.startswith("over") or not losses[0].startswith("0 of")):
+            sys.exit(f"{fault}: {losses[0]} locks were lost, and writes stalled for {gap} s")
     finally:
         for log in sorted(directory.glob("logs/*")):
             print(f"Server {log.stem}:\n{log.read_text()}", file=sys.stderr)
@@ -93,6 +96,7 @@ def _isolated_trial(given: argparse.Namespace, system: str, fault: str, director
     command = [*ISOLATED, sys.executable, "-m", "benchmarks.network", f"--inside={directory}/trial"]
     command += [f"--systems={system}", f"--faults={fault}"]
     command += [f"--holders={given.holders}", f"--settle={given.settle}"]
+    command += ["--check"] if given.check else []
     logs = None if given.verbose else subprocess.PIPE
     timeout_s = TRIAL_MAX_S + given.settle
     done = subprocess.run(command, stderr=logs, text=True, timeout=timeout_s, check=False)
@@ -107,6 +111,7 @@ def main() -> None:
     add("--faults", nargs="+", choices=FAULTS, default=FAULTS, help="one trial for each")
     add("--holders", type=int, default=200, help="clients that hold a lock each")
     add("--settle", type=float, default=2, help="seconds between the last acquire and the fault")
+    add("--check", action="store_true", help="fail if a session loses its lock or writes stop")
     add("--verbose", action="store_true", help="show the logs of clients and servers")
     add("--inside", type=Path, help=argparse.SUPPRESS)
     given = parser.parse_args()

@@ -8,6 +8,7 @@ import sys
 import time
 import traceback
 
+from benchmarks.report import print_counts
 from tests.fuzz.clients import told
 from tests.fuzz.conversation import Conversation, Found, Report, shrink
 from tests.fuzz.intruders import Intrusion
@@ -43,11 +44,14 @@ def main(argv: list[str] | None = None) -> int:
         if arguments.seed is not None or now - begun >= arguments.seconds:
             break
         seed += 1
-    print(
-        f"nothing found in {total.conversations} conversations of {total.frames} frames, with "
-        f"{total.restarts} restarts, {total.restored} of them from a compacted log; "
-        f"{now - begun:.0f} s, the longest {slowest[0]:.1f} s (seed {slowest[1]})"
-    )
+    counts = {
+        "conversations": total.conversations,
+        "frames": total.frames,
+        "restarts": total.restarts,
+        "restarts from a compacted log": total.restored,
+    }
+    print_counts("protocol fuzzing", counts)
+    print(f"Nothing found in {now - begun:.0f} s. Slowest: seed {slowest[1]}, {slowest[0]:.1f} s.")
     return 0
 
 

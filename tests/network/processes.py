@@ -151,10 +151,11 @@ def rolling_restart(stack):
 def main():
     logging.getLogger("folkmoot").setLevel(logging.ERROR)
     results = []
+    print("| scenario | locks | lost |\n|---|--:|--:|")
     for scenario in (rolling_restart, leader_kills):
         with ExitStack() as stack:
             results.append(scenario(stack))
-            print(f"{scenario.__name__}: {results[-1]} of {3 * CLIENTS} locks lost", flush=True)
+            print(f"| {scenario.__name__} | {3 * CLIENTS} | {results[-1]} |", flush=True)
     return any(results)
 
 
