@@ -142,7 +142,18 @@ class RaftConfig:
 @instead({})
 @lazy_attrs.frozen(kw_only=True)
 class StorageConfig:
-    """Settings for the log, snapshots and compaction."""
+    """Settings for the log, snapshots and compaction.
+
+    On a full disk, deleted keys normally become free space within twenty seconds. If they do not:
+
+    - Compaction needs two free segments, and space to copy the uncompacted log. If other files took
+      that space, remove them, or restart the server: each restart compacts part of that log.
+    - Delete more. Scattered deletes of under 10% of the data are slow to reclaim, and under 5% of a
+      file is not reclaimed.
+    - A full member that has fallen behind must fit a snapshot next to its old data. It keeps up to
+      29 MiB for that, and catches up about 20 seconds after the data has shrunk enough. Otherwise
+      enlarge its disk, or replace the member with an empty directory.
+    """
 
     segment_bytes: int = _number(8 << 20, 1 << 12, 1 << 30)
     """Preallocated size of a log segment. A segment is sealed when the next batch does not fit."""
@@ -170,7 +181,11 @@ class StorageConfig:
     the leader's disk is low."""
     keyring: str = attrs.field(default="", validator=_text)
     """Keyring file from `folkmoot keyring init`, used to encrypt the log, snapshots and backups.
-    All members need the same keys. Empty disables encryption at rest."""
+    All members need the same keys. Empty disables encryption at rest.
+
+    With a keyring, each start creates a log segment. Without `segment_bytes` of free space, the
+    server starts, but cannot store entries until that much is free.
+    """
     fsync: bool = True
     """Sync writes to disk before acknowledging them. Disable only for tests and benchmarks: a
     power failure then loses acknowledged writes."""
@@ -215,6 +230,8 @@ class LimitsConfig:
     """Limits on sizes, counts and clients.
 
     Replicated limits affect the results of commands. They are fixed when the cluster is created.
+
+    A client uses its local limits only until it receives the cluster's from a server.
     """
 
     frame_bytes_max: int = _number(1 << 20, 1 << 12, _TRAVELS)
@@ -336,17 +353,42 @@ class AdminConfig:
     transfer leadership. With TLS, the access rules apply instead."""
     browse_data: bool = attrs.field(default=False, validator=_flag)
     """Show keys, values and messages in the web console. With TLS, the access rules apply. Without
-    TLS, anyone who can reach the console can read them, and `anonymous_actions` allows edits."""
+    TLS, anyone who can reach the console can read them, and `anonymous_actions` allows edits.
+
+    Visitors without TLS are anonymous clients, even on an embedded node. The audit log records each
+    edit's identity, operation and resource, without the key or value. Successful reads are not
+    audited.
+    """
     allowed_hosts: str = attrs.field(default="", validator=_text)
     """Comma-separated host names under which a console without TLS is served, in addition to IP
-    addresses, `localhost` and the host in `listen`."""
+    addresses, `localhost` and the host in `listen`.
+
+    This prevents DNS rebinding. On loopback, the check applies to all paths of the admin port.
+    """
 
 
 @portable
 @instead({})
 @lazy_attrs.frozen(kw_only=True)
 class AuditConfig:
-    """Settings for the audit log of denied requests and administrative actions."""
+    """Settings for the audit log of denied requests and administrative actions.
+
+    The log has three files, with these events:
+
+    - `changes.jsonl`: `rule`, `authorization`, `quota`, `token issued`, `token revoked`, `members`,
+      and `admin` for backups, drains, membership and leader changes, and ending a session or lease.
+    - `resources.jsonl`: `deleted`, and `admin` for one resource. An identity's events beyond 100 a
+      second are dropped first, but can still fill the file over time.
+    - `clients.jsonl`: `denied`, `session ended`, `lease created`, `lease ended`, and `admin` for
+      join requests; at most 100 a second per identity.
+
+    Events with an `index` appear on every server, and can repeat after a restart, marked
+    `replayed`. Others appear only on the client's server. Rejected tokens are identified by ID.
+    Failed TLS handshakes go to the server log, and restores are not audited.
+
+    If the disk is too slow, events are dropped and counted in a `left out` line. Full files rotate
+    to `.1`, within a total of `bytes_max`.
+    """
 
     directory: str = attrs.field(default="", validator=_text)
     """Directory for the audit log, in JSON Lines format. Use one per server. Empty disables the
@@ -375,7 +417,19 @@ class JoinConfig:
 @instead({})
 @lazy_attrs.frozen(kw_only=True)
 class TlsConfig:
-    """TLS and authentication settings."""
+    """TLS and authentication settings.
+
+    When a CA is removed from `ca.crt` or expires, all connections that use certificates close and
+    authenticate again. Only new connections detect the expiry of an intermediate CA that is not in
+    `ca.crt`.
+
+    Each port allows 512 pending handshakes of up to 5 seconds, then drops the oldest from the
+    busiest address.
+
+    A server that is catching up or has no leader accepts a node certificate for an unknown member,
+    which could be its leader. A sole voter exits when such a member connects, because it assumes
+    that its own data is outdated.
+    """
 
     directory: str = attrs.field(default="", validator=_text)
     """Directory with ca.crt, tls.crt and tls.key, from `folkmoot certs issue`. Empty means
@@ -404,7 +458,13 @@ class TlsConfig:
 @instead({})
 @lazy_attrs.frozen(kw_only=True)
 class NodeConfig:
-    """The settings of one server."""
+    """The settings of one server.
+
+    To embed a cluster's first member in a program, use
+    `Node(NodeConfig(data_dir=..., peer_address=..., client_address=..., tls=TlsConfig(...)))`.
+
+    Integer settings also accept whole floats such as `1e9`, and durations accept a `timedelta`.
+    """
 
     node_id: NodeId = attrs.field(default=NodeId(1), converter=NodeId)
     """This server's member id: a positive integer that never changes."""
@@ -414,7 +474,11 @@ class NodeConfig:
     members: tuple[Member, ...] = ()
     """Initial members, the same list on each. All must start once to form the cluster. After
     that, the replicated membership replaces this list. With no members and no addresses, the
-    node runs alone, embedded in a program or under `folkmoot server --data-dir`."""
+    node runs alone, embedded in a program or under `folkmoot server --data-dir`.
+
+    `FOLKMOOT_MEMBERS` takes a space-separated list in the format of `--member`:
+    `NODE_ID=HOST:PEER_PORT,HOST:CLIENT_PORT`.
+    """
     peer_address: str = ""
     """The host:port that other members connect to. Use it instead of `members` to join a cluster
     or to create a single-member one."""
@@ -427,18 +491,25 @@ class NodeConfig:
     zone: str = attrs.field(default="", validator=_text)
     """Failure domain, such as a data centre. Replacements are chosen from the same zone first."""
     replace_after_s: float = _number(0.0, 0.0, 1e7)
-    """Replace a voter that has been unreachable for this long with an up-to-date learner, if one
-    exists. 0 disables automatic replacement."""
+    """Replace a voter that has been unreachable or stalled for this long with an up-to-date
+    learner, if one exists. 0 disables automatic replacement."""
     slow_operation_s: float = _number(0.25, 0.0, 3600)
     """Log operations slower than this with a timing breakdown, at most one every five seconds. 0
-    disables the log."""
+    disables the log.
+
+    The level is WARNING, or INFO for an embedded node.
+    """
     peer_listen: str = ""
     """The host:port to bind for members. Defaults to this member's `peer_address`."""
     client_listen: str = ""
     """The host:port to bind for clients. Defaults to this member's `client_address`."""
     data_dir: str | None = None
     """Directory for the log and snapshots. Required by `folkmoot server`. An embedded node
-    without one loses its data when the process exits."""
+    without one loses its data when the process exits.
+
+    Files have mode 0600 and directories 0700, except for a data directory that belongs to another
+    user or was not empty at the first start.
+    """
     raft: RaftConfig = attrs.field(factory=RaftConfig)
     storage: StorageConfig = attrs.field(factory=StorageConfig)
     admin: AdminConfig = attrs.field(factory=AdminConfig)
@@ -508,6 +579,12 @@ class ClientConfig:
 
     Durations are seconds or a `timedelta`. The constructor ignores environment variables; use
     `from_environment()` to include them.
+
+    `open()` logs a warning, once, for each ignored variable that would have replaced a default.
+
+    A relative data or TLS directory is resolved when you call `open()`. If the working directory
+    changes before the first use, and only the new location of a plain path holds data or
+    certificates, the client uses that one and logs a warning.
     """
 
     session_timeout_s: float = attrs.field(
@@ -536,7 +613,14 @@ class ClientConfig:
     """
     cluster: str = attrs.field(default="", validator=_text)
     """Expected cluster name. If set, the client rejects servers that report another name or
-    none."""
+    none.
+
+    Even without it, members and connected clients reject a server from another cluster. A new
+    client first checks every address in its URL that the cluster does not list as a member, and
+    raises `OtherCluster` on a mismatch. Each unreachable address adds half a second to startup and
+    is checked again later. That cannot help if only the other cluster responds, or if yours has not
+    formed yet.
+    """
     connect_timeout_s: float = attrs.field(
         default=2.0, converter=_seconds, validator=_Bounds(0.01, 600)
     )

@@ -70,6 +70,11 @@ def get(
 
     --wait works on maps and values, and exits with 1 when the time is up. A resource that does
     not exist yet is opened as a map unless you pass --kind.
+
+    In JSON, bytes and undecodable values appear as {"base64": "..."}, and NaN and infinities as
+    {"$float": "nan"}. Without --tagged, the output is not lossless: {"base64": "..."} may be bytes
+    or an object, all keys become strings, and null is printed as an empty line. Commands warn about
+    these cases on standard error, except with --json.
     """
     if equals is not None and wait is None:
         raise click.UsageError("--equals needs --wait SECONDS")

@@ -178,6 +178,8 @@ def explain(options: Options, name: str, token: int | None) -> int:
     total, and the last 10,000 resources that closed sessions used. It rebuilds these from its log
     at startup. For older events, try `folkmoot log replay DIR --until INDEX explain NAME` on a
     stopped server.
+
+    The history also shows why a group member or an owned key disappeared.
     """
     import attrs
 

@@ -60,6 +60,9 @@ def export(
     use `snapshot save`.
 
     A new output file has mode 0600. --prefix and --all see only the resources that you may read.
+
+    Queues and topics are skipped because their IDs and cursors are tied to the cluster's log.
+    Skipped resources are listed in the file and on standard error, and naming one is an error.
     """
     from folkmoot.cli.common.connect import with_cluster
     from folkmoot.cli.common.progress_bar import progress
@@ -163,6 +166,17 @@ def import_(
     exceeds one request or the limit on watch events, if a tree loses nodes, if a set or multimap
     loses about 100 entries or more, if the entries have 100 or more different expiries, or if a
     session owns one of the file's keys.
+    It then prints a notice, writes the entries first and deletes the others afterwards.
+
+    Validation rejects truncated exports, duplicate keys, oversized values, and existing resources
+    of another type, codec or bounds. --dry-run does not test write permissions or quotas.
+
+    Entries get new versions. A TTL starts again with the time that remained at export, and
+    expires_at is unchanged. A list of more than half of limits.frame_bytes_max is replaced in
+    several steps. Advancing an ID generator by more than 2^32 needs the admin permission.
+
+    Exports, JSON objects and dumps are streamed. Entries are staged, unencrypted, in a temporary
+    file in TMPDIR.
     """
     from folkmoot.cli.common.progress_bar import progress
     from folkmoot.cli.contents.export_format import HEADER

@@ -125,6 +125,12 @@ def lock(
     terminal prints a notice and holds the lock until you run `fg`. Ctrl-C reaches the whole
     pipeline, so use `tee -i` to keep the final output. Ctrl-Z suspends the rest of a pipeline, but
     not Folkmoot or the command.
+
+    Background processes that the command leaves have --stop-timeout to finish under the lock, then
+    get SIGTERM and SIGKILL. Use `setsid -f` for a process that should outlive the lock.
+
+    The -- is optional. Everything after the command's first word is passed to the command.
+    --session-timeout replaces client.session_timeout_s, and includes the grace period.
     """
 
     def hold(cluster: Cluster) -> Guarded[Grant]:

@@ -129,6 +129,12 @@ def access() -> None:
 
     A new rule replaces one with the same WHO, WHAT and action. A cluster can hold 2,000 each of
     rules, tokens and quotas.
+
+    Any client can create a lease. Only the same identity can use it, within its own rights. Clients
+    list only their own leases, and administrators can list and revoke all.
+
+    A node certificate can only request the status and join. `folkmoot access deny node/3 '*'`
+    prevents it from joining.
     """
 
 
@@ -190,6 +196,10 @@ def deny(options: Options, who: str, what: str, actions: tuple[str, ...]) -> int
 
     A name with an invisible character, surrounding space, a wildcard or a trailing / is rejected.
     The command warns if no existing resource matches.
+
+    A client whose session is ended continues in a new one, where permitted watches yield Resync and
+    others raise PermissionDenied. A lease that uses the resource ends too. Its grants become
+    available when it would have expired; `folkmoot unlock NAME` frees one sooner.
     """
     return _set_rules(options, who, what, actions or ACTIONS, allows=False)
 
@@ -334,6 +344,9 @@ def quota(options: Options, /, who: str, **amounts: int | None) -> int:
     --watches includes subscriptions and counter waits, and listing a large map briefly uses one.
     --sessions does not include leases. A revoked session and its watches count until its timeout
     ends.
+
+    At the session quota, a client keeps retrying instead of raising LimitExceeded, and wait_ready()
+    reports the reason.
     """
 
     async def use(directory: _Directory) -> None:
@@ -427,6 +440,9 @@ def revoke(options: Options, which: str) -> int:
     """Revoke one token by ID, or all tokens of the client NAME.
 
     Connections that use a revoked token are closed.
+
+    Their sessions are ended too. If a token expires instead, its sessions time out normally and can
+    still receive grants until then.
     """
 
     async def use(directory: _Directory) -> None:

@@ -74,6 +74,9 @@ def issue(
 
     The files are written to DIR/ROLE-NAME. To renew a certificate, issue it again with the same
     name. Running processes reload the files automatically.
+
+    A server that lost its disk can rejoin with its old certificate, unless you removed the member
+    first, which retires its name. A restore or recovery clears all bound and retired names.
     """
     folder, found = _certificates().issue(directory, role, name, days, hosts)
     options.applied = "yes"

@@ -19,7 +19,12 @@ from folkmoot.settings.config_sources import (
 
 @click.group(cls=CliGroup)
 def config() -> None:
-    """Show or validate the configuration."""
+    """Show or validate the configuration.
+
+    An unknown FOLKMOOT_* variable only logs a warning, unless it resembles a URL or security
+    setting, such as FOLKMOOT_URI or FOLKMOOT_TLS_DIR. Variables that Kubernetes creates for a
+    Service named folkmoot, such as FOLKMOOT_SERVICE_HOST and FOLKMOOT_PORT_7400_TCP, are ignored.
+    """
 
 
 @config.command()

@@ -34,6 +34,25 @@ def console(options: Options, port: int) -> int:
 
     Prints an address to open in a browser. It contains a secret, which is new on each run. Any
     local user who learns it can read and change all data.
+
+    The rest also applies to the console on a server's admin port.
+
+    "Writes" counts the last five minutes, and a server's share resets when it restarts. "Write
+    latency" is the time from arrival to application on the busiest server, rounded up by at most
+    26%. A member is shown as down if the console's server cannot reach its client port. For a
+    custom state machine, the console shows the integers that `describe` returns.
+
+    The search for resources matches any part of the first 5,000 names, and the start of the others.
+    Actions on resources and sessions need a leader, and fail on a drained server. The console uses
+    up to 51 reads a second of the viewer's rate quota.
+
+    Opening an entry needs a leader. Saving preserves a key's TTL and owner. If the entry has
+    changed in the meantime, the editor keeps your text and shows the new value. A multimap's pairs
+    can be deleted. Topics, groups, registries and lists are read-only. Values over 2 KiB have no
+    preview, and those over 64 KiB can be deleted but not edited.
+
+    The editor uses the resource's recorded codec, and asks you to choose one if unlabelled values
+    are ambiguous. With the bytes codec or a custom one, a string stands for its UTF-8 bytes.
     """
     from folkmoot.api.url import shared_path
     from folkmoot.cli.common import running

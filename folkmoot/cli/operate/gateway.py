@@ -81,6 +81,30 @@ def gateway(options: Options, /, **flags: Any) -> int:
     The recent events of all stream URLs share 32 MiB. Each URL gets from 16 KiB to 1 MiB of that,
     plus 16 KiB and one event. Events that connected readers have yet to read can take 64 MiB more.
     A slow reader's unsent data is limited to 64 KiB plus two events or pages.
+
+    Requests: an operation without a body ignores {} and null. Unknown options are errors. Reads
+    other than streams also accept HEAD. HTTP clients remove the path segments `.` and `..`, so
+    write those as `,.` and `,..`. Write the empty key as `,` and a literal comma as %2C. If a
+    request's settings conflict with a resource's, the response has the actual `settings`, and the
+    gateway logs the first conflict.
+
+    Numbers: without numbers=plain, integers beyond 2^53 are tagged, including counters. So are the
+    floats -0.0 and those with magnitudes from 2^53 up to 1e21. JavaScript still writes 2.0 back as
+    the integer 2.
+
+    Streams: apart from a topic's retained messages and a map's history, a gateway replays events
+    only if it was following the same URL for the same token. It keeps following for 30 s after the
+    last reader leaves. Idle streams get a comment every 15 s. An EventSource stops permanently at
+    any status but 200, so a request with `Accept: text/event-stream` gets a temporary error (429,
+    or 5xx other than 501) as a stream of one `problem` event.
+
+    Outages: a gateway that has lost its connection to the cluster holds requests for --timeout, to
+    outlast an election. With the header `Prefer: fail-fast`, which the Go and TypeScript libraries
+    send, it returns `503 timeout` after 0.5 s instead. While a request without `lease` waits for a
+    grant, the gateway renews that grant's lease, by at least 1 s at a time.
+
+    On SIGTERM, the gateway ends waits and streams with `503 draining`, and gives other requests a
+    few seconds.
     """
     prepare_process()
 

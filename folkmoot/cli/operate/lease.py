@@ -32,6 +32,13 @@ def lease() -> None:
     folkmoot lock deploy --lease env
     folkmoot lease renew
     folkmoot lease revoke
+
+    `lock`, `semaphore` and `elect` use a lease only with --lease, because commands that share one
+    do not exclude each other. A repeated command continues with the same grant.
+
+    If the lease is not renewed, a running command gets SIGTERM, then SIGKILL after --grace (at most
+    40% of the TTL). Both happen before the lease would expire, and the exit code is 79.
+    --session-timeout does not apply.
     """
 
 

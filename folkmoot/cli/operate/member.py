@@ -55,6 +55,9 @@ def member() -> None:
 
     In a pipe, every subcommand prints the member list: node, role, peer address, client address,
     state, priority and zone.
+
+    Administrative commands verify both the cluster and the member. Behind a load balancer, they may
+    need that member's direct address in --url.
     """
 
 
@@ -95,6 +98,8 @@ def remove(options: Options, node: int, force: bool) -> int:
     """Remove the member NODE.
 
     Its server hands over its work and stops.
+
+    This also cancels a join. That server cannot join again with the same directory.
     """
     return _run(options, "remove_member", node, is_forced=force, done=_is_gone)
 

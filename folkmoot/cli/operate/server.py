@@ -127,6 +127,23 @@ def server(
     SIGHUP does the same. A second signal during these steps stops the server immediately, without
     losing acknowledged writes. --machine takes a module that is installed or in the current
     directory.
+
+    The leader abandons a join that makes no progress for a minute, and the new server then exits
+    with an error (after two minutes if it cannot reach a --join address). The leader logs the
+    reason, and `folkmoot status --json` shows it under configuration.news until the leader changes.
+
+    A new cluster does not form while a running one still lists one of its addresses as a member,
+    because that server may merely have lost its disk. The log and `folkmoot member ls` of each
+    server then name that cluster. Remove the member there, or stop that cluster.
+
+    If standard error blocks, the server buffers 1 MiB of its log, then drops messages and reports
+    the count later. This also covers a custom state machine's output to sys.stdout and sys.stderr,
+    but its other I/O can block the server. Each port logs at most 30 rejected connections a minute,
+    and 3 for the same TLS error.
+
+    Never start a member from a copy of its data directory. The cluster stops a duplicate or
+    outdated member within a second or two of detecting it, but cannot undo what it has already
+    done.
     """
     import anyio
 

@@ -102,6 +102,15 @@ def status(options: Options, watch: bool, interval: float, sessions: bool) -> in
       clients, clients_max It could not absorb a failed server's clients. If
                            clients_max is below limits.connections_max, raise
                            `ulimit -n`.
+
+    An idle cluster notices a hung disk within about 6 s, except on an embedded node or with
+    storage.fsync off. If a sync hangs on the event loop, where fast ones run, the server logs it
+    but responds to nothing, and appears as down.
+
+    Commands that query each member (status, check, doctor, leader, member and drain) report a
+    refused connection immediately. They treat a silent member as down after 1 or 2 seconds, or
+    after --timeout if you pass it. Commands that need only the leader stop waiting for other
+    members once it has responded.
     """
     from folkmoot.cli.common import running
 

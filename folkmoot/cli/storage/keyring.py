@@ -53,6 +53,9 @@ def rotate(options: Options, file: Path) -> None:
     """Add a new key to the keyring FILE.
 
     Servers switch to the new key when they restart.
+
+    Re-encryption runs as part of compaction and needs space for the copies. A fully compacted
+    member starts it at the next write.
     """
     from folkmoot.core.storage.keyring import Keyring
 

@@ -100,6 +100,9 @@ def recover(
     to be listening; see --lost. The old directory becomes DIR.before-N. Files from an interrupted
     attempt, which may be the original, are kept as DIR.interrupted-N. If the directory is a mount
     point, pass --to with a new directory inside it.
+
+    It cannot detect members behind a network partition. An old member that reaches the recovered
+    server at its old address exits.
     """
     if not yes:
         options.notice(PRICE)

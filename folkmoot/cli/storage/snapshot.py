@@ -95,8 +95,11 @@ def save(
     synced and created atomically. Only its owner can read it.
 
     After quorum loss, use --data to save the state of one stopped member. This replays its log
-    without modifying DIR, so pass the server's --config and --machine options. Anything that
-    cannot be applied is omitted and reported.
+    without modifying DIR, so pass the server's --config and --machine options. It needs as much
+    memory as the server, and up to twice the backup's size for a working copy. With --encrypt-for,
+    that copy is next to DIR (inside it, for a mount point), so no plaintext reaches the backup
+    disk. The command reports anything it has to omit: a resource whose state machine fails or, if
+    no single resource is responsible, everything from the failing entry onwards.
 
     If the command fails, FILE is unchanged. If it is killed, it can leave a FILE.*.partial, which
     you can delete. The leader compacts its log first, which needs free disk space, and then sends

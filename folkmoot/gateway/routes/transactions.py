@@ -166,6 +166,9 @@ async def commit(call: Caller, body: Operations, fence: Fence = None) -> Committ
     """Apply all operations or none. A problem's `operation` is the index of the rejected one.
 
     Deleting a missing key or value is rejected with 409 `not_done`.
+
+    Maps, values, counters, topics and queues can take part, and `queue.ack` acknowledges an item by
+    its grant's `id`.
     """
     tasks = await _acknowledged_tasks(call, body)
     methods = [
