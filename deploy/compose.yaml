@@ -1,5 +1,5 @@
 # Three servers on one machine, for development and CI: see docs/deploy.md.
-# In plain text: whoever is on this machine or in this project's network may do everything.
+# There is no TLS: anyone on this host or in this project's network has full access.
 name: folkmoot
 
 x-server: &server

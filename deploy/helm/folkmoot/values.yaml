@@ -14,6 +14,7 @@ fullnameOverride: ""
 clusterDomain: ""
 
 # Use 3 or 5, or 1 for development. Before lowering it, run `folkmoot member remove`.
+# With 2, the quorum needs both, so the disruption budget blocks `kubectl drain`.
 replicas: 3
 # A restarted server stays unready for this long, so that DNS caches expire before the next stops.
 dnsCacheSeconds: 30
@@ -21,12 +22,14 @@ dnsCacheSeconds: 30
 resources:
   requests: { cpu: 500m, memory: 1Gi }
   limits: { memory: 1Gi }
-# Kubernetes does not allow these to change after installation.
+# Kubernetes does not allow these to change after installation. To enlarge a volume, edit its claim.
 persistence:
   size: 10Gi
   storageClass: ""
 
 # Server settings from docs/configuration.md, such as `raft: { election_timeout_s: 1s }`.
+# The chart checks their names, types and numeric ranges. The server checks the range of a string
+# such as `5s`, and rules between settings, at startup.
 config: {}
 # Custom state machines, as MODULE:CLASS. The image must contain them.
 machines: []
@@ -43,6 +46,8 @@ tls:
     # Have cert-manager create and renew all TLS secrets.
     enabled: false
     # An issuer that allows URI names and provides ca.crt. If empty, the chart creates a CA.
+    # Moving to an issuer with another CA needs downtime, which the chart cannot detect: see
+    # "Changes that the chart refuses" in docs/kubernetes.md.
     issuerRef: {}
     # The cluster name in certificates and tokens. Defaults to NAME.NAMESPACE.
     clusterName: ""
@@ -60,6 +65,7 @@ admin:
     limits: { memory: 1Gi }
 
 # The HTTP gateway, as a Deployment behind the service NAME-gateway, on port 7480.
+# Without tls.enabled, it serves plain HTTP and needs no token.
 gateway:
   enabled: false
   replicas: 2
@@ -81,6 +87,8 @@ backup:
   timeZone: Etc/UTC
   keep: 14 # the number of backups
   encryptFor: "" # a public key from `folkmoot keyring show`
+  # A certificate for the client "backup". With access control, also run
+  # `folkmoot access allow backup '*' admin`.
   secretName: "" # defaults to NAME-backup-tls
   # If empty, the chart creates the claim NAME-backup and keeps it on uninstall.
   existingClaim: ""
@@ -101,6 +109,8 @@ serviceMonitor:
   enabled: false
   labels: {}
   interval: 15s
+  # A certificate for the client "prometheus". With access control, also run
+  # `folkmoot access allow prometheus folkmoot/metrics read`.
   secretName: "" # defaults to NAME-prometheus-tls
 alerts:
   enabled: false
