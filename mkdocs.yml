@@ -55,6 +55,7 @@ plugins:
             signature_crossrefs: true
 
 not_in_nav: |
+  histories.md
   examples/*
   clients/*
 
