@@ -123,6 +123,7 @@ type request struct {
 	body          any
 	repeatable    bool          // safe to send again if the outcome is unknown, as every GET is
 	timeout       time.Duration // of one attempt
+	invalid       error         // why the request must not be sent
 }
 
 // call sends a request until it succeeds or must not be repeated, and decodes the response.
@@ -194,6 +195,9 @@ func attempt[T any](ctx context.Context, c *Client, via route, r request) (resul
 
 // open returns the body of a successful response.
 func (c *Client) open(ctx context.Context, via route, r request) (io.ReadCloser, error) {
+	if r.invalid != nil {
+		return nil, r.invalid
+	}
 	var body []byte
 	if r.body != nil {
 		var err error

@@ -95,6 +95,24 @@ func TestCallersOfOneClientExcludeEachOther(t *testing.T) {
 	fails(t, err, ErrLost)
 }
 
+func TestWriteWithANilGrantOrLeaseIsNotSent(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		t.Errorf("sent %s", r.URL)
+	}))
+	defer server.Close()
+	c := connect(server.URL)
+	m, counter := NewMap[int](c, "m"), NewCounter(c, "n")
+	lost := func(_ any, err error) { t.Helper(); fails(t, err, ErrLost) }
+	for _, option := range []Option{Fence(nil), OwnedBy(nil)} {
+		lost(m.Set(ctx, "k", 1, option, ExpireAfter(ttl)))
+		lost(m.CompareAndSwap(ctx, "k", 0, 1, option))
+		lost(m.Delete(ctx, "k", option))
+		lost(counter.Add(ctx, 1, option))
+		lost(nil, counter.Set(ctx, 1, option))
+		lost(NewTopic[int](c, "t").Publish(ctx, 1, option))
+	}
+}
+
 func TestTryLockLabelAndPrinting(t *testing.T) {
 	c, name := setup(t)
 	lock := must(c.WithLabel("report").TryLock(ctx, name, time.Minute))

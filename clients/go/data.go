@@ -39,6 +39,7 @@ func (r resource) request(method, suffix string, body any, options []Option) req
 	}
 	for _, option := range options {
 		req = req.with(option.name, option.value)
+		req.invalid = errors.Join(req.invalid, option.invalid)
 	}
 	return req
 }
@@ -49,16 +50,30 @@ type written struct {
 }
 
 // Option modifies a write.
-type Option struct{ name, value string }
+type Option struct {
+	name, value string
+	invalid     error
+}
 
 // Fence makes a write fail with ErrLost unless the grant is still held when it is applied.
-func Fence(grant *Grant) Option { return Option{"fence", grant.fence} }
+// A nil grant, which a failed TryLock returns, is never held.
+func Fence(grant *Grant) Option {
+	if grant == nil {
+		return Option{invalid: fmt.Errorf("%w: Fence was given a nil grant", ErrLost)}
+	}
+	return Option{name: "fence", value: grant.fence}
+}
 
 // ExpireAfter deletes a map key after ttl.
-func ExpireAfter(ttl time.Duration) Option { return Option{"ttl", seconds(ttl)} }
+func ExpireAfter(ttl time.Duration) Option { return Option{name: "ttl", value: seconds(ttl)} }
 
-// OwnedBy deletes a map key when the lease ends.
-func OwnedBy(lease *Lease) Option { return Option{"lease", lease.id} }
+// OwnedBy deletes a map key when the lease ends. With a nil lease, the write fails with ErrLost.
+func OwnedBy(lease *Lease) Option {
+	if lease == nil {
+		return Option{invalid: fmt.Errorf("%w: OwnedBy was given a nil lease", ErrLost)}
+	}
+	return Option{name: "lease", value: lease.id}
+}
 
 // Map holds values of type T, encoded with encoding/json.
 type Map[T any] struct{ resource }
