@@ -24,6 +24,11 @@ def test_other_urls_are_refused_with_a_remedy(url, capfd):
     assert "pass --url shared://DIR" in capfd.readouterr().err
 
 
+def test_help_offers_no_url_that_is_refused(capfd):
+    assert run(["console", "--help"]) == 0
+    assert "folkmoot://" not in capfd.readouterr().out
+
+
 @pytest.mark.slow
 def test_only_the_printed_address_answers_and_it_outlasts_the_server(shared):
     with shared.open() as cluster:

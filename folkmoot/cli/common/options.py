@@ -190,14 +190,18 @@ class CliCommand(click.Command):
     """A command that takes the common options too, shown apart from its own.
 
     One of its own may have the name of a common one: then it stands for something nearer.
+    `url_help` describes --url for a command that does not accept every URL.
     """
 
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
+    def __init__(self, *args: Any, url_help: str = "", **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         own = {name for parameter in self.params for name in parameter.opts}
         self.common = [
             option for option in common_options(environment=False) if not own & {*option.opts}
         ]
+        for option in self.common:
+            if url_help and option.name == "url":
+                option.help = url_help
         self.params.extend(self.common)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from folkmoot.cli.common.running import Signals
 
 
-@click.command(cls=CliCommand)
+@click.command(cls=CliCommand, url_help="The directory, as shared://DIR.  [default: FOLKMOOT_URL]")
 @click.option(
     "--port",
     type=Whole(min=0, max=65535),

@@ -86,7 +86,10 @@ async def _set_drained(options: Options, member: MemberView, *, is_drained: bool
         options.applied = "maybe"
         if not (is_drained and (left["sessions"] or left["leads"])):
             return
-        text = f"{left['sessions']} sessions are left" + (", and it leads" if left["leads"] else "")
+        moving = ["leadership"] if left["leads"] else []
+        if count := left["sessions"]:
+            moving.append("1 session" if count == 1 else f"{count} sessions")
+        text = f"waiting for {' and '.join(moving)} to move"
         if text != said:
             options.notice(text)
             said = text

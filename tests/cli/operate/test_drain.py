@@ -57,4 +57,6 @@ def test_only_members_that_store_a_new_entry_count(
     monkeypatch.setattr(members, "survey", survey)
     monkeypatch.setattr(members, "ask_member", ask_member)
     simulate(story, seed=1)
-    assert advice in capsys.readouterr().out
+    printed = capsys.readouterr()
+    assert advice in printed.out
+    assert ("waiting for leadership to move" in printed.err) == leads
