@@ -80,3 +80,10 @@ def test_each_write_makes_only_its_own_entries_durable(is_install: bool) -> None
     for number, index in ((1, 2), (2, 5)):
         effects.durable(number)
         assert effects.durable_index == index
+
+
+def test_advanced_is_set_only_when_the_commit_index_rises() -> None:
+    effects = Effects(3)
+    assert effects.take(3).advanced
+    effects.send(LEADER, stored(3))
+    assert not effects.take(3).advanced

@@ -37,3 +37,7 @@ def test_a_refusal_points_just_behind_what_is_committed() -> None:
     refusal, success = (core.ask(2, append(2, (6, term)), AppendReply) for term in (2, 1))
     assert (refusal.match_index, refusal.conflict_index, refusal.conflict_term) == (0, 4, 1)
     assert (success.match_index, success.conflict_index, success.conflict_term) == (6, 0, 0)
+
+
+def test_a_follower_does_not_request_commit_notifications_by_default() -> None:
+    assert not Single().ask(2, append(1), AppendReply).wants_commit

@@ -59,3 +59,9 @@ def test_probing_forgets_all_that_was_in_flight() -> None:
     assert (in_flight(progress), progress.sent_commit) == ((0, 0), 0)
     progress.matched(14, 14)
     assert in_flight(progress) == (0, 0)
+
+
+def test_pipelining_starts_after_the_verified_index() -> None:
+    progress = FollowerProgress(NodeId(2), 11, 1, 0.0)
+    progress.matched(8, verified=10)
+    assert (progress.match_index, progress.next_index) == (8, 11)

@@ -10,6 +10,7 @@ import pytest
 from folkmoot.core.config import RaftConfig
 from folkmoot.core.errors import NotAMember, Overloaded, RemoteProtocolError, Unavailable
 from folkmoot.core.raft import Append, AppendReply
+from folkmoot.core.raft.state import TimeOrigin
 from folkmoot.core.raft.trace import MessageIgnored, ProgressChanged, TransferChanged
 from folkmoot.core.types import NodeId
 from tests.core.raft.network import voters
@@ -166,3 +167,33 @@ def test_who_has_left_is_sent_the_log_for_two_election_timeouts() -> None:
     wait_with_quorum(core, 3)
     assert to(3, core.wait(0.125), Append)
     assert not to(3, core.wait(0.125), Append)
+
+
+def test_only_a_leader_reports_matches_and_uncommitted_bytes() -> None:
+    core, follower = leading(), Single().raft
+    size_bytes = len(core.propose().data)
+    assert core.raft.uncommitted_bytes == size_bytes
+    assert core.raft.reachable_matches(core.now) == {2: 1, 3: 1}
+    assert (follower.uncommitted_bytes, follower.reachable_matches(core.now)) == (0, {})
+
+
+@pytest.mark.parametrize(("backlog_bytes", "appends"), [(1000, 1), (1, 0)])
+def test_appends_to_a_full_follower_are_limited_until_it_has_space(
+    backlog_bytes: int, appends: int
+) -> None:
+    core, sent = leading(), []
+    for _ in range(3):
+        core.propose()
+        core.raft.set_full_followers({THIRD}, backlog_bytes)
+        sent += core.turn()
+    assert [len(to(peer, sent, Append)) for peer in (2, 3)] == [3, appends]
+    core.raft.set_full_followers(set(), backlog_bytes)
+    (rest,) = to(3, core.turn(), Append)
+    assert len(rest.batches) == 3 - appends
+
+
+def test_a_new_leader_continues_log_time_from_its_time_origin() -> None:
+    core = Single(term=1, log=batches((1, 1), time=500))
+    core.now, core.raft.state.time_origin = 16.0, TimeOrigin(term=1, clock_s=12.0)
+    core.lead()
+    assert core.raft.log_time == 4000

@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from folkmoot.core.protocol.batch import Batch, Group, Kind, decode_batch, encode_batch
 from folkmoot.core.raft import LogView
-from folkmoot.core.raft.log import BATCH_OVERHEAD_BYTES
+from folkmoot.core.raft.log import BATCH_OVERHEAD_BYTES, TAIL_BATCHES_MAX
 from tests.core.raft.network import voters
 from tests.core.raft.single import batches, configuration_batch
 
@@ -280,3 +280,24 @@ def test_a_term_is_forgotten_with_its_last_entry() -> None:
     log = LogView.recovered(0, 0, batches((1, 1), (2, 1), (3, 1)))
     log.compact_to(1)
     assert log._run_terms == [2, 3]
+
+
+@pytest.mark.parametrize("index", [0, 1, 2])
+def test_the_tail_after_an_index_is_measured_to_the_byte(index: int) -> None:
+    made = batches(*[(1, 1)] * 3)
+    log, size_bytes = LogView.recovered(0, 0, made), sum(len(one.data) for one in made[index:])
+    assert log.is_tail_within(index, size_bytes)
+    assert not log.is_tail_within(index, size_bytes - 1)
+
+
+def test_a_tail_of_too_many_batches_fits_no_limit() -> None:
+    log = LogView.recovered(0, 0, batches(*[(1, 1)] * (TAIL_BATCHES_MAX + 1)))
+    assert [log.is_tail_within(index, 1 << 30) for index in (0, 1)] == [False, True]
+
+
+def test_a_compacted_or_evicted_tail_fits_no_limit() -> None:
+    log = LogView.recovered(4, 1, batches((1, 1), (1, 1), after=4))
+    assert [log.is_tail_within(index, 1 << 30) for index in (3, 4)] == [False, True]
+    log.applied(5)
+    log.limit_cache(0)
+    assert [log.is_tail_within(index, 1 << 30) for index in (4, 5)] == [False, True]

@@ -13,8 +13,17 @@ from hypothesis import strategies as st
 from folkmoot.core.config import Member, NodeConfig
 from folkmoot.core.errors import ConfigError, RemoteProtocolError
 from folkmoot.core.protocol.batch import FLAG_CONFIGURATION, Group, Kind, encode_batch
+from folkmoot.core.protocol.levels import PROGRAM
 from folkmoot.core.raft import Configuration
-from folkmoot.core.raft.membership import LEVELS_MAX, MEMBERS_MAX, MemberInfo, effective, from_batch
+from folkmoot.core.raft.membership import (
+    ABANDONED_LEVEL,
+    ABANDONED_MAX,
+    LEVELS_MAX,
+    MEMBERS_MAX,
+    MemberInfo,
+    effective,
+    from_batch,
+)
 from folkmoot.core.types import NodeId
 from tests.core.raft.network import command, voters
 from tests.core.raft.single import configuration_batch
@@ -240,3 +249,11 @@ def test_a_change_of_members_keeps_the_calls_that_are_in_force() -> None:
     """Without them a server takes all of its own commands for known to a member that is away."""
     present = attrs.evolve(voters(1, 2, 3), calls={"till": b"1234"})
     assert present.towards(voters(1, 2)).settled().calls == present.calls
+
+
+@pytest.mark.parametrize("level", [ABANDONED_LEVEL - 1, ABANDONED_LEVEL])
+def test_the_latest_abandoned_joins_are_stored_if_the_level_allows(level: int) -> None:
+    oldest, *latest = map(NodeId, range(2, ABANDONED_MAX + 3))
+    before = attrs.evolve(voters(1), levels={PROGRAM: level}, last_id=latest[-1])
+    after = Configuration.decode(before.abandoning([oldest]).abandoning(latest).encode(), 1)
+    assert list(after.abandoned) == (latest if level == ABANDONED_LEVEL else [])

@@ -85,3 +85,23 @@ def test_the_commit_index_bounds_what_is_applied_cut_and_installed() -> None:
         raft.applied(2)
     with pytest.raises(AssertionError, match="would lose committed entries"):
         raft.state.truncate_after(0)
+
+
+def test_a_server_campaigns_only_while_it_has_log_space() -> None:
+    core = Single(term=1)
+    for has_log_space, role in ((False, Role.FOLLOWER), (True, Role.PRE_CANDIDATE)):
+        core.raft.set_may_lead(has_log_space)
+        core.wait(5.0)
+        assert core.role() is role
+
+
+@pytest.mark.parametrize(("term", "is_restarted"), [(1, False), (2, True)])
+def test_a_sync_restarts_the_election_timer_only_for_a_new_term(
+    term: int, is_restarted: bool
+) -> None:
+    core = Single(term=1)
+    core.disk_is_held = True
+    core.step(2, append(term, (0, 0), (term, 1)))
+    core.now += 5.0
+    core.durable()
+    assert (core.raft.deadline() > core.now) is is_restarted
