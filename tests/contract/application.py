@@ -348,6 +348,7 @@ def main():
     for backend in ("asyncio", "trio"):
         anyio.run(anyio.sleep, 0, backend=backend)  # imports it
     gc.freeze()
+    print("ready", flush=True)
     for line in sys.stdin:
         arguments = json.loads(line)
         if not (child := os.fork()):

@@ -96,6 +96,8 @@ async def campaign(h):
 
     async def on_elected(term):
         if "holding" not in h.journal:
+            # An ending that overtakes wait_elected() would rightly make it raise ClosedError.
+            await h.runtime.until(lambda: "elected" in h.journal)
             await h.wait(term)
 
     async def on_lost(term):
@@ -104,6 +106,7 @@ async def campaign(h):
 
     async def serve(candidate):
         await result(candidate.wait_elected())
+        h.journal.note("elected")
         await h.runtime.until(lambda: "write" in h.journal or h.is_finished())
 
     functions = map(h.runtime.function, (on_elected, on_lost))

@@ -83,7 +83,9 @@ def urls(tmp_path_factory):
 @pytest.fixture(scope="module")
 def launch():
     command = [sys.executable, "-m", "tests.contract.application"]
-    with subprocess.Popen(command, cwd=ROOT, stdin=subprocess.PIPE, text=True) as process:
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(command, cwd=ROOT, text=True, **pipes) as process:
+        assert process.stdout.readline() == "ready\n"  # its imports are not part of the first cell
         yield lambda **cell: print(json.dumps(cell), file=process.stdin, flush=True)
 
 
