@@ -19,10 +19,11 @@ def start_history_work(application: Application) -> None:
     if not world.options.history_rate:
         return
     rng = world.random(f"history {client.name}.{client.life}")
-    target = client.core.targets.make(NAME, "sorted_map", 1, {"history": 40})
+    kind = world.random("history").choice(["map", "sorted_map"])  # the same for all clients
+    target = client.core.targets.make(NAME, kind, 1, {"history": 40})
 
     def send() -> None:
-        name, args = drawn(TABLES["sorted_map"], rng, rng.randrange(100))
+        name, args = drawn(TABLES[kind], rng, rng.randrange(100))
         application._call(target, name, tuple(args))
 
     application.repeat(world.options.history_rate, send)
