@@ -6,10 +6,13 @@ Only tests/core runs: not the simulator, the fuzzers, or anything with real proc
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from collections import Counter
 from pathlib import Path
+
+from tests import thorough
 
 ROOT = Path(__file__).parent.parent
 BUILD = ROOT / "build" / "branches"
@@ -23,7 +26,9 @@ def measure() -> bool:
     coverage, data = [sys.executable, "-m", "coverage"], f"--data-file={BUILD / 'data'}"
     source = "--source=" + ",".join(f"folkmoot/core/{room}" for room in ROOMS)
     tests = ["-m", "pytest", "-q", "--timeout=300", "tests/core"]  # tracing slows them down
-    done = subprocess.run([*coverage, "run", data, source, *tests], cwd=ROOT, stdout=sys.stderr)
+    command = [*coverage, "run", data, source, *tests]
+    environment = os.environ | {thorough.VARIABLE: "0"}  # only the seeds that CI runs count
+    done = subprocess.run(command, cwd=ROOT, env=environment, stdout=sys.stderr)
     report = [*coverage, "json", "-q", data, "-o", str(BUILD / "report.json")]
     subprocess.run(report, cwd=ROOT, check=True)
     return not done.returncode
