@@ -47,3 +47,13 @@ def test_a_repair_never_touches_the_only_durable_slot() -> None:
     with pytest.raises(StorageError):
         HardStateFile.load(files)
     assert files.read(NAME, SLOT_BYTES) == durable
+
+
+def test_a_change_syncs_the_first_slot_before_it_writes_the_second() -> None:
+    """Otherwise one power cut could tear both."""
+    files, made = created()
+    second = files.read(NAME, SLOT_BYTES)
+    files.fail("sync")
+    with pytest.raises(StorageError):
+        made.replace(HardState(5))
+    assert files.read(NAME, SLOT_BYTES) == second

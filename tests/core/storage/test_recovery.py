@@ -21,7 +21,16 @@ from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.recovery import discard_log, highest_claim, is_unused
 from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, encode_record, segment_name
 from folkmoot.core.types import NodeId
-from tests.core.storage.support import OWNER, Log, Watched, batch, batches, lose_power, open_log
+from tests.core.storage.support import (
+    OWNER,
+    SMALL,
+    Log,
+    Watched,
+    batch,
+    batches,
+    lose_power,
+    open_log,
+)
 from tests.core.storage.test_compaction_crashes import Transfer
 from tests.core.storage.transfers import install, receive
 
@@ -111,6 +120,37 @@ def test_a_power_cut_while_an_abandoned_log_is_discarded_leaves_a_usable_directo
                 found = manifest.load_manifest(files)
                 wanted = again if recovery.has_no_log(files, found) else MEMBER
             assert open_log(files, identity=wanted).last_index == (wanted is MEMBER)
+
+
+def test_a_discarded_log_restarts_in_the_next_segment_without_a_predecessor() -> None:
+    files = joined()
+    discard_log(files, SMALL, MEMBER)
+    (only,) = recovery.open_directory(files, SMALL, MEMBER).segments
+    assert (only.segment_id, only.link) == (2, (0, 0))
+
+
+@pytest.mark.parametrize("is_open", [False, True], ids=["another identity", "in use"])
+def test_the_log_of_another_process_is_not_discarded(is_open: bool) -> None:
+    files = joined()
+    before = files.contents()
+    if is_open:
+        files.lock()
+    with pytest.raises(StorageError):
+        discard_log(files, SMALL, MEMBER if is_open else NEWCOMER)
+    assert files.contents() == before
+
+
+def test_replacing_an_unused_directory_never_removes_a_segment_that_the_manifest_lists() -> None:
+    for step in itertools.count(1):
+        files = joined()
+        files.cut_power_at = files.operations + step
+        try:
+            open_log(files, identity=NEWCOMER)
+        except PowerCut:
+            lose_power(files)
+        else:
+            return
+        assert manifest.NAME not in files.list() or FIRST in files.contents()
 
 
 def test_a_directory_with_a_log_is_never_given_to_another_id() -> None:

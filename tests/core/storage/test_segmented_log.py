@@ -153,3 +153,13 @@ def test_a_next_segment_that_is_half_made_is_used() -> None:
     log.store.prepare()
     log.store.roll()
     assert files.size(segment_name(2)) == 2 * MIB
+
+
+def test_preallocation_stops_and_frees_its_space_when_the_disk_is_full() -> None:
+    files = MemoryFiles()
+    files.capacity_bytes = 3 * MIB // 2
+    coming = NextSegment(files, 2, 2 * MIB)
+    coming.step()
+    assert (coming.made_bytes, coming.is_wanted) == (MIB, True)
+    coming.step()
+    assert (coming.made_bytes, coming.is_wanted, files.list(SUBDIR)) == (0, False, [])
