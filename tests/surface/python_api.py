@@ -11,6 +11,7 @@ import pkgutil
 import re
 import warnings
 from functools import cache
+from itertools import pairwise
 from importlib import import_module
 
 from website import reference
@@ -107,14 +108,19 @@ def _is_our_class(value):
     return inspect.isclass(value) and value.__module__.startswith("folkmoot")
 
 
+def _stored_on_self(function):
+    for load, step in pairwise(dis.get_instructions(function)):
+        if step.opname == "STORE_ATTR" and load.argrepr.split(", ")[-1] == "self":
+            yield step.argval
+
+
 @cache
 def _members(cls):
     found = set()
     for base in filter(_is_our_class, cls.__mro__):
         found |= {*vars(base), *inspect.get_annotations(base)}
         if inspect.isfunction(base.__init__):
-            steps = dis.get_instructions(base.__init__)
-            found |= {step.argval for step in steps if step.opname == "STORE_ATTR"}
+            found |= set(_stored_on_self(base.__init__))
     return {name for name in found if name[0] != "_" or name in PROTOCOLS}
 
 
