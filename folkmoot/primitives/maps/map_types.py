@@ -60,7 +60,10 @@ class MapDescription:
 
 @lazy_attrs.frozen
 class Changed(Generic[V]):
-    """A key was set, possibly to the value that it already had."""
+    """A key was set, possibly to the value that it already had.
+
+    `old` is `None` both for a new key and for one whose value was `None`.
+    """
 
     key: str
     value: V

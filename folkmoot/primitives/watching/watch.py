@@ -80,8 +80,9 @@ class Resync(Generic[S]):
       limit is N events or 16 MiB instead, and the largest unread write counts as one event;
     - if the client has not acknowledged 65,536 events or 16 MiB, the default limits of a session,
       because its event loop or network is too slow;
-    - if one command produces over 200,000 events, or over 50,000 for `clear`, `delete_prefix` or
-      the removal of a session's keys. Every watch of that resource is then resynchronized.
+    - if one command produces over 200,000 events. For `clear`, `delete_prefix` and the removal of a
+      session's keys, the limit is 50,000 events or 1,000 keys, and `clear` also has one of 256 KiB.
+      Every watch of that resource is then resynchronized.
 
     A map with a history replays missed events instead. A slow reader does not delay other readers.
     A `Resync` is fetched in the background, so you can poll a watch with short timeouts.
