@@ -6,6 +6,7 @@ ef5a9e7b                 MANIFEST 2
 0.2.0, 0.3.0, b5d269ed   MANIFEST 3
 0.4.0, 581bcc88          MANIFEST 3 at feature level 3
 0.5.0                    MANIFEST 3 at feature level 4
+0.6.0                    MANIFEST 3 at feature level 5
 """
 
 import json

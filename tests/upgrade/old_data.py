@@ -41,6 +41,7 @@ IS_SINCE_0_2 = hasattr(folkmoot.Cluster, "queue")
 IS_SINCE_0_3 = IS_SINCE_0_2 and not folkmoot.__version__.startswith("0.2.")
 IS_SINCE_0_4 = hasattr(folkmoot.Cluster, "codec_of")
 IS_SINCE_0_5 = hasattr(folkmoot.Cluster, "lease")
+IS_SINCE_0_6 = hasattr(folkmoot.ClientConfig(), "count_downtime")
 IS_SINCE_0_1 = hasattr(folkmoot.LimitsConfig(), "frame_operations_max")
 HAS_BACKUPS = any((Path(folkmoot.__file__).parent / "cli").rglob("snapshot.py"))
 
@@ -266,6 +267,34 @@ async def read_since_0_5(cluster: folkmoot.Cluster, part: str, lease_id: str) ->
     }
 
 
+async def _write_since_0_6(cluster: folkmoot.Cluster, part: str) -> int:
+    """Fill two histories beyond their size, and return a revision that both can replay from."""
+    plain = cluster.map(f"{part}/history/map", history=5)
+    ordered = cluster.sorted_map(f"{part}/history/sorted_map")
+    await ordered.configure(history=5, history_bytes=10_000)
+    for number in range(3):
+        await plain.set("a", number)
+        since = await ordered.set("a", number)
+    for keys in (plain, ordered):
+        await keys.set_many({"a": "overwritten", "b": "new"})
+        await keys.delete("b")
+        await keys.set("last", True, ttl=HOUR_S)
+    return since
+
+
+async def read_since_0_6(cluster: folkmoot.Cluster, part: str, since: int) -> list[Any]:
+    """Return the settings of those maps and the changes that they replay, in JSON form."""
+    found: list[Any] = []
+    name = f"{part}/history"
+    for keys in (cluster.map(f"{name}/map"), cluster.sorted_map(f"{name}/sorted_map")):
+        found.append(await keys.settings())
+        async with keys.watch(since=since) as stream:
+            changes: list[Any] = [await anext(stream) for _ in range(4)]
+        fields = "key", "value", "old", "revision"
+        found += [[type(one).__name__, *(getattr(one, f, None) for f in fields)] for one in changes]
+    return list(json.loads(json.dumps(found)))
+
+
 async def read_expiry_times(url: str) -> dict[str, list[float]]:
     """Return the `expires_at` values of each part. Only an export reports them exactly."""
     done = await anyio.run_process([*PROGRAM, "export", "--prefix=wall/", f"--url={url}"])
@@ -364,13 +393,15 @@ async def _fill(
         anyio.create_task_group() as tasks,
     ):
         await cluster.wait_ready(30)
-        leases = {}
+        leases, revisions = {}, {}
         for part in PARTS:
             await write(cluster, part)
             if IS_SINCE_0_4:
                 await _write_since_0_4(cluster, part)
             if IS_SINCE_0_5:
                 leases[part] = await _write_since_0_5(cluster, part)
+            if IS_SINCE_0_6:
+                revisions[part] = await _write_since_0_6(cluster, part)
             await occupy(cluster, part, tasks)
             if part == "snapshot":
                 await compact()
@@ -390,6 +421,10 @@ async def _fill(
                 part: [lease_id, await read_since_0_5(cluster, part, lease_id)]
                 for part, lease_id in leases.items()
             }
+        found["histories"] = {
+            part: [since, await read_since_0_6(cluster, part, since)]
+            for part, since in revisions.items()
+        }
         await anyio.sleep(0.5)
         keep()
         tasks.cancel_scope.cancel()

@@ -83,6 +83,7 @@ def record(seed: int, used: Callable[[tuple[str, str]], None] = lambda _: None) 
         abandon=0.1,
         crash_rate=0.2,
         policy_rate=2.0 if seed % 4 == 3 else 0.0,
+        history_rate=6.0 if seed % 4 == 2 else 0.0,
         lease_rate=6.0 if seed % 4 == 1 else 0.0,
     )
     committed: dict[int, bytes] = {}

@@ -93,6 +93,11 @@ async def check_leases(cluster, expected):
         assert await old_data.read_since_0_5(cluster, part, lease_id) == owned
 
 
+async def check_histories(cluster, expected):
+    for part, (since, replayed) in expected.get("histories", {}).items():
+        assert await old_data.read_since_0_6(cluster, part, since) == replayed
+
+
 async def check_since_0_4(cluster, expected, url=None, parts=PARTS):
     if "data since 0.4" not in expected:
         return
@@ -104,7 +109,7 @@ async def check_since_0_4(cluster, expected, url=None, parts=PARTS):
 
 
 def test_every_release_and_format_has_an_archive() -> None:
-    assert {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"} <= {*ARCHIVES}
+    assert {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"} <= {*ARCHIVES}
     assert {"b0092ac6", "ef5a9e7b", "b5d269ed", "581bcc88"} <= {*ARCHIVES}
 
 
@@ -118,9 +123,11 @@ async def test_an_embedded_node_keeps_its_data(tmp_path: Path, expected: Any) ->
         assert {part: await read(cluster, part) for part in data} == data
         await check_since_0_4(cluster, expected["embedded"])
         await check_leases(cluster, expected["embedded"])
+        await check_histories(cluster, expected["embedded"])
+    oldest = "0.6.0" if expected["embedded"].get("histories") else "0.5.0"
     config = folkmoot.NodeConfig(data_dir=str(tmp_path / "embedded"))
     async with folkmoot.Node(config, machines=[Tally]) as node:
-        assert node.server.replica.upgrade.status()["upgrade"]["oldest_release"] == "0.5.0"
+        assert node.server.replica.upgrade.status()["upgrade"]["oldest_release"] == oldest
 
 
 @pytest.mark.parametrize(("name", "count"), [("one", 1), ("three", 3)])
@@ -134,6 +141,7 @@ async def test_servers_keep_their_data_and_sessions(
     async with serving(servers) as cluster:
         assert {part: await read(cluster, part) for part in data} == data
         await check_since_0_4(cluster, expected[name], servers.url)
+        await check_histories(cluster, expected[name])
 
 
 @pytest.mark.usefixtures("expected")
