@@ -62,7 +62,11 @@ _GROUPS = (
     Group(
         "sessions",
         _files("folkmoot/core/state/", "sessions events session_end session_state"),
-        _files("tests/core/state/test_", "session* leaving snapshot_freeze unacknowledged_bytes"),
+        _files(
+            "tests/core/state/test_",
+            "session* leases leaving process_lifetime provisional snapshot_freeze "
+            "unacknowledged_bytes",
+        ),
     ),
     Group(
         "client",

@@ -178,3 +178,63 @@ def test_a_batch_that_has_told_its_share_tells_no_further_resource() -> None:
     context = Multiplexer(Registry.of([]), LimitsConfig())._frame.context
     context.told = 50
     assert not list(as_many_as_fit(context, [1], told_max=50))
+
+
+def test_extending_the_newest_batch_equals_adding_each_event() -> None:
+    events, more = pending(EVENTS), [b"c6", b"c7"]
+    events.extend(more, 9, weight_of_events(more))
+    assert_holds(events, [*EVENTS, (6, b"c6", 9), (6, b"c7", 9)])
+
+
+def test_events_are_restored_from_the_old_record_of_batches() -> None:
+    events = PendingEvents()
+    events.restore([1, 6, [[4, 1, [b"a"], [KEPT]], [6, 4, [b"b", b"c"], [7, 8]]]], {})
+    assert_holds(events, [(4, b"a", KEPT), (6, b"b", 7), (6, b"c", 8)])
+    assert events.after(0) == [(4, 1, [b"a"]), (6, 4, [b"b", b"c"])]
+
+
+def test_rebuilding_the_heap_keeps_the_earliest_expiry_first() -> None:
+    table = SessionTable()
+    timeouts_ms = [100, 300, 200, *[400] * (sessions._SMALL + 2)]
+    first, _, _, *rest = made = [session(*one) for one in enumerate(timeouts_ms, 1)]
+    for one in made:
+        table.add(one)
+    for one in (first, *rest):
+        table.remove(one)
+    assert table.next_expiry() == 205
+
+
+def witnessed() -> tuple[SessionTable, Session]:
+    table, one = SessionTable(), session()
+    one.witness = 3
+    table.add(one)
+    return table, one
+
+
+def test_a_witnessed_session_has_an_expiry_only_while_it_awaits_a_claim() -> None:
+    table, one = witnessed()
+    assert (table.watch_silence(one), table.next_expiry()) == (False, None)
+    one.awaited = {(2, 1, 7)}
+    assert (table.watch_silence(one), table.next_expiry()) == (True, 1005)
+    assert not table.watch_silence(one)
+
+
+def test_dropping_the_witness_restores_the_timeout() -> None:
+    table, one = witnessed()
+    table.leave_at = 99
+    table.drop_witness(one)
+    assert (table.next_expiry(), table.leave_at, table.witnessed) == (1005, 0, {})
+
+
+@pytest.mark.parametrize("early", [False, True])
+def test_a_leaving_session_stays_witnessed_only_after_an_early_end(early: bool) -> None:
+    table, one = witnessed()
+    left = table.remove(one, early=early)
+    assert table.witnessed == ({1: left} if early else {})
+    table.remove_leaving(left)
+    assert table.witnessed == {}
+
+
+def test_a_process_exit_is_one_entry() -> None:
+    group = sessions.encode_process_exit(7)
+    assert (group.count, sessions.decode_session_id(group.payload)) == (1, 7)
