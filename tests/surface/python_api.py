@@ -11,8 +11,8 @@ import pkgutil
 import re
 import warnings
 from functools import cache
-from itertools import pairwise
 from importlib import import_module
+from itertools import pairwise
 
 from website import reference
 
