@@ -362,3 +362,65 @@ def test_a_bounded_number_of_causes_is_kept_and_those_stay_up_to_date() -> None:
         for number in range(40):
             addresses.note(Peer(1, str(number)), reason)
     assert addresses.describe().count("(full)") == 32
+
+
+@pytest.mark.parametrize(("budget", "interval_s"), [(None, NEVER), (1, 8), (16, 0.5)])
+def test_sessions_share_the_keep_alive_budget(budget, interval_s):
+    addresses = addresses_of()
+    assert addresses.keep_alive_s == NEVER
+    served(addresses, sessions=8, keep_alives_per_s=budget)
+    assert addresses.keep_alive_s == interval_s
+
+
+@pytest.mark.parametrize(
+    ("sessions", "latency_s", "stagger_s"), [(1, 0, 0.25), (4608, 0, 2), (1, 0.25, 0.5), (1, 9, 1)]
+)
+def test_parallel_attempts_are_further_apart_with_many_sessions_or_high_latency(
+    sessions, latency_s, stagger_s
+):
+    addresses = addresses_of()
+    addresses.sessions, addresses.latency_s = sessions, latency_s
+    assert addresses.stagger_s == stagger_s
+
+
+@pytest.mark.parametrize(
+    ("sessions", "now", "patience_s"), [(256, 102.0, 0.5), (257, 102.0, 1), (256, 103.0, 1)]
+)
+def test_failover_briefly_suspends_the_backoff_of_a_small_fleet(sessions, now, patience_s):
+    addresses = addresses_of()
+    addresses.unsettled(served(addresses, sessions=sessions), 100.0, 0.0)
+    addresses.unsettled(addresses.next(), now, 0.0)
+    assert addresses.patience_s == patience_s
+
+
+def follows_referral(addresses: Addresses, now: float) -> bool:
+    addresses.refer(Peer(9, "a", node_id=1, leader_id=2, leader_address="leader"), now)
+    return addresses.next().address == "leader"
+
+
+def after_silence(silent_s: float) -> tuple[Addresses, Peer]:
+    """Failover began at time 100, and an advertised address was silent for this long."""
+    addresses, silent = addresses_of(), Peer(9, "b", due_at=100.0)
+    addresses.unsettled(served(addresses, members=["b"]), 100.0, 0.0)
+    addresses.unsettled(silent, 100.0 + silent_s, 0.0)
+    return addresses, silent
+
+
+def test_a_silent_advertised_address_postpones_the_others_once():
+    addresses, silent = after_silence(0.25)
+    addresses.failed(silent, "timeout", 101.0)
+    assert [follows_referral(addresses, now) for now in (101.4, 101.5)] == [False, True]
+
+
+def test_nothing_is_postponed_at_first_after_a_quick_failure_or_once_served():
+    assert follows_referral(addresses_of(), 101.0)
+    assert follows_referral(after_silence(0.2)[0], 101.0)
+    addresses, _ = after_silence(0.25)
+    served(addresses)
+    assert follows_referral(addresses, 101.0)
+
+
+def test_a_malformed_session_count_is_treated_as_zero():
+    addresses = addresses_of()
+    served(addresses, sessions="many")
+    assert addresses.sessions == 0

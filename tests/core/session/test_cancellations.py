@@ -5,6 +5,7 @@ import pytest
 
 from folkmoot.core.errors import OutcomeUnknown
 from folkmoot.core.protocol.client_frames import FrameType
+from folkmoot.core.session import cancellations
 from folkmoot.core.session.pipeline import Command
 from tests.core.client.test_timeouts import in_virtual_time, world
 from tests.core.client_driver import Driver
@@ -74,3 +75,35 @@ def test_reused_sequence_number_is_not_cancelled():
     client.receive(FrameType.REFUSED_COMMANDS, 2, "overloaded", "full")
     assert client.do(target).sequence == refused.sequence
     assert cancel(client, refused) == []
+
+
+def test_cancel_frames_are_split_at_their_limit(monkeypatch):
+    monkeypatch.setattr(cancellations, "SEQUENCES_MAX", 2)
+    client = Driver().ready(limits=SUPPORTED)
+    commands = [client.do(client.target()) for _ in range(5)]
+    assert cancel(client, *commands) == [[1, 2], [3, 4], [5]]
+    client.results(1, 30, *[[5, None, None]] * 5)
+    cancel(client, commands[0])
+    assert not client.core._cancellations._connections
+
+
+def test_a_command_without_a_sequence_number_is_not_cancelled():
+    client = Driver().ready(limits=SUPPORTED | {"session_window": 1})
+    client.do(client.target())
+    assert cancel(client, client.do(client.target())) == []
+
+
+def test_a_transaction_is_cancelled_once_and_only_after_all_of_it_was_resent():
+    client = Driver().ready(limits=SUPPORTED)
+    commands = [Command(client.target(), "add", ()) for _ in range(4)]
+    client.core.issue_together(commands)
+    client.turn()
+    pipeline = client.core.pipeline
+    cancelled = cancellations.Cancellations(pipeline)
+    cancelled.is_supported = True
+    for command in commands[1:]:
+        cancelled.add(command)
+    pipeline.sent_sequence = 3
+    assert cancelled.take_frames(7, 1) == []
+    pipeline.sent_sequence = 4
+    assert len(cancelled.take_frames(7, 1)) == 1

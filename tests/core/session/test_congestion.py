@@ -22,6 +22,7 @@ from folkmoot.core.session.congestion import (
     SLOW_S,
     WINDOW_BYTES,
     Congestion,
+    is_worth_probing,
     window_after,
 )
 from folkmoot.core.session.pipeline import Command
@@ -302,3 +303,22 @@ async def test_a_fixed_number_of_tasks_is_no_overload_however_long_each_waits() 
         for _ in range(3 * CAPACITY):
             tasks.start_soon(work)
     assert outcomes == {"answered": 12 * CAPACITY}
+
+
+@pytest.mark.parametrize(
+    ("flight_bytes", "round_trip_s", "fastest_s", "is_worth"),
+    [
+        (WINDOW_BYTES, 0.4, 0.25, True),
+        (WINDOW_BYTES + 1, 0.4, 0.25, False),
+        (0, 0.375, 0.25, False),
+        (0, 0.04, 0.001, False),
+    ],
+)
+def test_a_probe_needs_slow_answers_and_little_in_flight(
+    flight_bytes, round_trip_s, fastest_s, is_worth
+):
+    assert is_worth_probing(flight_bytes, round_trip_s, fastest_s) is is_worth
+
+
+def test_growth_is_capped_even_if_an_answer_beats_the_base_latency():
+    assert window_after(100 * KIB, 0.05, 0.25) == GROWTH * 100 * KIB

@@ -864,3 +864,51 @@ def test_a_server_in_doubt_that_ends_the_session_has_shown_that_it_serves() -> N
     client.wait(MOST_S)
     client.receive(FrameType.SESSION_ENDED, 7, "expired", 50)
     assert client.disconnects == ["not needed any more"]
+
+
+def searching() -> Driver:
+    """A client whose server is silent, with two trials in flight."""
+    client = ready("a:1", "b:1", "c:1")
+    client.do(client.target())
+    while len(client.core.connector.trials) < 2:
+        client.wait(0.05)
+    return client
+
+
+@pytest.mark.parametrize("is_greeted", [False, True])
+def test_the_most_advanced_trial_replaces_a_lost_connection(is_greeted):
+    client = searching()
+    connector = client.core.connector
+    older, newer = connector.trials.values()
+    older.is_connected, newer.is_connected, older.node_id = True, is_greeted, int(is_greeted)
+    client.lose()
+    assert connector.present is older
+    assert connector.doubt.due_at < client.now + MOST_S
+
+
+def test_closing_disconnects_all_trials_with_its_reason():
+    client = searching()
+    client.core.abandon("done", client.now)
+    client.turn()
+    assert client.disconnects == ["done"] * 3
+
+
+def test_parallel_attempts_end_when_the_session_is_resumed():
+    client = ready()
+    client.lose()
+    while not client.trial:
+        client.wait(0.05)
+    client.accept()
+    client.session()
+    assert not client.trial
+
+
+@pytest.mark.parametrize(("leader", "is_extended"), [(0, False), (3, True)])
+def test_a_trial_gets_more_time_when_its_election_ends(leader, is_extended):
+    client = searching()
+    client.trial_welcomed(leader=0, leader_address="")
+    trial = client.trial_peer
+    until = trial.trial_until
+    client.now += 0.1
+    client.trial_receives(FrameType.LEADER, leader, "")
+    assert (trial.trial_until > until) is is_extended

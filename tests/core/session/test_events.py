@@ -5,6 +5,9 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.errors import RemoteProtocolError, ResourceBroken, ResourceDeleted
+from folkmoot.core.protocol.client_frames import DIRECTORY
+from folkmoot.core.protocol.codec_record import CODEC_KEY
+from folkmoot.core.protocol.lease_scope import LEASE_ENDED
 from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
 from folkmoot.core.session.events import BROKEN, DELETED, Event, EventChain, end_of_resource
 from folkmoot.core.session.resources import Target, Targets
@@ -66,3 +69,24 @@ def test_a_batch_with_what_is_no_event_is_refused_as_a_whole(event: object) -> N
 def test_the_users_of_a_resource_learn_whether_it_broke_or_was_deleted() -> None:
     assert type(end_of_resource(BROKEN, "KeyError", 10, "n")) is ResourceBroken
     assert type(end_of_resource(DELETED, None, 10, "n")) is ResourceDeleted
+
+
+@pytest.mark.parametrize(("source", "record"), [(DIRECTORY, "json"), (6, "")])
+def test_only_the_directory_changes_a_codec_record(source: int, record: str) -> None:
+    (chain, target), new = chain_with_target(), list[Event]()
+    chain.receive([[10, 0, [pack([source, CODEC_KEY, [one, "json"]]) for one in (5, 9)]]], new)
+    assert (target.codec.record, new) == (record, [])
+
+
+@pytest.mark.parametrize(("source", "count"), [(DIRECTORY, 1), (6, 0)])
+def test_only_the_directory_ends_a_lease(source: int, count: int) -> None:
+    (chain, _), new = chain_with_target(), list[Event]()
+    chain.receive([[10, 0, [pack([source, LEASE_ENDED, [3, "expired"]])]]], new)
+    assert [one.payload for one in new] == [[3, "expired"]] * count
+
+
+@pytest.mark.parametrize("kind", [CODEC_KEY, LEASE_ENDED])
+@pytest.mark.parametrize("payload", [None, [5], ["5", "json"]])
+def test_malformed_directory_events_are_refused(kind: str, payload: object) -> None:
+    with pytest.raises(RemoteProtocolError):
+        chain_with_target()[0].receive([[10, 0, [pack([DIRECTORY, kind, payload])]]], [])

@@ -162,3 +162,27 @@ def test_an_outage_is_said_soon_and_then_ever_more_rarely_down_to_every_ten_minu
         now = outage.due_at
         outage.said(now)
         assert outage.due_at == now + interval_s
+
+
+def test_holding_brings_the_keep_alive_forward_only_within_a_session():
+    signs = SignsOfLife(0.1, LIMITS)
+    signs.pace(0.0)
+    assert signs.due_at == NEVER
+    signs = signs_of_life()
+    signs.pace(0.0)
+    signs.sent()
+    assert signs.due_at == 103.0
+
+
+@pytest.mark.parametrize(
+    ("now", "until", "due_at"),
+    [(119.0, NEVER, 120.0), (119.0, 119.5, 119.5), (119.0, 119.0, None), (120.0, NEVER, None)],
+)
+def test_a_late_answer_extends_patience_in_steps_for_ten_limits(now, until, due_at):
+    doubt = Doubt()
+    doubt.trust(2.0)
+    doubt.ask(90.0)
+    doubt.answered_late(100.0)
+    doubt.shown(100.0, owes=True)
+    doubt.ask(118.0)
+    assert (doubt.due_at if doubt.extend(now, until) else None) == due_at

@@ -298,3 +298,19 @@ def test_the_successor_of_a_cluster_is_the_clients_own_from_then_on() -> None:
     assert cluster.id == OTHER
     cluster.refused("b", is_check=False)
     assert cluster.why_to_end() is None, "what refused the old one may well be of the new one"
+
+
+@pytest.mark.parametrize(
+    ("name", "cause", "is_final"),
+    [
+        ("prod", "", False),
+        ("test", "belongs to cluster 'test'", True),
+        (None, "does not report its cluster name", False),
+    ],
+)
+def test_a_server_must_report_the_configured_cluster_name(name, cause, is_final):
+    client = Driver(ClientConfig(cluster="prod"))
+    client.accept(limits={"cluster": name})
+    assert client.is_dropped is bool(cause)
+    assert cause in "".join(client.disconnects)
+    assert ("client.cluster is 'prod'" in str(client.core.closed("was closed"))) is is_final

@@ -10,10 +10,11 @@ import pytest
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import ConditionFailed, RemoteProtocolError, ResourceDeleted
 from folkmoot.core.protocol.client_frames import PART_BYTES
-from folkmoot.core.session.congestion import COMMAND_BYTES, GROWTH, WINDOW_BYTES
+from folkmoot.core.session.congestion import COMMAND_BYTES, GROWTH, PROBE_INTERVAL_S, WINDOW_BYTES
 from folkmoot.core.session.pipeline import Command, Pipeline, SentOperation
 from folkmoot.core.session.resources import Target, Targets
 from tests.core.client_driver import decode_sent
+from tests.core.session.test_requests import Withdraw
 
 SIZE = 100
 """Bytes of each command in a frame, of which 2 are its head."""
@@ -368,3 +369,48 @@ def test_a_refusal_ends_no_target_that_has_made_its_resource_anew(
     command.resource_id = ids[0]
     command.fail(ResourceDeleted("gone"))
     assert target.deleted is is_deleted
+
+
+@pytest.mark.parametrize("is_adopted", [False, True])
+def test_an_undo_goes_by_name_only_after_an_unanswered_request_by_name(is_adopted):
+    pipeline, target = pipeline_of(), unopened()
+    if is_adopted:
+        pipeline.adopt(commands("a", target), 7, 0.0)
+    else:
+        pipeline.issue(*commands("a", target))
+        send(pipeline)
+    target.learn(5)
+    undos = [Withdraw(one, "w", ()) for one in (target, Targets().directory)]
+    for undo in undos:
+        pipeline.issue(undo)
+    send(pipeline)
+    assert [one.by_name for one in undos] == [True, False]
+
+
+def test_newer_commands_are_taken_out_except_undos():
+    pipeline, (older, newer) = pipeline_of(), commands("ab")
+    for command in older, Withdraw(older.target, "w", ()), newer:
+        pipeline.issue(command)
+    assert pipeline.take_issued_after(older.number) == [newer]
+    assert send(pipeline) == ["aw"]
+    assert (older.resource_id, newer.resource_id) == (5, 0)
+
+
+def test_a_replicated_error_is_reworded_and_names_its_resource():
+    command = answered_by_name(None, [[0, ConditionFailed.code, "'' has version 2, not 1", 2]])
+    assert str(command.error).startswith("counter 'n': the value has version 2, not 1")
+
+
+def test_probes_follow_slow_answers_at_intervals_and_end_with_the_connection():
+    pipeline, due = pipeline_of(session_window=1), []
+    pipeline.bound(0.0, takes_probes=True)
+    send(pipeline, "a b c d e f", 100.0)
+    for now in 100.01, 100.02, 101.0, 101.0 + PROBE_INTERVAL_S / 2, 101.0 + PROBE_INTERVAL_S:
+        pipeline.is_probe_due = False
+        answer(pipeline)
+        pipeline.answered(now)
+        due.append(pipeline.is_probe_due)
+        send(pipeline, now=now)
+    assert due == [False, False, True, False, True]
+    pipeline.bound(0.0)
+    assert not pipeline.is_probe_due

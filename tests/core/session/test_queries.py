@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.errors import OutcomeUnknown, RemoteProtocolError, UsageError
+from folkmoot.core.errors import OutcomeUnknown, RemoteProtocolError, ResourceDeleted, UsageError
 from folkmoot.core.protocol.client_frames import READ_OVERHEAD_BYTES
 from folkmoot.core.session.pipeline import Command, Pipeline, SentOperation
 from folkmoot.core.session.queries import AdminRequest, AdminRequests, Query, Reads
@@ -179,3 +179,14 @@ def test_an_admin_request_is_withdrawn_unsent_or_its_answer_is_dropped() -> None
     admin.issue(unsent)
     assert (admin.withdraw(sent), admin.withdraw(unsent)) == (False, True)
     assert (admin.take_frames(), admin.answer(sent.request_id, None, "late")) == ([], None)
+
+
+@pytest.mark.parametrize(("current_id", "is_deleted"), [(5, True), (9, False)])
+def test_a_read_marks_only_the_resource_that_it_named_as_deleted(current_id, is_deleted):
+    target = Targets().make("n", "counter", 1, {})
+    target.learn(5)
+    read = Query(target, "get", (), Consistency.LINEARIZABLE)
+    read.head()
+    target.learn(current_id)
+    read.fail(ResourceDeleted("gone"))
+    assert target.deleted is is_deleted

@@ -9,6 +9,8 @@ import pytest
 
 from folkmoot.core.errors import TooLarge, UsageError
 from folkmoot.core.protocol.client_frames import DIRECTORY, pack_operation
+from folkmoot.core.protocol.codec_record import CODEC_KEY, DEFAULT_CODEC, CodecClaim
+from folkmoot.core.session import resources
 from folkmoot.core.session.resources import Target, Targets, check_name
 from folkmoot.transport.codec import unpack
 from tests.programs.blocking import at_point
@@ -146,3 +148,119 @@ def test_an_interrupted_registration_agrees_with_the_one_that_interrupts(earlier
         if len(found) == 1:
             break
     assert point > 5
+
+
+@pytest.mark.parametrize(
+    ("name", "type_name", "config"),
+    [("n", "map", {"a": object()}), ("\ud800", "map", {}), ("n", "\ud800", {})],
+    ids=["config", "name", "type"],
+)
+def test_a_target_must_be_encodable(name, type_name, config):
+    with pytest.raises(UsageError):
+        Target(name, type_name, 1, config)
+
+
+def test_an_invalid_version_is_reported_with_the_minimum():
+    with pytest.raises(UsageError, match=r"\b1\b"):
+        Targets().make("n", "counter", 0, {})
+
+
+@pytest.mark.parametrize(
+    ("config", "note", "warns"),
+    [
+        ({"size": 1}, None, False),
+        ({"size": 1}, "already reported", False),
+        ({"size": 1}, "exists: size is 2", True),
+        ({}, "exists: size is 2", False),
+        ({}, "exists: version is 2", True),
+    ],
+)
+def test_a_new_note_warns_of_an_explicit_setting_or_the_version(config, note, warns):
+    target = Target("n", "queue", 1, config)
+    target.note = "already reported"
+    assert target.warns_of(note) is warns
+
+
+def test_a_collected_handle_is_no_longer_listed_and_leaves_no_cycle():
+    targets = Targets()
+    kept, dropped = (targets.new(name, "counter", 1, {}) for name in "ab")
+    handle = targets.share(kept, Handle())
+    targets.share(dropped, Handle())
+    assert targets.handles() == [handle]
+    assert (targets.take_dropped(), dropped.owner, targets.dropped) == ([dropped], None, [])
+
+
+def test_a_reopened_resource_is_closed_only_once():
+    targets = Targets()
+    targets.stays_open(opened(targets))
+    assert targets.drop(opened(targets))
+    assert targets.take_open() is None
+
+
+def with_codecs() -> Targets:
+    targets = Targets()
+    targets.support_codecs(True)
+    return targets
+
+
+def claim_in(head: bytes) -> CodecClaim | None:
+    reference = unpack(head + pack_operation("set", ()))[0]
+    return None if isinstance(reference, int) else CodecClaim(*reference[3][CODEC_KEY])
+
+
+@pytest.mark.parametrize(
+    ("is_settled", "claim", "is_sent"),
+    [
+        (False, CodecClaim(DEFAULT_CODEC, follows=True), True),
+        (True, CodecClaim(DEFAULT_CODEC, follows=True), False),
+        (True, CodecClaim("json", follows=True), True),
+        (True, CodecClaim("json"), False),
+    ],
+)
+def test_a_claim_is_sent_unless_it_is_known_to_hold(is_settled, claim, is_sent):
+    target = with_codecs().make("n", "map", 1, {})
+    target.learn(5)
+    target.codec.is_settled = is_settled
+    head, by_name = target.head_with_claim(claim, fenced=False)
+    assert by_name is is_sent
+    assert claim_in(head) == (claim._replace(resource_id=5) if is_sent else None)
+    assert len(head) <= target.head_bytes_max
+
+
+def test_the_declared_codec_is_the_default_claim():
+    target = with_codecs().make("n", "map", 1, {})
+    target.codec.declared = "json"
+    assert claim_in(target.head_by_name()) == CodecClaim("json")
+    assert claim_in(target.head_by_name(CodecClaim("bytes"))) == CodecClaim("bytes")
+
+
+@pytest.mark.parametrize("end", [Target.leave, Target.forget])
+def test_a_codec_is_settled_only_while_the_resource_is_open(end):
+    target = opened(Targets())
+    target.codec.is_settled = True
+    end(target)
+    assert not target.codec.is_settled
+
+
+@pytest.mark.parametrize(("is_supported", "hint"), [(True, "json"), (False, "")])
+def test_a_new_target_inherits_the_codec_as_a_hint(is_supported, hint):
+    targets = Targets()
+    targets.support_codecs(is_supported)
+    targets.make("n", "map", 1, {}).codec.learn("json", 9)
+    assert targets.new("n", "map", 1, {}).codec.hint == hint
+
+
+def test_the_codecs_of_the_latest_dropped_targets_are_remembered(monkeypatch):
+    monkeypatch.setattr(resources, "CODEC_HINTS_MAX", 2)
+    targets = with_codecs()
+    for name, record in ("a", "json"), ("b", "json"), ("a", "bytes"), ("c", "json"), ("d", ""):
+        target = targets.make(name, "map", 1, {})
+        target.codec.learn(record, 9)
+        targets.drop(target)
+    hints = [targets.new(name, "map", 1, {}).codec.hint for name in "abcd"]
+    assert hints == ["bytes", "", "json", ""]
+
+
+def test_a_version_is_not_a_float():
+    with pytest.raises(UsageError):
+        Targets().make("n", "counter", 1.0, {})

@@ -16,7 +16,7 @@ from folkmoot.core.errors import (
     ResourceDeleted,
     SessionExpired,
 )
-from folkmoot.core.protocol.client_frames import FrameType
+from folkmoot.core.protocol.client_frames import NO_TIMEOUT_MS, FrameType
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import AdminRequest, Query
 from folkmoot.core.session.traffic import PAUSE_S
@@ -1061,3 +1061,102 @@ def test_a_session_that_was_never_reported_as_connected_expires_once_it_has_answ
     assert client.core.due_at <= client.core.local_deadline
     client.wait(0.6)
     assert client.core.state is ConnectionState.EXPIRED
+
+
+@pytest.mark.parametrize("limits", [{}, {"leases": True}])
+def test_leases_need_a_server_that_announces_them(limits):
+    client = Driver()
+    assert not client.core.knows_leases
+    assert client.ready(limits=limits).core.knows_leases is bool(limits)
+
+
+@pytest.mark.parametrize(
+    ("timeout_ms", "urgent_until"), [(3000, 104.0), (NO_TIMEOUT_MS, -math.inf)]
+)
+def test_only_a_session_with_a_timeout_has_deadlines(timeout_ms, urgent_until):
+    client = Driver()
+    client.accept()
+    client.session(timeout_ms=timeout_ms)
+    assert client.core.urgent_until == urgent_until
+    assert (client.core.local_deadline == math.inf) is (timeout_ms == NO_TIMEOUT_MS)
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_a_carried_command_is_sent_unless_the_client_has_closed(is_closed):
+    client = Driver().ready()
+    command = client.issue(client.target())
+    carried = client.core.pipeline.take_issued_after(0)
+    if is_closed:
+        client.core.abandon("done", client.now)
+    client.core.issue_carried(carried)
+    client.turn()
+    assert isinstance(command.error, ClosedError) is is_closed
+    assert bool(client.frames(COMMANDS)) is not is_closed
+
+
+def test_a_rolled_back_cluster_is_never_reported_as_connected():
+    client = Driver().ready()
+    client.lose()
+    client.wait_for_attempt()
+    client.accept()
+    client.receive(FrameType.SESSION, 7, 3000, 9, 0)
+    assert client.state_names == ["connected", "suspended", "closed"]
+
+
+def test_a_holder_adopts_the_keep_alive_budget_of_a_new_server():
+    client = Driver()
+    client.core.set_holding(True)
+    client.ready(limits={"sessions": 1024, "keep_alives_per_s": 2048})
+    assert client.core.signs.due_at == client.now + 0.5
+
+
+def test_an_acknowledgement_without_a_fleet_size_keeps_the_known_one():
+    client = Driver().ready(limits={"sessions": 1024})
+    client.wait(1.0)
+    client.receive(FrameType.KEPT, 1, 20)
+    assert client.core.connector.addresses.sessions == 1024
+
+
+@pytest.mark.parametrize(("leader", "keep_alives"), [(0, 1), (2, 2)])
+def test_a_keep_alive_is_repeated_for_a_leader_even_without_its_address(leader, keep_alives):
+    client = Driver().ready()
+    client.wait(1.0)
+    client.receive(FrameType.LEADER, leader, "")
+    assert len(client.frames(FrameType.KEEP_ALIVE)) == keep_alives
+
+
+def test_results_update_the_measured_latency():
+    client = Driver().ready()
+    client.do(client.target())
+    client.now += 0.25
+    client.results(1, 20, [5, None, None])
+    assert client.core.connector.addresses.latency_s == 0.25
+
+
+@pytest.mark.parametrize(("latency_s", "base_s"), [(0.25, 0.25), (0.9, 0.3)])
+def test_a_probe_raises_the_base_latency_to_at_most_a_tenth_of_the_timeout(latency_s, base_s):
+    client = Driver().ready()
+    client.core.pipeline.is_probe_due = True
+    client.do(client.target())
+    client.now += latency_s
+    client.receive(FrameType.KEPT, client.frames(FrameType.KEEP_ALIVE)[0][3], 20)
+    assert client.core.pipeline._fastest_s == pytest.approx(base_s)
+
+
+@pytest.mark.parametrize("limits", [{}, {"probes": True}])
+def test_slow_answers_cause_a_probe_only_if_the_server_supports_it(limits):
+    client = Driver().ready(limits=limits | {"session_window": 1})
+    target = client.opened()
+    for _ in range(3):
+        client.do(target)
+    for sequence in 2, 3:
+        client.now += 0.25
+        client.results(sequence, 30 + sequence, None)
+    assert bool(client.frames(FrameType.KEEP_ALIVE)) is bool(limits)
+
+
+def test_the_flags_of_an_acknowledgement_update_the_fleet_size():
+    client = Driver().ready()
+    client.wait(1.0)
+    client.hear([(FrameType.KEPT, 10, pack([1, 20]))])
+    assert client.core.connector.addresses.sessions == 1024

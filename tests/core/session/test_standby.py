@@ -4,7 +4,11 @@ import pytest
 
 from folkmoot.core.config import ClientConfig, TlsConfig
 from folkmoot.core.protocol.client_frames import FrameType
+from folkmoot.core.session.addresses import NEVER
+from folkmoot.core.session.standby import Standby
+from folkmoot.transport.codec import pack
 from tests.core.client_driver import Driver
+from tests.core.session.test_addresses import addresses_of, served
 
 
 def settled(directory="certs", **told):
@@ -70,3 +74,86 @@ def test_closing_closes_the_standby():
     client.core.abandon("done", client.now)
     client.turn()
     assert len(client.disconnects) == 2
+
+
+@pytest.mark.parametrize(("share", "delay_s"), [(0.0, 5), (1.0, 21)])
+def test_standby_attempts_are_spread_and_back_off(share, delay_s):
+    addresses = addresses_of(share=share, tls=TlsConfig(directory="certs"))
+    standby = Standby(addresses)
+    assert standby.due_at == NEVER
+    standby.plan(served(addresses, sessions=1024, standby=True, members=["b"]), 100.0)
+    assert standby.due_at == 100 + delay_s
+    for factor in 1, 2, 4, 8, 16, 32, 32:
+        standby.postpone(200.0)
+        assert standby.due_at == 200 + factor * delay_s
+
+
+def test_the_standby_connects_to_another_address():
+    assert sorted(settled().connecting) == ["a:1", "b:1"]
+    addresses = addresses_of("ab", share=0.0)
+    assert addresses.for_standby(served(addresses)).address == "b"
+
+
+def test_the_standby_tracks_the_leader_and_is_closed_when_refused():
+    client, connector = with_standby()
+    peer = connector.standby.peer
+    client.core.received(peer.number, [(FrameType.LEADER, 0, pack([3, "c:1"]))], client.now)
+    assert peer.leader_id == 3
+    client.core.received(
+        peer.number, [(FrameType.REFUSED, 0, pack(["overloaded", "full"]))], client.now
+    )
+    assert (connector.standby.peer, connector.addresses.causes) == (None, {})
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_the_failure_of_a_promoted_standby_is_recorded(is_silent):
+    client, connector = with_standby()
+    address = connector.standby.peer.address
+    if is_silent:
+        client.do(client.target())
+        wait_for_trial(client)
+        client.trial_serves()
+    else:
+        client.lose()
+    client.lose("crashed")
+    assert connector.addresses.causes[address] == "crashed"
+
+
+def test_a_failed_standby_attempt_is_not_repeated_at_once():
+    client = settled()
+    client.trial_lost()
+    assert not client.trial
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_an_old_standby_is_not_replaced_at_once_after_its_loss_or_use(is_lost):
+    client, connector = with_standby()
+    client.wait(100.0)
+    if is_lost:
+        client.core.disconnected(connector.standby.peer.number, "reset", client.now)
+    else:
+        client.do(client.target())
+        wait_for_trial(client)
+        assert client.trial_sent[-1][0] is FrameType.READ
+        client.results(1, 30, [5, None, None])
+    client.turn()
+    assert (connector.standby.peer, client.trial) == (None, "")
+
+
+def test_a_standby_attempt_waits_for_other_trials():
+    client = settled()
+    client.trial_lost()
+    client.receive(FrameType.LEADER, 2, "b:1")
+    client.now += 100.0
+    client.turn()
+    assert [one.leads for one in client.core.connector.trials.values()] == [2]
+
+
+def test_the_standby_is_closed_when_the_session_moves_to_its_server():
+    client, connector = with_standby()
+    client.receive(FrameType.LEADER, 2, "b:1")
+    wait_for_trial(client)
+    client.trial_welcomed()
+    client.trial_serves()
+    client.session()
+    assert (connector.node_id, connector.standby.peer) == (2, None)

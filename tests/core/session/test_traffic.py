@@ -6,12 +6,13 @@ import pytest
 
 from folkmoot.core.config import ClientConfig, LimitsConfig, with_told_limits
 from folkmoot.core.errors import TooLarge
-from folkmoot.core.protocol.client_frames import PART_BYTES, parts_max
+from folkmoot.core.protocol.client_frames import PART_BYTES, FrameType, parts_max
+from folkmoot.core.protocol.releases import FINISHING
 from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import Query
 from folkmoot.core.session.resources import Target
-from folkmoot.core.session.traffic import Traffic
+from folkmoot.core.session.traffic import PAUSE_S, Traffic
 from folkmoot.core.types import Consistency
 from tests.core.client_driver import Driver
 
@@ -109,3 +110,20 @@ def test_an_answer_does_not_bring_back_a_target_that_was_released_meanwhile() ->
     client.results(2, 30, None)
     client.event(31, 0, "tick")
     assert client.events == []
+
+
+def test_a_due_probe_is_sent_once():
+    client = Driver().ready()
+    client.core.pipeline.is_probe_due = True
+    for _ in range(2):
+        client.do(client.target())
+    assert len(client.frames(FrameType.KEEP_ALIVE)) == 1
+
+
+def test_commands_refused_during_an_upgrade_are_repeated_after_a_pause():
+    client = Driver().ready()
+    client.do(client.target())
+    client.receive(FrameType.REFUSED_COMMANDS, 1, FINISHING, "upgrading")
+    (first,) = client.frames(FrameType.COMMANDS)
+    client.wait(PAUSE_S)
+    assert client.frames(FrameType.COMMANDS) == [first, first]
