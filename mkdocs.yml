@@ -171,6 +171,8 @@ nav:
           - internals/storage.md
           - internals/wire.md
           - internals/performance.md
+          - internals/benchmarks.md
+          - internals/comparison-sources.md
           - internals/adding.md
           - internals/simulation.md
           - internals/programs.md
