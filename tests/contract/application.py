@@ -97,10 +97,11 @@ async def next_waiter(runtime, resource, kind, journal):
         while "next" not in journal:
             try:
                 await compete(runtime, resource, kind, granted)
-            except folkmoot.SessionExpired:
-                pass  # in an embedded cluster, it shares the holder's session
             except folkmoot.FolkmootError as error:
-                journal.note("next", type(error).__name__)
+                # In an embedded cluster it shares the stalled session, which can expire just
+                # before or just after the holder's lease has freed the resource.
+                if error_name(error) not in ("SessionExpired", "lost: expired"):
+                    journal.note("next", type(error).__name__)
 
     async def is_waiting():
         found = await result(resource.describe())
