@@ -82,7 +82,7 @@ class Block:
         self.generators = _entering_generators()
         self.is_open = False
         self.calls: set[Callable[[FolkmootError], None]] = set()
-        """Interrupts each call in progress inside it. For the event loop only."""
+        """Reports a loss to each call in progress inside it. For the event loop only."""
 
 
 class Blocks:

@@ -56,6 +56,7 @@ class Call(Generic[R]):
         "_gate",
         "_interruption",
         "_is_abandoned",
+        "_is_cleanup",
         "_is_interruptible",
         "_is_over",
         "_request",
@@ -97,6 +98,8 @@ class Call(Generic[R]):
         self._undone: asyncio.Event
         """Created when it is abandoned. Set once it has sent its withdrawal or release."""
         self._is_abandoned = False
+        self._is_cleanup = False
+        """Whether the thread made it knowing that one of its blocks has to stop."""
         self._is_over = False
         self._request: Callable[[], None] | None = None
         self._called_back: asyncio.Event | None = None
@@ -155,7 +158,7 @@ class Call(Generic[R]):
         if self.blocks:
             ENCLOSING.set([block.subject for block in self.blocks])
             for block in self.blocks:
-                block.calls.add(self.interrupt)
+                block.calls.add(self._on_loss)
             self._notice_loss()
         try:
             if self._earlier is not None:
@@ -186,7 +189,7 @@ class Call(Generic[R]):
         # An interruption can come too late to end the call. The thread then knows of no loss.
         raises_loss = self._interruption is not None and self.error is not None
         for block in self.blocks:
-            block.calls.discard(self.interrupt)
+            block.calls.discard(self._on_loss)
             if raises_loss and block.cleanup is not None and block.why_lost() is not None:
                 block.cleanup.note_interruption()
         self.blocks = []
@@ -273,12 +276,19 @@ class Call(Generic[R]):
             raise outcome[1]
         return outcome[0]
 
+    def _on_loss(self, error: FolkmootError) -> None:
+        """Handle the stop of an enclosing block. A cleanup continues while its grants are held."""
+        if self._is_cleanup:
+            self._notice_loss()
+        else:
+            self.interrupt(error)
+
     def _notice_loss(self) -> None:
         """Consult the clock, as the event loop may not have noticed a loss yet."""
         lost = [(block, error) for block in self.blocks if (error := block.why_lost()) is not None]
-        is_aware = any(block.cleanup and block.cleanup.is_aware for block, _ in lost)
+        self._is_cleanup = any(block.cleanup and block.cleanup.is_aware for block, _ in lost)
         for block, error in lost:
-            if is_aware and block.cleanup is not None and block.cleanup.admit():
+            if self._is_cleanup and block.cleanup is not None and block.cleanup.admit():
                 continue
             self.interrupt(error)
 

@@ -31,7 +31,6 @@ class Holder(Guard):
     role = Role.ACQUIRER
     is_thread = True
     _block: ref[Block] | None = None
-    _is_cleaning_up = False
     _calls_when_asked: frozenset[object] | None = None
 
     def __init__(self, grant: Grant, acquirer: Caller) -> None:
@@ -126,17 +125,15 @@ class Holder(Guard):
         super().ask_to_stop()
 
     def stop(self) -> None:
-        """Set `lost`, and interrupt the calls inside the block."""
+        """Set `lost`, and report the loss to the calls inside the block."""
         super().stop()
         block = self.block
-        if self._is_cleaning_up and self.admit():
-            return
         if block is not None and (error := self._grant.error_of_loss()) is not None:
             if error.cause not in ORDERLY:
                 what = self._describe(error)
                 logger.warning("%s; its thread was notified, but cannot be stopped", what)
-            for interrupt in tuple(block.calls):
-                interrupt(error)
+            for on_loss in tuple(block.calls):
+                on_loss(error)
 
     def on_final(self) -> None:
         """Detach after a bare release. The reference cycle would keep the resource open."""
@@ -156,8 +153,7 @@ class Holder(Guard):
     def admit(self) -> bool:
         """Let the thread clean up if its own program has stopped it: the grant is still held."""
         state, ending = self.claim.status
-        self._is_cleaning_up = state in GRANTED and ending is not None and ending.cause in ORDERLY
-        return self._is_cleaning_up
+        return state in GRANTED and ending is not None and ending.cause in ORDERLY
 
     def note_interruption(self) -> None:
         """Record that a call in the block has raised the loss."""

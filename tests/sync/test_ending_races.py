@@ -2,6 +2,7 @@
 
 import gc
 import pickle  # noqa: TID251 - what a process pool does
+import queue
 import sys
 import threading
 import time
@@ -171,6 +172,34 @@ def test_a_loss_interrupts_a_call_in_a_function_inside_the_block(cluster, pool):
     assert entered.wait(WITHIN_S)
     cluster.close()
     assert results == [None]
+
+
+@pytest.mark.parametrize(("ending", "expected"), [("close", "finished"), ("evict", "evicted")])
+def test_only_a_real_loss_interrupts_a_cleanup_again(cluster, url, pool, ending, expected):
+    name, results = f"twice/{ending}", queue.Queue()
+
+    def lead(term):
+        with suppress(folkmoot.LockLost), cluster.lock(name) as grant:
+            results.put(grant)
+            assert term.lost.wait(WITHIN_S)
+            try:
+                cluster.counter(f"{name}/cleanup").wait_for(at_least=1, timeout=WITHIN_S)
+                results.put("finished")
+            except folkmoot.GrantLost as error:
+                results.put(error.cause)
+
+    campaign = cluster.election(f"{name}/election").campaign(on_elected=lead).start()
+    grant = results.get(timeout=WITHIN_S)
+    pool.submit(campaign.close)
+    with folkmoot.sync.open(url) as other:
+        counter = other.counter(f"{name}/cleanup")
+        while not counter.describe().waiting:
+            time.sleep(0.01)
+        pool.submit(cluster.close if ending == "close" else other.lock(name).break_lock)
+        while grant.held:
+            time.sleep(0.01)
+        counter.add(1)
+        assert results.get(timeout=WITHIN_S) == expected
 
 
 @pytest.mark.anyio
