@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 from unittest import mock
 
@@ -14,7 +15,9 @@ from folkmoot.core.replica.space_monitor import SpaceMonitor
 from folkmoot.core.snapshot import sender
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.storage.log_store import LogStore
-from tests.planted.registry import plants
+from tests.planted import registry
+
+plants = partial(registry.plants, changes="small-disks")
 
 _tick = sender.SnapshotSender.tick
 _log_retention = DiskBudget.log_retention

@@ -32,6 +32,8 @@ class Twin:
     test: str
     """The name of a test that fails with it; empty where only random runs are meant to."""
     hidden: Hidden | None
+    changes: str
+    """The simulator's `--with` option for the random runs that can reach the bug."""
     patches: list[tuple[object, str, object]] = attrs.Factory(list)
 
 
@@ -44,6 +46,7 @@ def plants(
     *,
     test: str = "",
     hidden: Hidden | None = None,
+    changes: str = "nothing",
     part_of: str = "",
 ) -> Callable[[_Function], _Function]:
     """Register a twin, named like the decorated function, which replaces `target.attribute`.
@@ -55,7 +58,7 @@ def plants(
         name = part_of or broken.__name__
         if not part_of:
             assert name not in TWINS, f"there are two twins called {name}"
-            TWINS[name] = Twin(test, hidden)
+            TWINS[name] = Twin(test, hidden, changes)
         kind = type(inspect.getattr_static(target, attribute))
         replacement = kind(broken) if kind in (property, classmethod) else broken
         TWINS[name].patches.append((target, attribute, replacement))

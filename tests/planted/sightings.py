@@ -64,9 +64,12 @@ def store(searches: Mapping[str, Search]) -> None:
 
 def groups(seed: int, searches: Mapping[str, Search]) -> list[list[str]]:
     """Choose which of these twins are planted together in this seed."""
-    quiet = [name for name, one in searches.items() if one.changed < LOUD]
-    loud = [name for name in searches if name not in quiet and seed % LOUD_EACH == 0]
-    return [_plantable_together(seed, names) for names in (quiet, loud) if names]
+    by_kind: dict[tuple[str, bool], list[str]] = {}
+    for name, one in searches.items():
+        is_loud = one.changed >= LOUD
+        if not is_loud or seed % LOUD_EACH == 0:
+            by_kind.setdefault((TWINS[name].changes, is_loud), []).append(name)
+    return [_plantable_together(seed, names) for names in by_kind.values()]
 
 
 def noticed_in(seed: int, names: list[str]) -> Iterator[tuple[str, str]]:
@@ -84,7 +87,7 @@ def _blame(
     seed: int, names: list[str], end: Outcome | BaseException | None
 ) -> Iterator[tuple[str, str]]:
     """Halve a group for as long as its run is not the one without twins."""
-    clean = _clean(seed)
+    clean = _clean(seed, TWINS[names[0]].changes)
     if isinstance(end, Outcome) and (end.events, end.counts) == (clean.events, clean.counts):
         return
     if len(names) > 1:
@@ -115,7 +118,7 @@ def _run_with(seed: int, names: list[str]) -> Outcome | BaseException | None:
     signal.setitimer(signal.ITIMER_VIRTUAL, RUN_CPU_S, 1)
     try:
         with planted(*names):
-            return simulate(Options.draw(seed), tail=1)
+            return simulate(Options.draw(seed).with_changes(TWINS[names[0]].changes), tail=1)
     except Failure as failure:
         return failure.__cause__
     except _TooLong:
@@ -125,8 +128,8 @@ def _run_with(seed: int, names: list[str]) -> Outcome | BaseException | None:
 
 
 @functools.cache
-def _clean(seed: int) -> Outcome:
-    return simulate(Options.draw(seed))
+def _clean(seed: int, changes: str) -> Outcome:
+    return simulate(Options.draw(seed).with_changes(changes))
 
 
 class _TooLong(KeyboardInterrupt):
