@@ -99,28 +99,28 @@ class AdminApp:
 
     Fields of `/status.json` and `Cluster.status()`, and when to investigate:
 
-    - `storage.compaction_index`, `compacting`: The index falls far behind `applied_index`, or
+    * `storage.compaction_index`, `compacting`: The index falls far behind `applied_index`, or
       compaction never stops.
-    - `storage.snapshot_bytes`, `live_bytes`: The snapshot is well over twice the live data.
-    - `storage.size_bytes`, `first_index`: The log stays near `log_keep_bytes_max`, which means that
+    * `storage.snapshot_bytes`, `live_bytes`: The snapshot is well over twice the live data.
+    * `storage.size_bytes`, `first_index`: The log stays near `log_keep_bytes_max`, which means that
       a member lags.
-    - `storage.free_bytes`, `reserve_bytes`: Free space nears the reserve. The reserve grows with
+    * `storage.free_bytes`, `reserve_bytes`: Free space nears the reserve. The reserve grows with
       what the next compaction must write.
-    - `storage.memory_free_bytes`, `memory_reserve_bytes`: Free memory nears the reserve. Null means
+    * `storage.memory_free_bytes`, `memory_reserve_bytes`: Free memory nears the reserve. Null means
       unknown, or no reserve.
-    - `storage.sync_ms`, `sync_ewma_ms`, `slowest_sync_ms`: The fsync time rises. These are the
+    * `storage.sync_ms`, `sync_ewma_ms`, `slowest_sync_ms`: The fsync time rises. These are the
       median of the last 15, a moving average, and the recent maximum.
-    - `storage.stalled_s`: It reaches 3. It is the age of the disk operation in progress.
-    - `recent_elections`, `recent_sessions_lost`: They are not 0. Each event is counted by one
+    * `storage.stalled_s`: It reaches 3. It is the age of the disk operation in progress.
+    * `recent_elections`, `recent_sessions_lost`: They are not 0. Each event is counted by one
       server, so add up all members.
-    - `loop.turn_ms_p99`, `turn_ms_p999`, `longest_turn_ms`: Event loop iterations approach
+    * `loop.turn_ms_p99`, `turn_ms_p999`, `longest_turn_ms`: Event loop iterations approach
       `raft.heartbeat_s`, for example because of a large custom state machine.
-    - `loop.stalls`: It rises. It counts delays of half an election timeout.
-    - `differing_resources`, `broken_resources`: A resource has diverged or is broken.
-    - `members[].last_contact_s`, `stalled_s`, `round_trip_ms`, `state`, `snapshot`: On the leader:
+    * `loop.stalls`: It rises. It counts delays of half an election timeout.
+    * `differing_resources`, `broken_resources`: A resource has diverged or is broken.
+    * `members[].last_contact_s`, `stalled_s`, `round_trip_ms`, `state`, `snapshot`: On the leader:
       one of the times rises, or `state` stays `prefix`, which means that the member needs a
       snapshot.
-    - `receiving`: A snapshot transfer makes no progress.
+    * `receiving`: A snapshot transfer makes no progress.
 
     Args:
         node: The `Node`. The application must run in the same event loop.

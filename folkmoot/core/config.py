@@ -146,11 +146,11 @@ class StorageConfig:
 
     On a full disk, deleted keys normally become free space within twenty seconds. If they do not:
 
-    - Compaction needs two free segments, and space to copy the uncompacted log. If other files took
+    * Compaction needs two free segments, and space to copy the uncompacted log. If other files took
       that space, remove them, or restart the server: each restart compacts part of that log.
-    - Delete more. Scattered deletes of under 10% of the data are slow to reclaim, and under 5% of a
+    * Delete more. Scattered deletes of under 10% of the data are slow to reclaim, and under 5% of a
       file is not reclaimed.
-    - A full member that has fallen behind must fit a snapshot next to its old data. It keeps up to
+    * A full member that has fallen behind must fit a snapshot next to its old data. It keeps up to
       29 MiB for that, and catches up about 20 seconds after the data has shrunk enough. Otherwise
       enlarge its disk, or replace the member with an empty directory.
     """
@@ -375,11 +375,11 @@ class AuditConfig:
 
     The log has three files, with these events:
 
-    - `changes.jsonl`: `rule`, `authorization`, `quota`, `token issued`, `token revoked`, `members`,
+    * `changes.jsonl`: `rule`, `authorization`, `quota`, `token issued`, `token revoked`, `members`,
       and `admin` for backups, drains, membership and leader changes, and ending a session or lease.
-    - `resources.jsonl`: `deleted`, and `admin` for one resource. An identity's events beyond 100 a
+    * `resources.jsonl`: `deleted`, and `admin` for one resource. An identity's events beyond 100 a
       second are dropped first, but can still fill the file over time.
-    - `clients.jsonl`: `denied`, `session ended`, `lease created`, `lease ended`, and `admin` for
+    * `clients.jsonl`: `denied`, `session ended`, `lease created`, `lease ended`, and `admin` for
       join requests; at most 100 a second per identity.
 
     Events with an `index` appear on every server, and can repeat after a restart, marked

@@ -134,26 +134,26 @@ class ResourceBroken(CommandError):
 
     A resource becomes broken if its machine:
 
-    - Raises anything but a `CommandError` from a command, or raises one after publishing,
+    * Raises anything but a `CommandError` from a command, or raises one after publishing,
       retaining, superseding or changing a deadline.
-    - Raises from a callback such as `on_deadline`, `session_ended`, `cut_subscriptions`,
+    * Raises from a callback such as `on_deadline`, `session_ended`, `cut_subscriptions`,
       `holds_grant` or `idle`, or from its constructor after the configuration was admitted.
-    - Returns a result that is not plain data or is nested more than five levels.
-    - Calls `retain` twice, outside a command, under `STATE`, or for more than 2²⁴ items.
-    - Supersedes an item that it does not own, or uses a context after its call has returned.
-    - Publishes a kind that is not a string, or a `keep=True` event too large for a session.
+    * Returns a result that is not plain data or is nested more than five levels.
+    * Calls `retain` twice, outside a command, under `STATE`, or for more than 2²⁴ items.
+    * Supersedes an item that it does not own, or uses a context after its call has returned.
+    * Publishes a kind that is not a string, or a `keep=True` event too large for a session.
 
     Other failures of a machine have other results:
 
-    - If one member's outcome differs from the majority's, that member stops. Restart it with the
+    * If one member's outcome differs from the majority's, that member stops. Restart it with the
       majority's code.
-    - If a single node fails on an entry that used to succeed, it stops without losing data. Restart
+    * If a single node fails on an entry that used to succeed, it stops without losing data. Restart
       it with the old code. An entry from the log's last second breaks the resource instead.
-    - If `snapshot` or `remainder` raises, compaction is postponed. All members retry at one entry,
+    * If `snapshot` or `remainder` raises, compaction is postponed. All members retry at one entry,
       and a failure there breaks the resource.
-    - If `trim` raises, the entry is kept whole.
-    - If a restore method raises, the server cannot start.
-    - `MemoryError`, `OSError` and `KeyboardInterrupt` stop the server.
+    * If `trim` raises, the entry is kept whole.
+    * If a restore method raises, the server cannot start.
+    * `MemoryError`, `OSError` and `KeyboardInterrupt` stop the server.
     """
 
     code = "resource_broken"
@@ -266,19 +266,19 @@ class Overloaded(Unavailable):
 
     When a cluster is overloaded, excess requests queue in the clients:
 
-    - A write without a timeout waits, unless `client.outbox_max` operations are already queued.
-    - Once a client's queue has been growing for two seconds, a write with a timeout waits a quarter
+    * A write without a timeout waits, unless `client.outbox_max` operations are already queued.
+    * Once a client's queue has been growing for two seconds, a write with a timeout waits a quarter
       of that timeout and then raises `Overloaded` without being sent. This lasts until the queue is
       empty. A single burst, or a fixed number of tasks that await their results, does not trigger
       it.
-    - Before that point, or if the timeout is under a few tenths of a second, writes can raise
+    * Before that point, or if the timeout is under a few tenths of a second, writes can raise
       `OperationTimeout` or `OutcomeUnknown` instead.
-    - A write that times out or is cancelled while queued at the server is usually dropped there.
+    * A write that times out or is cancelled while queued at the server is usually dropped there.
       Its outcome is still unknown to the caller.
-    - A rejected release or withdrawal keeps its position and is resent after 50 ms. Sequential
+    * A rejected release or withdrawal keeps its position and is resent after 50 ms. Sequential
       reads wait for it. A closing client does not resend, so a completed queue job may be delivered
       again.
-    - Waiting for a lock does not count as overload. Neither does a slower disk or network, while a
+    * Waiting for a lock does not count as overload. Neither does a slower disk or network, while a
       write takes less than about a quarter of the session timeout.
     """
 

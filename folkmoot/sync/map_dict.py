@@ -39,13 +39,13 @@ class MapDict(MutableMapping[str, V]):
     Each operation goes to the cluster and is atomic, including `setdefault`, `pop` and `update`. It
     differs from a `dict` in these ways:
 
-    - Keys are strings, in sorted order. `popitem()` takes the first.
-    - Values are copies, so `d[key].append(x)` stores nothing. `d[key] += 1` is a read and then a
+    * Keys are strings, in sorted order. `popitem()` takes the first.
+    * Values are copies, so `d[key].append(x)` stores nothing. `d[key] += 1` is a read and then a
       write: use `modify`.
-    - Iteration, `items()`, `values()` and `copy()` each read one revision. `dict(d)` reads key by
+    * Iteration, `items()`, `values()` and `copy()` each read one revision. `dict(d)` reads key by
       key, so prefer `d.copy()`.
-    - `update` and `|=` have the limits of `set_many`. Like assignment, they remove a key's TTL.
-    - `d.copy()` and `|` return a private `dict`. The results of `copy.copy(d)` and
+    * `update` and `|=` have the limits of `set_many`. Like assignment, they remove a key's TTL.
+    * `d.copy()` and `|` return a private `dict`. The results of `copy.copy(d)` and
       `copy.deepcopy(d)` still write to the map, and the latter warns about that.
     """
 

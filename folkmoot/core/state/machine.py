@@ -459,14 +459,14 @@ class Retention(enum.Enum):
 
     With `ENTRIES`, an item must be reconstructible from its log entry alone. Some cases need more:
 
-    - If the result depends on earlier state, as in `add(key, 1)`, call
+    * If the result depends on earlier state, as in `add(key, 1)`, call
       `context.restate("set", key, 8)` to restore the entry as that operation.
-    - For small state that belongs to no entry, implement `remainder()` and
+    * For small state that belongs to no entry, implement `remainder()` and
       `restore_remainder(data)`. It cannot have deadlines.
-    - If few items of a large entry remain, implement the class method `trim`.
-    - For watches, derive from `kit.SubscribedMachine`, and pass `subscribe` entries to
+    * If few items of a large entry remain, implement the class method `trim`.
+    * For watches, derive from `kit.SubscribedMachine`, and pass `subscribe` entries to
       `self.restore_subscription(context, args)`.
-    - `restore_item` receives no version. Under a new `type_version`, use `context.restate` to
+    * `restore_item` receives no version. Under a new `type_version`, use `context.restate` to
       record an operation that is restored unambiguously.
     """
 

@@ -61,11 +61,11 @@ class Codec(Protocol[V]):
 
     **Declared types.** These cases need care:
 
-    - With `from __future__ import annotations`, Python treats `NotRequired` keys as required. Use
+    * With `from __future__ import annotations`, Python treats `NotRequired` keys as required. Use
       `total=False` instead.
-    - A field with `init=False` is stored and assigned after construction. It is skipped if it has
+    * A field with `init=False` is stored and assigned after construction. It is skipped if it has
       an unsupported type or `compare=False` (`eq=False` in attrs).
-    - Type checkers accept only classes as the type argument. For a union or `Literal`, write
+    * Type checkers accept only classes as the type argument. For a union or `Literal`, write
       `flags: folkmoot.Map[int | None] = cluster.map("flags", cast("Any", int | None))`.
 
     **Equal values.** Conditions such as `if_value=` compare decoded data. The servers compare bytes

@@ -74,13 +74,13 @@ class Resync(Generic[S]):
 
     Replace your local state with its snapshot. A watch yields one:
 
-    - at the start, if you pass `initial=True`;
-    - after the session expires;
-    - if its unread events exceed 64 MiB, counting 300 bytes extra for each. With `buffer=N`, the
+    * at the start, if you pass `initial=True`;
+    * after the session expires;
+    * if its unread events exceed 64 MiB, counting 300 bytes extra for each. With `buffer=N`, the
       limit is N events or 16 MiB instead, and the largest unread write counts as one event;
-    - if the client has not acknowledged 65,536 events or 16 MiB, the default limits of a session,
+    * if the client has not acknowledged 65,536 events or 16 MiB, the default limits of a session,
       because its event loop or network is too slow;
-    - if one command produces over 200,000 events. For `clear`, `delete_prefix` and the removal of a
+    * if one command produces over 200,000 events. For `clear`, `delete_prefix` and the removal of a
       session's keys, the limit is 50,000 events or 1,000 keys, and `clear` also has one of 256 KiB.
       Every watch of that resource is then resynchronized.
 
