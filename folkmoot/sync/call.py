@@ -99,7 +99,7 @@ class Call(Generic[R]):
         """Created when it is abandoned. Set once it has sent its withdrawal or release."""
         self._is_abandoned = False
         self._is_cleanup = False
-        """Whether the thread made it knowing that one of its blocks has to stop."""
+        """Whether the calling thread already knows that an enclosing block has to stop."""
         self._is_over = False
         self._request: Callable[[], None] | None = None
         self._called_back: asyncio.Event | None = None
