@@ -2,7 +2,7 @@
 
 Pure: no I/O, no clock, no randomness.
 
-Every member reports each measurement to all others, so a new leader already knows them. The leader
+Every member reports its measurements to all others, so a new leader already knows them. The leader
 announces the cluster's shortage, and every server then rejects commands that add data. Reports and
 announcements expire: a lost frame can let commands through for a moment, but cannot keep them out.
 A full member spends its last space only during a shortage, so the leader answers each of its
@@ -15,6 +15,7 @@ instead of rejecting them, because its successor will accept them.
 from __future__ import annotations
 
 import math
+from collections import deque
 
 from folkmoot.core.budget.disk import DiskBudget
 from folkmoot.core.budget.majority import better_leaders, limiting_report, refusal
@@ -33,6 +34,10 @@ SUCCESSOR_WAIT_S = 3 * MEASURE_S
 """How long a low leader delays commands: enough for new reports and a transfer of leadership."""
 REPORTS_LEVEL = 4
 """The feature level from which a member understands reports."""
+ROUTINE_REPORTS_MAX = 32
+"""Reports per MEASURE_S that say nothing new. A small reserve causes a measurement per append."""
+_ROUTINE_CHANGE = 1 / 8
+"""A report is routine if the disk is not low, and its allowance changed by less than this share."""
 _UNLIMITED_BYTES = 1 << 62
 """A member that has not reported is assumed to have space."""
 
@@ -58,6 +63,9 @@ class ClusterSpace:
         self.allowance_bytes = 0
         """How much more log this server may accept, or propose if it leads."""
         self._limit = self._own_report
+        self._reported = self._own_report
+        self._reported_at = deque([-math.inf] * ROUTINE_REPORTS_MAX, ROUTINE_REPORTS_MAX)
+        """When the latest reports were sent, oldest first."""
         self._listeners: set[NodeId] = set()
         """Members that understand reports."""
         self._reports: dict[NodeId, tuple[SpaceReport, float]] = {}
@@ -97,13 +105,20 @@ class ClusterSpace:
             self._heard, self._heard_until = (sender, term, shortage), now + REPORT_TTL_S
 
     def measured(self, now: float) -> None:
-        """Report this server's new measurement."""
+        """Report this server's new measurement, unless it is routine and many were just sent."""
         self._low_since = math.inf if self._disk.shortage is None else min(self._low_since, now)
+        report = self._own_report
+        if now >= self._reported_at[0] + MEASURE_S or not _is_routine(self._reported, report):
+            self._send_report(report, now)
+        self.update(now)
+
+    def _send_report(self, report: SpaceReport, now: float) -> None:
+        self._reported = report
+        self._reported_at.append(now)
         members = self._local.raft.configuration.members
         for node_id in sorted(self._listeners & members.keys()):
-            self._post(node_id, encode_space(self._own_report))
+            self._post(node_id, encode_space(report))
         self._announced = 0, self._announced[1]  # a shortage is repeated before it expires
-        self.update(now)
 
     # -- the leader's decision -------------------------------------------------------------------
 
@@ -223,3 +238,9 @@ class ClusterSpace:
             return self._own_report
         report, heard_at = self._reports.get(node_id, (None, -math.inf))
         return report if now < heard_at + REPORT_TTL_S else None
+
+
+def _is_routine(before: SpaceReport, report: SpaceReport) -> bool:
+    is_low = before.shortage is not None or report.shortage is not None
+    change_bytes = abs(report.allowance_bytes - before.allowance_bytes)
+    return not is_low and change_bytes < _ROUTINE_CHANGE * before.allowance_bytes

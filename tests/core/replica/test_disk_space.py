@@ -427,3 +427,27 @@ def test_a_member_of_an_earlier_release_gets_only_frames_that_it_knows():
     assert {one.target for one in frames if one.frame_type == SPACE and one.sender != 3} == {1, 2}
     sizes = {(one.target, len(one.body)) for one in frames if one.frame_type == SHORTAGE}
     assert sizes == {(2, 33), (3, 25)}
+
+
+@pytest.mark.parametrize(
+    ("free_bytes", "is_news"), [(None, False), (LARGE // 2, True), (12 * SEGMENT, True)]
+)
+def test_frequent_measurements_report_only_news(free_bytes, is_news):
+    world = cluster(LARGE, LARGE, LARGE)
+    world.run(2)
+    frames, space = [], world[2].replica.space
+    world.pass_on = lambda one: frames.append(one) or [one]
+
+    def reports_within(seconds):
+        frames.clear()
+        world.run(seconds)
+        return sum((one.frame_type, one.sender, one.target) == (SPACE, 2, 1) for one in frames)
+
+    for _ in range(500):
+        space.measure(world.now)
+    assert 0 < reports_within(0.2) <= 32
+    if free_bytes:
+        leave_free(world[2], free_bytes)
+    space.measure(world.now)
+    assert bool(reports_within(0.2)) == is_news
+    assert reports_within(1.5)
