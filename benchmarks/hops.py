@@ -47,7 +47,7 @@ HOPS = [
 def note_everything(notes: Notes) -> None:
     """Have this process note what its links and its disk do."""
     from folkmoot.core.storage.files import DirectoryFiles
-    from folkmoot.transport.protocol_link import ProtocolLink
+    from folkmoot.transport.protocol_link import PlainLink, ProtocolLink
 
     def noting(method: Callable[..., Any], before: str, after: str = "") -> Callable[..., Any]:
         clock, begun = time.monotonic, notes.setdefault(before, [])
@@ -64,6 +64,7 @@ def note_everything(notes: Notes) -> None:
 
     for owner, name, kinds in (
         (ProtocolLink, "buffer_updated", ("receive",)),
+        (PlainLink, "data_received", ("receive",)),
         (ProtocolLink, "send", ("send",)),
         (DirectoryFiles, "sync", ("sync", "synced")),
     ):
