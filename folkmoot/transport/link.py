@@ -27,7 +27,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from types import TracebackType
-from typing import Protocol, Self
+from typing import Protocol, Self, runtime_checkable
 
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.transport.frame import Frame
@@ -109,6 +109,14 @@ class Link(Protocol):
         """Close at once: nothing of what is buffered is delivered for sure."""
 
 
+@runtime_checkable
+class HandshakeObserver(Protocol):
+    """An optional method of the receiver that is passed to `Transport.connect`."""
+
+    def on_handshake(self) -> None:
+        """TCP has connected, and the TLS handshake begins. The attempt can still fail."""
+
+
 class Receiver(Protocol):
     """A receiver of what links bring. One receiver may serve many links."""
 
@@ -144,7 +152,7 @@ class Transport(Protocol):
     """
 
     async def connect(self, address: str, receiver: Receiver, *, frame_bytes_max: int) -> Link:
-        """Connect to `address`. Cancelled, it leaves nothing behind and never calls `receiver`.
+        """Connect to `address`. Cancelled, it leaves nothing and gives `receiver` no link.
 
         Raises ConnectionLost, naming address and cause, when no server can be reached there;
         ConfigError for what is no address; UsageError outside of the transport's block.

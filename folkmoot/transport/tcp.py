@@ -56,6 +56,7 @@ from folkmoot.transport.handshakes import Handshakes
 from folkmoot.transport.link import (
     CLOSE_TIMEOUT_S,
     SEND_BUFFER_BYTES_MAX,
+    HandshakeObserver,
     Link,
     Listener,
     OnLink,
@@ -229,11 +230,19 @@ class TcpTransport(BaseTransport):
     def _uses_streams(self) -> bool:
         return self._streams or running_backend() == "trio"
 
+    def _begin_tls(self, receiver: Receiver) -> Tls | None:
+        """Return the TLS state for a new outgoing connection, unless it is plain text."""
+        if self.credentials is None:
+            return None
+        if isinstance(receiver, HandshakeObserver):
+            receiver.on_handshake()
+        return Tls(self.credentials, accepts=False)
+
     async def _protocol_link(
         self, sock: socket.socket, receiver: Receiver, frame_bytes_max: int
     ) -> Link:
         loop = asyncio.get_running_loop()
-        tls = None if self.credentials is None else Tls(self.credentials, accepts=False)
+        tls = self._begin_tls(receiver)
         parts = self, self.receive_buffer, frame_bytes_max, self.silence_max_s
         link = PlainLink(*parts) if tls is None else SecureLink(*parts, tls)
         try:
@@ -255,7 +264,7 @@ class TcpTransport(BaseTransport):
         self, plain: SocketStream, receiver: Receiver, frame_bytes_max: int
     ) -> Link:
         remote = await _prepare(plain, self.silence_max_s)
-        tls = None if self.credentials is None else Tls(self.credentials, accepts=False)
+        tls = self._begin_tls(receiver)
         stream = plain if tls is None else SecureStream(plain, tls)
         if isinstance(stream, SecureStream):
             await stream.shake_hands()

@@ -14,6 +14,8 @@ from anyio.from_thread import start_blocking_portal
 
 import folkmoot
 import folkmoot.sync
+from folkmoot.core.session.connector import Connector
+from folkmoot.settings.certificates import issue, make_authority
 from folkmoot.transport.tcp import TcpTransport
 from tests.core.standalone import Standalone
 from tests.network.loopback import black_hole, mock_getaddrinfo
@@ -114,3 +116,20 @@ def test_thread_pools_are_full(rig):
             done.set()
 
     anyio.run(main, backend=rig.backend)
+
+
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_session_learns_of_a_handshake_that_is_never_answered(backend, tmp_path, monkeypatch):
+    make_authority(tmp_path, "test")
+    tls, _ = issue(tmp_path, "client", "app")
+
+    async def main(port):
+        began = anyio.Event()
+        monkeypatch.setattr(Connector, "handshaking", lambda *_: began.set())
+        async with folkmoot.open(f"folkmoots://127.0.0.1:{port}", tls=str(tls)):
+            with anyio.move_on_after(SAFETY_S):
+                await began.wait()
+        return began.is_set()
+
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        assert anyio.run(main, frozen.getsockname()[1], backend=backend)

@@ -24,7 +24,13 @@ from folkmoot.transport.shelter import shelter_task
 from folkmoot.transport.tls_hint import with_tls_hint
 
 Inbox = deque["tuple[Connection, list[Frame] | None, str]"]
-"""(whose, frames, ""): received. (whose, [], text): connected. (whose, None, reason): ended."""
+"""What happened to each connection, in order.
+
+* (whose, [], ""): its TLS handshake began.
+* (whose, [], text): it connected.
+* (whose, frames, ""): it received frames.
+* (whose, None, reason): it ended.
+"""
 LOOK_S = 0.1
 """How often it is looked whether a frame that is not complete has grown."""
 
@@ -80,6 +86,10 @@ class Connection:
         elif self._attempt is not None:
             self._attempt.cancel()
 
+    def on_handshake(self) -> None:
+        """Note that the attempt has begun its TLS handshake."""
+        self._put([], "")
+
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
         """Take what a link has received."""
         self._has_reply = True
@@ -124,6 +134,8 @@ class Connections:
                 core.disconnected(number, text, now)
             elif text:
                 core.connected(number, now)
+            elif not frames:
+                core.handshaking(number, now)
             else:
                 core.received(number, frames, now)
                 limits = core.traffic.limits

@@ -68,6 +68,12 @@ _TLS_COST = 4
 """A TLS client counts as this many in a crowd, because of its handshake."""
 _TLS_QUEUE_SHARE = 0.4
 """Replaces _QUEUE_SHARE with TLS, where a second attempt doubles the work that causes the wait."""
+_DIAL_TURNS = 8
+"""Opening a TCP connection takes about this many turns of the client's event loop."""
+_HANDSHAKE_DIALS = 4
+"""A TLS handshake may take this many times as long as its TCP connection did. A slow connection
+shows a busy process, a distant server, or an outage from which all clients return together.
+"""
 _DOUBT_S = 1.0
 """How long a server that owes an answer is trusted, and no longer than a fifth of the session's
 timeout. Most elections are over by then.
@@ -130,6 +136,12 @@ class Peer:
     """For a trial: when the time for its current step ends."""
     trial_rest_s: float = 0.0
     """How much longer it gets once `trial_until` has been noticed."""
+    step_at: float = 0.0
+    """When its current step began."""
+    expected_s: float = 0.0
+    """How long a step may take although the server works, because either side is busy."""
+    is_accepted: bool = False
+    """Whether the server's host has accepted the connection, which may still need a handshake."""
 
 
 class Addresses:
@@ -204,6 +216,20 @@ class Addresses:
         crowd_s = (self._crowd - _STAGGER_CROWD) / _STAGGERED_PER_S
         share_s = _STAGGER_SHARE * self._config.session_timeout_s
         return max(_STAGGER_MIN_S, share_s, crowd_s, self._distance_s)
+
+    def dial_s(self, lag_s: float) -> float:
+        """Estimate how long a process whose timers are `lag_s` late takes to open a connection."""
+        return min(_DIAL_TURNS * lag_s, self._step_max_s)
+
+    def handshake_s(self, dial_s: float) -> float:
+        """Estimate the duration of a TLS handshake on a connection that took `dial_s` to open."""
+        estimate_s = max(_HANDSHAKE_DIALS * dial_s, self._crowd / _GREETED_PER_S)
+        return min(estimate_s, self._step_max_s)
+
+    @property
+    def _step_max_s(self) -> float:
+        """Limits each estimate, so that the session has time left to try other servers."""
+        return _QUEUE_SHARE * self._config.session_timeout_s
 
     @property
     def keep_alive_s(self) -> float:
@@ -293,8 +319,7 @@ class Addresses:
     @property
     def _distance_s(self) -> float:
         """How long a step may take because the network or the disks are slow."""
-        most_s = _QUEUE_SHARE * self._config.session_timeout_s
-        return min(_PATIENCE_LATENCIES * self.latency_s, most_s)
+        return min(_PATIENCE_LATENCIES * self.latency_s, self._step_max_s)
 
     @property
     def _crowd(self) -> int:
@@ -315,7 +340,8 @@ class Addresses:
         the least; later ones must not miss a slow server.
         """
         if not trial.is_check:
-            return self._backed_off_s if trial.node_id else self.patience_s
+            patience_s = self._backed_off_s if trial.node_id else self.patience_s
+            return max(patience_s, 2 * trial.expected_s)
         longest_s = max(self._config.connect_timeout_s, _PATIENCE_S)
         return longest_s if self.cluster.is_checked else _PATIENCE_S
 

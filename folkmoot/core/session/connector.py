@@ -23,6 +23,9 @@ There are four reasons for a trial:
 
 Trials normally run one at a time. Early in an outage, when a session is at stake, they overlap:
 whenever all have been silent for `Addresses.stagger_s`, another starts. The first to serve wins.
+More attempts only slow down a busy process, so late timers lengthen that wait. TLS handshakes are
+too expensive to race: once one begins, the trials that are still dialing end, and the next starts
+only if the handshake takes longer than `Addresses.handshake_s`.
 
 A present connection that has not come to WELCOME is worth nothing: the trial that does takes its
 place at once, and so it does when the present one is lost.
@@ -103,11 +106,22 @@ class Connector:
 
     # what the network brings
 
+    def handshaking(self, number: int, now: float) -> None:
+        """An attempt has a TCP connection, and begins its TLS handshake."""
+        peer = self._peer(number)
+        if peer is None:
+            return
+        peer.is_accepted = True
+        peer.expected_s = self.addresses.handshake_s(now - peer.step_at)
+        self._step(peer, now)
+        for trial in [one for one in self.trials.values() if not one.is_accepted]:
+            self._disconnect(self.trials.pop(trial.number), "another attempt has connected")
+
     def connected(self, number: int, now: float) -> None:
         """An attempt has succeeded."""
         peer = self._peer(number)
         if peer is not None:
-            peer.is_connected = True
+            peer.is_accepted = peer.is_connected = True
             self._step(peer, now)
             hello = hello_frame(self.addresses.cluster.id, self._name, self._token)
             self.effects.send.append((number, hello))
@@ -322,9 +336,10 @@ class Connector:
         return NEVER
 
     def _attempt_in_parallel(self, now: float) -> None:
-        self._stagger_at = now + self.addresses.stagger_s
+        lag_s, self._stagger_at = now - self._stagger_at, now + self.addresses.stagger_s
         busy = {one.address for one in self.trials.values() if one.is_connected}
         if peer := self.addresses.next_beside(busy):
+            peer.expected_s = self.addresses.dial_s(lag_s)
             self._add_trial(peer, now)
             self.effects.connect.append((peer.number, peer.address))
 
@@ -381,7 +396,8 @@ class Connector:
 
     def _step(self, peer: Peer, now: float) -> None:
         """A server has come a step further; for the next it has time again."""
-        self._stagger_at = now + self.addresses.stagger_s
+        peer.step_at = now
+        self._stagger_at = now + max(self.addresses.stagger_s, peer.expected_s)
         if peer.number in self.trials:
             patience_s = self.addresses.patience_with(peer)
             # A check is waited for in two halves. If this process stands still, for a garbage
@@ -403,9 +419,10 @@ class Connector:
 
     def _settle(self, now: float) -> None:
         """The present connection has come a step further: it is trusted anew."""
+        assert self.present is not None, "a step without a connection"
         addresses = self.addresses
         least_s = addresses.doubt_s if self.is_greeted else 0.0
-        self.doubt.trust(max(addresses.patience_s, least_s))
+        self.doubt.trust(max(addresses.patience_s, least_s, self.present.expected_s))
         self.doubt.shown(now, owes=True)
 
     def _look(self, now: float) -> None:
@@ -503,6 +520,6 @@ class Connector:
             self.effects.warnings.append(text)
 
 
-def _progress(trial: Peer) -> tuple[bool, bool, int]:
+def _progress(trial: Peer) -> tuple[bool, bool, bool, int]:
     """Rank a trial by how far it has come, and then by how recent it is."""
-    return trial.node_id != 0, trial.is_connected, trial.number
+    return trial.node_id != 0, trial.is_connected, trial.is_accepted, trial.number

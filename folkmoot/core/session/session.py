@@ -236,6 +236,11 @@ class SessionClient:
 
     # what the network brings
 
+    def handshaking(self, number: int, now: float) -> None:
+        """An attempt has a TCP connection, and begins its TLS handshake."""
+        self.look()
+        self.connector.handshaking(number, now)
+
     def connected(self, number: int, now: float) -> None:
         """The attempt of that number has succeeded."""
         self.look()

@@ -70,3 +70,86 @@ def test_no_parallel_attempts_in_a_crowd_or_a_long_outage(sessions, after_s):
     for _ in range(50):
         client.wait(0.1)
         assert len(client.core.connector.trials) <= 1
+
+
+def time_until(client, condition):
+    began = client.now
+    while not condition():
+        assert client.now < began + 3
+        client.wait(0.005)
+    return pytest.approx(client.now - began, abs=0.01)
+
+
+def next_attempt(client):
+    """Wait for another attempt, and return how long that took."""
+    count = len(client.connecting)
+    return time_until(client, lambda: len(client.connecting) > count)
+
+
+def searching(**told):
+    """A client that has just begun to look for a replacement for its silent server."""
+    client = connected(**told)
+    while client.trial_peer is None:
+        client.wait(client.core.deadline() - client.now)
+    return client
+
+
+def begin_handshake(client, peer):
+    client.core.handshaking(peer.number, client.now)
+    assert client.core.due_at <= client.now, "its effects need a turn"
+    client.turn()
+
+
+@pytest.mark.parametrize(
+    ("dial_s", "sessions", "stagger_s", "patience_s"),
+    [(0.01, 1, 0.25, 0.5), (0.2, 1, 0.8, 1.6), (0.4, 1, 1, 2), (0.01, 768, 0.75, 1.5)],
+)
+def test_a_handshake_gets_more_time_on_busy_hosts(dial_s, sessions, stagger_s, patience_s):
+    client = searching(sessions=sessions)
+    peer, trials = client.trial_peer, client.core.connector.trials
+    client.wait(dial_s)
+    begin_handshake(client, peer)
+    assert next_attempt(client) == stagger_s
+    assert time_until(client, lambda: peer.number not in trials) == patience_s - stagger_s
+
+
+def test_a_handshake_ends_only_the_trials_that_are_still_dialing():
+    client = searching()
+    trials = client.core.connector.trials
+    next_attempt(client)
+    first, second = trials.values()
+    begin_handshake(client, first)
+    assert client.disconnects == ["another attempt has connected"]
+    begin_handshake(client, second)  # a late report
+    assert [*trials.values()] == [first]
+    next_attempt(client)
+    begin_handshake(client, third := client.trial_peer)
+    assert [*trials.values()] == [first, third]
+
+
+def test_a_handshake_outlives_the_lost_connection():
+    client = searching()
+    client.wait(0.2)
+    begin_handshake(client, peer := client.trial_peer)
+    next_attempt(client)
+    client.lose()
+    connector = client.core.connector
+    assert connector.present is peer
+    assert time_until(client, lambda: connector.doubt.is_certain) == 0.8
+
+
+@pytest.mark.parametrize(("lag_s", "stagger_s"), [(0.01, 0.25), (0.1, 0.8), (0.2, 1)])
+def test_a_busy_process_starts_fewer_attempts(lag_s, stagger_s):
+    client = searching()
+    client.now += 0.25 + lag_s
+    client.turn()
+    assert len(client.core.connector.trials) == 2
+    assert next_attempt(client) == stagger_s
+
+
+def test_a_quick_connection_shows_that_the_process_is_no_longer_busy():
+    client = searching()
+    client.now += 0.45
+    client.turn()
+    begin_handshake(client, client.trial_peer)
+    assert next_attempt(client) == 0.25
