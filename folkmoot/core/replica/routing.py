@@ -25,7 +25,7 @@ from folkmoot.core.replica.serving.command_throttle import CommandThrottle
 from folkmoot.core.replica.session_expiry import SessionExpiry
 from folkmoot.core.replica.space_monitor import SpaceMonitor
 from folkmoot.core.replica.storage_full import sift_late
-from folkmoot.core.state.sessions import encode_close, encode_keep_alive
+from folkmoot.core.state.sessions import decode_keep_alive, encode_close, encode_keep_alive
 from folkmoot.core.types import GATEWAY_NAME_PREFIX, NodeId
 
 BATCH_ENTRIES_MAX = 2048
@@ -323,13 +323,22 @@ class Router:
                     batch = self._without_new_data(batch, shortage)
                 self.raft.propose(batch, now, flags)
             except (Overloaded, StorageFull, Unavailable):
-                # Everything refused here is outstanding on the server that it came from, which
-                # routes it again.
-                self.counts.groups_dropped += len(groups) - at
-                self._next_sequence.clear()
+                self._refuse(groups[at:])
                 return
             self.counts.batches_proposed += 1
             at = end
+
+    def _refuse(self, groups: list[Group]) -> None:
+        """Drop groups that the log cannot take now. The servers that sent them route them again.
+
+        No server repeats a keep-alive, so each session's latest one stays for the next proposal.
+        """
+        self.counts.groups_dropped += len(groups)
+        self._next_sequence.clear()
+        for group in groups:
+            if group.kind == Kind.KEEP_ALIVE:
+                by_session = {one[0]: one for one in decode_keep_alive(group.payload)}
+                self._keep_alives += by_session.values()
 
     def _without_new_data(self, groups: list[Group], shortage: Shortage) -> list[Group]:
         """Replace the commands that add data. Raises if the whole batch must be routed again."""

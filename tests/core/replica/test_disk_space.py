@@ -8,12 +8,14 @@ import attrs
 import pytest
 
 from folkmoot.core.budget.disk import DiskFull
+from folkmoot.core.errors import Overloaded, StorageFull, Unavailable
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import FrameType, encode, encode_commands
 from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.raft import Role
 from folkmoot.core.replica.member_frames import SHORTAGE, SPACE
 from folkmoot.core.snapshot.compaction_policy import RETRY_S
+from folkmoot.core.state.sessions import decode_keep_alive
 from folkmoot.core.storage.keyring import Key, Keyring
 from tests.core.disks import (
     LARGE,
@@ -451,3 +453,23 @@ def test_frequent_measurements_report_only_news(free_bytes, is_news):
     space.measure(world.now)
     assert bool(reports_within(0.2)) == is_news
     assert reports_within(1.5)
+
+
+@pytest.mark.parametrize("server", [1, 2])
+@pytest.mark.parametrize("error", [Overloaded, StorageFull, Unavailable])
+def test_a_keep_alive_outlasts_the_refusal_of_its_batch(error, server, monkeypatch):
+    world = cluster(LARGE, LARGE, LARGE)
+    client, sizes = Writer(world, server), []
+
+    def refuse(_raft, batch, *_):
+        sizes.append(len(decode_keep_alive(batch[0].payload)))
+        raise error("not now")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(type(world.leader.replica.raft), "propose", refuse)
+        for number in 1, 2, 3:
+            client.tell(encode(FrameType.KEEP_ALIVE, client.session_id, 0, 0, number))
+            world.run(0.3)
+    assert sizes[-1] == 1, "only the latest one is kept"
+    world.run(0.3)
+    assert [fields[0] for fields in client.heard(FrameType.KEPT)] == [3]
