@@ -13,6 +13,7 @@ they change, and they are tried as well. They may be out of reach from here, beh
 addresses say. So a round has all addresses that were given, those that were told and have served,
 and behind them one of the rest, in turn; in every other round that is the leader, if it is one of
 them. Once a cluster has moved to other machines, the addresses that were given are of that rest.
+Each outage starts the turns again, with current members before former ones.
 
 FAILOVER is the first few seconds after a serving connection is lost, while the session's timeout
 runs. Behind a load balancer, the only usable address fails whenever it leads to the dead server,
@@ -380,6 +381,7 @@ class Addresses:
         peer.ready_at = now
         self._failover_until = self._postponed_until = -NEVER
         self._unanswered, self._referrer = 0, None
+        self._told_left = []
         self._served = {
             peer.address,
             *self._served.intersection([*self.cluster.given, *self._told]),
@@ -489,6 +491,7 @@ class Addresses:
         rest = [address for address in (*self._told, *gone) if address not in first]
         left = [address for address in self._told_left if address != last and address in rest]
         left = left or self._shuffled(rest, last)
+        left.sort(key=lambda address: address in self.cluster.members)
         leader = self._leader_address
         if leader in rest and leader not in (last, self._told_last):
             left = [*(address for address in left if address != leader), leader]

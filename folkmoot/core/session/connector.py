@@ -339,7 +339,7 @@ class Connector:
         lag_s, self._stagger_at = now - self._stagger_at, now + self.addresses.stagger_s
         busy = {one.address for one in self.trials.values() if one.is_connected}
         if peer := self.addresses.next_beside(busy):
-            peer.expected_s = self.addresses.dial_s(lag_s)
+            peer.due_at, peer.expected_s = now, self.addresses.dial_s(lag_s)
             self._add_trial(peer, now)
             self.effects.connect.append((peer.number, peer.address))
 

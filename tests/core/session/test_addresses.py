@@ -118,7 +118,7 @@ def test_a_told_address_that_has_served_meanwhile_does_not_come_twice_in_a_round
     addresses.told_leader(present, 10.0, 2, "y")
     leader = welcome(addresses, addresses.to_leader(present), members=list("axz"))
     addresses.ready(leader, 10.0)
-    assert fail(addresses, 3) == "ayz"
+    assert fail(addresses, 6) == "ayxayz"
 
 
 @pytest.mark.parametrize(("length", "is_tried"), [(0, False), (1, True), (300, True), (301, False)])
@@ -424,3 +424,13 @@ def test_a_malformed_session_count_is_treated_as_zero():
     addresses = addresses_of()
     served(addresses, sessions="many")
     assert addresses.sessions == 0
+
+
+def test_each_outage_tries_current_members_before_former_ones():
+    addresses = addresses_of("a")
+    peer = served(addresses, members=list("pqr"))
+    for _ in range(2):
+        addresses.told_members(peer, ["x", "y"])
+        addresses.ready(peer, 99.0)
+        addresses.failed(peer, "reset", 100.0)
+        assert fail(addresses, 4).replace("a", "") == "xy"

@@ -153,3 +153,16 @@ def test_a_quick_connection_shows_that_the_process_is_no_longer_busy():
     client.turn()
     begin_handshake(client, client.trial_peer)
     assert next_attempt(client) == 0.25
+
+
+def test_a_parallel_attempt_that_is_refused_postpones_no_other_member():
+    client = Driver()
+    client.members = {"members": ["x:1", "y:1", "z:1"]}
+    client.accept()
+    client.session(timeout_ms=5000)
+    client.lose()
+    for _ in range(320):
+        client.wait(0.005)
+        if client.trial not in ("", "a:1"):
+            client.core.disconnected(client.trial_peer.number, "refused", client.now)
+    assert {"x:1", "y:1", "z:1"} <= set(client.connecting)
