@@ -434,3 +434,10 @@ def test_each_outage_tries_current_members_before_former_ones():
         addresses.ready(peer, 99.0)
         addresses.failed(peer, "reset", 100.0)
         assert fail(addresses, 4).replace("a", "") == "xy"
+
+
+def test_a_silent_advertised_address_does_not_come_twice_in_a_round():
+    addresses = addresses_of("a")
+    addresses.unsettled(served(addresses, members=list("xyz")), 10.0, 0.0)
+    addresses.unsettled(Peer(9, "y"), 20.0, 0.0)
+    assert fail(addresses, 3) == "azy"
