@@ -466,7 +466,10 @@ def program(rival: Rival, seed: int, plan: Plan) -> Iterator[Program]:
             # CPython cannot import `warnings` to say "never awaited" while it builds a named tuple.
             is_warning = repr(unraisable.exc_value) == "KeyError('__import__')"
             if not (is_warning and inspect.iscoroutine(unraisable.object)):
-                found.dropped.append(unraisable.exc_value)
+                # Tracebacks would keep proxies alive, and the audit would report their resources.
+                error = unraisable.exc_value
+                error.__traceback__ = error.__context__ = None
+                found.dropped.append(error)
 
         sys.unraisablehook = note
         try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import sys
 import time
+import weakref
 from collections.abc import Iterator
 
 import pytest
@@ -103,3 +104,16 @@ def test_a_planted_bug_is_noticed(rival, monkeypatch, name, planted, step, fault
 
     with pytest.raises(Wrong, match=noticed):
         sweep()
+
+
+def test_an_interrupt_that_a_finalizer_discards_keeps_no_resource_open(rival) -> None:
+    def interrupted(_lock):
+        raise blocking.TimeLimit
+
+    with blocking.program(rival, 0, Plan(steps=(), faults=())) as program:
+        lock = program.cluster.lock(program.prefix + "fresh/1")
+        lock.acquire().release()
+        weakref.finalize(set(), interrupted, lock)
+        del lock
+        assert len(program.dropped) == 1
+        program.audit()
