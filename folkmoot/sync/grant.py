@@ -254,6 +254,8 @@ class Grant:
         """Release it without waiting, unless it is released already."""
         self._body.close_block()
         _end_as_cancelled(self._async, self._process, was_received=was_received)
+        if self._forgotten is not None:  # Python would discard a Ctrl-C that arrives while it runs
+            self._forgotten.detach()
 
     def __reduce__(self) -> NoReturn:
         raise _guarded_grant.cannot_be_sent(self)

@@ -7,6 +7,7 @@ import sys
 import time
 import weakref
 from collections.abc import Iterator
+from contextlib import suppress
 
 import pytest
 
@@ -117,3 +118,11 @@ def test_an_interrupt_that_a_finalizer_discards_keeps_no_resource_open(rival) ->
         del lock
         assert len(program.dropped) == 1
         program.audit()
+
+
+def test_a_block_that_lost_its_grant_leaves_no_finalizer_to_discard_an_interrupt(rival) -> None:
+    with blocking.program(rival, 0, Plan(steps=(), faults=())) as program:
+        with suppress(*blocking.LOSSES), program.lock.hold() as grant:
+            program.strike("evict")
+            assert grant.lost.wait(blocking.WITHIN_S)
+        assert not grant._forgotten.alive
