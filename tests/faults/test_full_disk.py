@@ -139,7 +139,8 @@ async def test_one_node_refuses_writes_in_time_and_goes_on_by_itself(
                 pass
             await check_all_there(users, count + 1, deleted="user-0")
     said = [record.getMessage() for record in caplog.records]
-    low, again = [text.partition(":")[0] for text in said]
+    stalls = "this server took no input", "the event loop stalled"  # these depend on the host
+    low, again = [text.partition(":")[0] for text in said if not text.startswith(stalls)]
     assert (low, again) == ("the disk is low", "the disk is no longer low")
     async with (
         Node(config, files=files) as node,
