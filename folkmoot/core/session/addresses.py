@@ -13,7 +13,7 @@ they change, and they are tried as well. They may be out of reach from here, beh
 addresses say. So a round has all addresses that were given, those that were told and have served,
 and behind them one of the rest, in turn; in every other round that is the leader, if it is one of
 them. Once a cluster has moved to other machines, the addresses that were given are of that rest.
-Each outage starts the turns again, with current members before former ones.
+In each outage, the client goes through those anew, with current members before former ones.
 
 FAILOVER is the first few seconds after a serving connection is lost, while the session's timeout
 runs. Behind a load balancer, the only usable address fails whenever it leads to the dead server,
@@ -72,7 +72,7 @@ _TLS_QUEUE_SHARE = 0.4
 _DIAL_TURNS = 8
 """Opening a TCP connection takes about this many turns of the client's event loop."""
 _HANDSHAKE_DIALS = 4
-"""A TLS handshake may take this many times as long as its TCP connection did. A slow connection
+"""A TLS handshake may take this many times as long as opening its connection did. A slow opening
 shows a busy process, a distant server, or an outage from which all clients return together.
 """
 _DOUBT_S = 1.0
