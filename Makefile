@@ -36,7 +36,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-long test-lowest verify fix bench soak sim fuzz docs notes clean
+.PHONY: help setup demo test test-long test-sim test-lowest verify fix bench soak sim fuzz docs notes clean
 .PHONY: bugs seeds programs inputs mutants load evidence dist-check
 
 help: ## list these targets
@@ -50,6 +50,10 @@ test: $(STAMP) ## run the quick suite: about 2.5 minutes on two cores
 
 test-long: $(STAMP) $(BIN)/uwsgi $(TSC) ## run all other tests: real processes, faults, simulated clusters
 	$(BIN)/$(PYTEST) $(LONG) $(ARGS)
+
+# Simulations run in virtual time, so waiting for the CPU affects only the timeout that they need.
+test-sim: $(STAMP) ## run only the long suite's simulations, at the lowest priority
+	nice -n 19 $(BIN)/$(PYTEST) -n 2 --timeout 1800 --suite long -m sim $(ARGS)
 
 test-lowest: $(LOWEST)/.stamp ## run the quick suite with the lowest supported dependency versions
 	$(LOWEST)/bin/$(PYTEST) $(QUICK) $(ARGS)
