@@ -3,17 +3,20 @@
 Three servers with TLS and default settings. Server 1 is paused like the others but never ended: a
 restart would hide a leak. The load is paced, so that each part of the run has the same work to do.
 Exits with 1 if an acknowledged increment is missing, a replay misses a change, a token falls, a
-server ends by itself, or a figure of the last third is well above that of the first third.
+server ends by itself, the use of a resource grows, or the cluster ends up slower than a new one.
 """
 
 from __future__ import annotations
 
 import argparse
 import itertools
+import multiprocessing
+import os
 import signal
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from statistics import median
@@ -25,7 +28,7 @@ import folkmoot
 from benchmarks.report import print_counts
 from benchmarks.workloads import KEYS, VALUE, percentile
 from folkmoot.cli.common.members import ask
-from folkmoot.cli.local.processes import LocalCluster, local_cluster
+from folkmoot.cli.local.processes import TLS_VARIABLE, LocalCluster, local_cluster
 from folkmoot.core.state.journal import ENDED_MAX
 
 FAULTS = (
@@ -37,7 +40,9 @@ FAULTS = (
     "pause a follower",
     "kill a client",
 )
-GROWTH_MAX = {"memory MiB": 1.05, "descriptors": 1.2, "disk MiB": 1.2, "p50 ms": 1.5, "p99 ms": 2.0}
+GROWTH_MAX = {"memory MiB": 1.05, "descriptors": 1.2, "disk MiB": 1.2}
+SLOWDOWN_MAX = {"p50 ms": 1.5, "p99 ms": 2.0}
+COMPARISONS, ROUND_S = 15, 3
 ROWS = 6
 HISTORY = 10_000
 Sample = dict[str, float]
@@ -46,7 +51,7 @@ Sample = dict[str, float]
 class Load:
     """What the clients do, and what they have seen."""
 
-    def __init__(self, url: str, one: folkmoot.Cluster) -> None:
+    def __init__(self, url: str, one: folkmoot.Cluster, first_name: int = 0) -> None:
         self.url, self.one = url, one
         self.latencies: list[float] = []
         self.counts: Counter[str] = Counter()
@@ -58,9 +63,10 @@ class Load:
         self.unreplayed: list[int] = []
         """The revisions of acknowledged writes to the journal, from the last replayed one."""
         self.is_over = False
-        self._numbers = itertools.count()
+        self._numbers = itertools.count(first_name)
 
     async def run(self) -> None:
+        self.is_over = False
         async with anyio.create_task_group() as tasks:
             for step, workers, period_s in (
                 (self.write, 50, 0.05),
@@ -180,12 +186,18 @@ class Load:
                     self.counts["events"] += 1
 
 
+async def transfer_leader(cluster: LocalCluster, target: int = 0) -> None:
+    """Ask the leader to hand over to `target`, or to any member if that is 0."""
+    leader = cluster.server(await cluster.wait_ready(30))
+    with suppress(folkmoot.Overloaded):
+        await ask(leader.member.client_address, "transfer_leader", target, timeout_s=10)
+
+
 async def harm(cluster: LocalCluster, fault: str) -> None:
     """Do one fault, and undo it."""
     leader = cluster.server(await cluster.wait_ready(30))
     if fault == "transfer":
-        with suppress(folkmoot.Overloaded):
-            await ask(leader.member.client_address, "transfer_leader", 0, timeout_s=10)
+        await transfer_leader(cluster)
     elif fault == "kill a client":
         command = ["--url", cluster.url, "lock", "orphan", "--", "sh", "-c", "kill -9 $PPID"]
         await anyio.run_process([sys.executable, "-m", "folkmoot", *command], check=False)
@@ -227,7 +239,50 @@ def sample(cluster: LocalCluster, load: Load, seconds: float) -> Sample:
     }
 
 
-async def soak(cluster: LocalCluster, rounds: int, interval_s: float) -> list[Sample]:
+async def measure_round(load: Load) -> Sample:
+    """Run the load briefly, and return the latency of its writes."""
+    load.latencies = []
+    with anyio.move_on_after(ROUND_S):
+        await load.run()
+    ordered = sorted(load.latencies) or [ROUND_S]
+    return {"p50 ms": 1000 * percentile(ordered, 0.5), "p99 ms": 1000 * percentile(ordered, 0.99)}
+
+
+async def measure_new_client(url: str, certificate: str, first_name: int) -> Sample:
+    os.environ[TLS_VARIABLE] = certificate
+    async with folkmoot.open(url) as client:
+        return await measure_round(Load(url, client, first_name))
+
+
+async def compare_with_new(cluster: LocalCluster, load: Load, rounds: int) -> dict[str, Sample]:
+    """Alternate the load between the soaked cluster and client, and new ones.
+
+    A host's speed can halve within an hour, so latencies are comparable only seconds apart.
+    """
+    with anyio.fail_after(120):
+        while await cluster.wait_ready(30) != 1:  # the only server that ran throughout must lead
+            await transfer_leader(cluster, 1)
+    soaked, new, ratios = [], [], []
+    with (
+        local_cluster(port=0, tls=True) as control,
+        ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process,
+    ):
+        control.start()
+        await control.wait_ready(30)
+        os.environ[TLS_VARIABLE] = str(cluster.certificate)  # `local_cluster` had replaced it
+        target = control.url, str(control.certificate)
+        for number in range(rounds):
+            job = process.submit(anyio.run, measure_new_client, *target, number * KEYS)
+            new.append(await anyio.to_thread.run_sync(job.result))
+            soaked.append(await measure_round(load))
+            ratios.append({name: soaked[-1][name] / new[-1][name] for name in SLOWDOWN_MAX})
+    return {"soaked": medians(soaked), "new": medians(new), "ratio": medians(ratios)}
+
+
+async def soak(
+    cluster: LocalCluster, rounds: int, interval_s: float
+) -> tuple[list[Sample], dict[str, Sample]]:
+    """Return a sample for each fault, and the final comparison with a new cluster."""
     await cluster.wait_ready(30)
     samples = []
     async with folkmoot.open(cluster.url) as one:
@@ -245,12 +300,16 @@ async def soak(cluster: LocalCluster, rounds: int, interval_s: float) -> list[Sa
             load.is_over = True
         await cluster.wait_ready(30)
         counted = await one.counter("count").get()
-    totals = {"minutes": round(rounds * interval_s / 60), "faults": rounds, "counter": counted}
-    print_counts("soak test", totals | dict(sorted(load.counts.items())))
-    idle = [step for step in ("lease", "campaign", "replayed changes") if not load.counts[step]]
-    assert not idle, f"never succeeded: {idle}"
-    assert 0 <= counted - load.counts["count"] <= load.counts["count failed"]
-    return samples
+        totals = {"minutes": round(rounds * interval_s / 60), "faults": rounds, "counter": counted}
+        print_counts("soak test", totals | dict(sorted(load.counts.items())))
+        idle = [step for step in ("lease", "campaign", "replayed changes") if not load.counts[step]]
+        assert not idle, f"never succeeded: {idle}"
+        assert 0 <= counted - load.counts["count"] <= load.counts["count failed"]
+        return samples, await compare_with_new(cluster, load, min(rounds, COMPARISONS))
+
+
+def medians(samples: list[Sample]) -> Sample:
+    return {name: median(one[name] for one in samples) for name in samples[0]}
 
 
 def in_parts(samples: list[Sample], count: int) -> list[Sample]:
@@ -259,15 +318,15 @@ def in_parts(samples: list[Sample], count: int) -> list[Sample]:
         samples[i * len(samples) // count : (i + 1) * len(samples) // count] for i in range(count)
     ]
     return [
-        {name: median(one[name] for one in part) for name in part[0]}
-        | {"longest ms": max(one["longest ms"] for one in part)}
-        for part in parts
+        medians(part) | {"longest ms": max(one["longest ms"] for one in part)} for part in parts
     ]
 
 
-def grown(samples: list[Sample]) -> list[str]:
+def grown(samples: list[Sample], slowdown: Sample) -> list[str]:
+    """Return the names of the figures that exceed their limits."""
     first, _, last = in_parts(samples, 3)
-    return [name for name, most in GROWTH_MAX.items() if last[name] > most * first[name]]
+    resources = [name for name, most in GROWTH_MAX.items() if last[name] > most * first[name]]
+    return resources + [name for name, most in SLOWDOWN_MAX.items() if slowdown[name] > most]
 
 
 def main() -> int:
@@ -279,13 +338,17 @@ def main() -> int:
     rounds = max(round(60 * given.minutes / given.interval), ROWS)
     with local_cluster(port=0, tls=True, data=given.data) as cluster:
         cluster.start()
-        samples = anyio.run(soak, cluster, rounds, given.interval)
+        samples, comparison = anyio.run(soak, cluster, rounds, given.interval)
     print(f"| until minute | {' | '.join(samples[0])} |\n|{'--:|' * (1 + len(samples[0]))}")
     for number, row in enumerate(in_parts(samples, ROWS), 1):
         cells = " | ".join(f"{value:,.1f}".removesuffix(".0") for value in row.values())
         print(f"| {number * rounds * given.interval / 60 / ROWS:.3g} | {cells} |")
-    print(f"Not flat: {', '.join(grown(samples))}" if grown(samples) else "All is flat.")
-    return bool(grown(samples))
+    print(f"\n| latency | {' | '.join(comparison)} |\n|---|{'--:|' * len(comparison)}")
+    for name in SLOWDOWN_MAX:
+        print(f"| {name} | {' | '.join(f'{one[name]:.2f}' for one in comparison.values())} |")
+    excessive = grown(samples, comparison["ratio"])
+    print(f"Not flat: {', '.join(excessive)}" if excessive else "All is flat.")
+    return bool(excessive)
 
 
 if __name__ == "__main__":
