@@ -8,6 +8,7 @@ from typing import Protocol
 
 from folkmoot.core.client.background import BackgroundRetry, report_end
 from folkmoot.core.errors import FolkmootError
+from folkmoot.core.types import ConnectionState
 from folkmoot.sync import thread
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.host_detection import detect_host
@@ -45,6 +46,12 @@ def start_thread(function: Callable[[], object], name: str) -> None:
     # After a fork, the first call has yet to find out whether this process uses greenlets.
     host = process.host if process.thread else detect_host()
     host.starter(function, name)()
+
+
+def has_ended(cluster: ClusterBase) -> bool:
+    """Return whether a cluster will never accept an operation again."""
+    session = cluster._session  # noqa: SLF001 - `session()` raises in a fork of an embedded cluster
+    return session.state is ConnectionState.CLOSED or session.cluster.client.has_ended
 
 
 def report_thread_end(

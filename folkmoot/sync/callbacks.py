@@ -12,7 +12,7 @@ from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.driver import SessionDriver
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import instead
-from folkmoot.core.errors import UsageError
+from folkmoot.core.errors import FolkmootError, UsageError
 from folkmoot.core.types import Duration
 from folkmoot.primitives.watching.callbacks import (
     Calls,
@@ -233,7 +233,9 @@ class Callback:
             if not run.is_closed and inspect.iscoroutine(result := self._function(item)):
                 result.close()
                 self._log(_async_error(self._function))
-        except Exception as error:  # noqa: BLE001 - the application's code
+        except Exception as error:
+            if isinstance(error, FolkmootError) and background.has_ended(self._cluster):
+                raise  # the end of the cluster has stopped the function
             self._log(error)
         self._revision = getattr(run.stream, "revision", 0)
 

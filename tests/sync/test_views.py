@@ -103,6 +103,65 @@ def test_callback_ends_with_its_resource_or_cluster(cluster):
     assert (closed.is_closed, closed.error) == (True, None)
 
 
+@pytest.mark.parametrize(
+    ("closed", "action", "is_logged"),
+    [
+        ("cluster", "read", False),
+        ("cluster", "write", False),
+        ("cluster", "wait", False),
+        ("cluster", "fail", True),
+        ("view", "read", True),
+    ],
+)
+def test_closing_the_cluster_is_no_failure_of_a_running_callback(
+    cluster, caplog, closed, action, is_logged
+):
+    table, lock, release = cluster.map("m"), cluster.lock("busy"), threading.Event()
+    view, running = table.cached(), threading.Event()
+    view.wait_for()
+    actions = {
+        "read": lambda: release.wait(10) and view.get("a"),
+        "write": lambda: release.wait(10) and table.set("b", 1),
+        "wait": lock.acquire,
+        "fail": lambda: release.wait(10) and int("not a number"),
+    }
+    grant = lock.acquire()
+    with table.on_change(lambda _: running.set() or actions[action]()) as handle:
+        table.set("a", 1)
+        assert running.wait(10)
+        grant.check()
+        {"cluster": cluster, "view": view}[closed].close()
+        release.set()
+    assert ("has failed" in caplog.text, handle.error) == (is_logged, None)
+    assert "has ended" not in caplog.text
+
+
+@pytest.mark.slow
+def test_exit_is_no_failure_of_a_running_callback():
+    program = """if True:
+        import threading, folkmoot.sync
+        from folkmoot.primitives.maps.view_follower import Follower
+
+        running, closed = threading.Event(), threading.Event()
+
+        def close_and_pause(follower, error=None, close=Follower.close):
+            close(follower, error)
+            if not closed.is_set():
+                closed.set()
+                print(handle._run.finished.wait(5))
+
+        Follower.close = close_and_pause
+        table = folkmoot.sync.open("memory://").map("m")
+        view = table.cached()
+        view.wait_for()
+        handle = table.on_change(lambda _: (running.set(), closed.wait(), view.get("a")))
+        table.set("a", 1)
+        running.wait()
+    """
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert (done.stdout, done.stderr) == ("True\n", "")
+
+
 def test_async_callback_is_rejected(cluster):
     async def react(change): ...
 
