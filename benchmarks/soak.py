@@ -51,7 +51,7 @@ Sample = dict[str, float]
 class Load:
     """What the clients do, and what they have seen."""
 
-    def __init__(self, url: str, one: folkmoot.Cluster, first_name: int = 0) -> None:
+    def __init__(self, url: str, one: folkmoot.Cluster, first_number: int = 0) -> None:
         self.url, self.one = url, one
         self.latencies: list[float] = []
         self.counts: Counter[str] = Counter()
@@ -63,7 +63,7 @@ class Load:
         self.unreplayed: list[int] = []
         """The revisions of acknowledged writes to the journal, from the last replayed one."""
         self.is_over = False
-        self._numbers = itertools.count(first_name)
+        self._numbers = itertools.count(first_number)
 
     async def run(self) -> None:
         self.is_over = False
@@ -248,10 +248,10 @@ async def measure_round(load: Load) -> Sample:
     return {"p50 ms": 1000 * percentile(ordered, 0.5), "p99 ms": 1000 * percentile(ordered, 0.99)}
 
 
-async def measure_new_client(url: str, certificate: str, first_name: int) -> Sample:
+async def measure_new_client(url: str, certificate: str, first_number: int) -> Sample:
     os.environ[TLS_VARIABLE] = certificate
     async with folkmoot.open(url) as client:
-        return await measure_round(Load(url, client, first_name))
+        return await measure_round(Load(url, client, first_number))
 
 
 async def compare_with_new(cluster: LocalCluster, load: Load, rounds: int) -> dict[str, Sample]:
