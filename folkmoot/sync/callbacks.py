@@ -8,11 +8,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, overload
 
+from folkmoot.core.client.background import CLOSED
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.driver import SessionDriver
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import instead
-from folkmoot.core.errors import FolkmootError, UsageError
+from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Duration
 from folkmoot.primitives.watching.callbacks import (
     Calls,
@@ -234,7 +235,7 @@ class Callback:
                 result.close()
                 self._log(_async_error(self._function))
         except Exception as error:
-            if isinstance(error, FolkmootError) and background.has_ended(self._cluster):
+            if isinstance(error, CLOSED) and background.has_ended(self._cluster):
                 raise  # the end of the cluster has stopped the function
             self._log(error)
         self._revision = getattr(run.stream, "revision", 0)

@@ -1,5 +1,6 @@
 """Views and callbacks with threads, forks and gevent."""
 
+import copy
 import queue
 import subprocess
 import sys
@@ -110,6 +111,7 @@ def test_callback_ends_with_its_resource_or_cluster(cluster):
         ("cluster", "write", False),
         ("cluster", "wait", False),
         ("cluster", "fail", True),
+        ("cluster", "misuse", True),
         ("view", "read", True),
     ],
 )
@@ -123,6 +125,7 @@ def test_closing_the_cluster_is_no_failure_of_a_running_callback(
         "read": lambda: release.wait(10) and view.get("a"),
         "write": lambda: release.wait(10) and table.set("b", 1),
         "wait": lock.acquire,
+        "misuse": lambda: release.wait(10) and copy.copy(view),
         "fail": lambda: release.wait(10) and int("not a number"),
     }
     grant = lock.acquire()
