@@ -24,6 +24,7 @@ from benchmarks import sizes
 from folkmoot.core.config import NodeConfig, StorageConfig
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.node import Node
+from folkmoot.testing import simulate
 from tests.faults.wire import members
 
 pytestmark = pytest.mark.anyio
@@ -109,18 +110,27 @@ async def test_one_sync_per_node_and_sequential_write(tmp_path: Path) -> None:
             assert best <= (35 if node is leader else 15), "2.3 and 1.04 for each write"
 
 
-async def test_signs_of_life_share_entries(tmp_path: Path) -> None:
-    """A thousand idle sessions cost 280 syncs a second on each member."""
+def test_keep_alives_share_entries() -> None:
+    """Each entry costs a sync on every member, so idle sessions must not get one each.
+
+    Timers decide this count. It is taken in virtual time, where the host cannot delay them.
+    """
     config = folkmoot.ClientConfig(session_timeout_s=1.0)
-    async with durable_nodes(tmp_path) as nodes, contextlib.AsyncExitStack() as stack:
-        for _ in range(30):
-            cluster = await stack.enter_async_context(folkmoot.open(url_of(nodes), config=config))
-            await cluster.wait_ready(10)
-        await anyio.sleep(0.5)
-        before = leader_of(nodes).status()["last_index"]
-        await anyio.sleep(2.0)
-        entries = leader_of(nodes).status()["last_index"] - before
-        assert 5 <= entries <= 25, "30 sessions send 180 signs in that time"
+
+    async def count_entries(sim):
+        async with contextlib.AsyncExitStack() as stack:
+            for _ in range(30):
+                cluster = await stack.enter_async_context(folkmoot.open(sim.url, config=config))
+                await cluster.wait_ready(10)
+                await sim.sleep(1 / 90)  # spreads the keep-alives over their interval
+            await sim.sleep(0.5)
+            _, leader = sim._nodes[sim.leader]
+            before = leader.status()["last_index"]
+            await sim.sleep(2.0)
+            entries = leader.status()["last_index"] - before
+            assert 5 <= entries <= 25, "30 sessions send 180 keep-alives in that time"
+
+    simulate(count_entries, seed=0)
 
 
 async def test_many_writers_share_syncs_and_writes(tmp_path: Path) -> None:
