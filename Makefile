@@ -169,9 +169,11 @@ $(STAMP): pyproject.toml | $(BIN)/python
 	  echo "Trying again without uvloop, which is optional ..."; $(PIP) install -e '.[dev]'; }
 	@touch $(RUN) $@
 
-# Compiled from source, and needed only by the long suite.
+# Compiled from source, and needed only by the long suite. It links to one build of Python, so a
+# wheel from pip's cache may not run here.
 $(BIN)/uwsgi: | $(STAMP)
-	@$(PIP) install -e '.[uwsgi]' >/dev/null 2>&1 || echo "uWSGI cannot be built here: its test will be skipped."
+	@$(PIP) install --no-cache-dir -e '.[uwsgi]' >/dev/null 2>&1 || \
+	  echo "uWSGI cannot be built here: its test will be skipped."
 
 $(TSC): clients/typescript/package.json
 	@cd $(<D) && npm install --silent --no-audit --no-fund && touch $(CURDIR)/$@ || \
