@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import selectors
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -53,8 +54,31 @@ class Caller:
         return SystemExit
 
 
+class _ForeignThread:
+    """Lists a thread that `threading` did not start, until this object is discarded.
+
+    `current_thread()` lists such a thread, but only Python 3.13 and later remove it when it ends.
+    """
+
+    def __init__(self, listed: dict[int, threading.Thread]) -> None:
+        self._listed, self._ident = listed, threading.get_ident()
+        self._thread = threading.current_thread()
+
+    def __del__(self) -> None:
+        # Takes no lock, because this also runs in a forked child before its locks are reset.
+        if self._listed.get(self._ident) is self._thread:
+            del self._listed[self._ident]
+
+
+_until_thread_ends = threading.local()
+
+
 class _Callers(threading.local):
     def __init__(self) -> None:
+        if sys.version_info < (3, 13):
+            listed = vars(threading)["_active"]
+            if threading.get_ident() not in listed:
+                _until_thread_ends.entry = _ForeignThread(listed)
         self.caller = Caller()
 
 

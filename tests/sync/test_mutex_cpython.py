@@ -1,13 +1,14 @@
 """CPython's own tests of `Lock`, `RLock` and `Condition`, run on `cluster.mutex()`."""
 
+import _thread
 import itertools
+import queue
 import threading
-from unittest import mock
+import time
 
 import pytest
 
 import folkmoot.sync
-from folkmoot.transport import shelter
 
 lock_tests = pytest.importorskip("test.lock_tests", reason="this Python has no `test` package")
 
@@ -19,15 +20,12 @@ class WithCluster:
     @classmethod
     def setUpClass(cls):
         cls.cluster = folkmoot.sync.open("memory://")
-        cls.addClassCleanup(cls.close_cluster)
+        cls.addClassCleanup(cls.cluster.close)
         cls.cluster.wait_ready()  # the tests fail if a thread starts during one of them
         cls.names = map(str, itertools.count())
 
-    @classmethod
-    def close_cluster(cls):
-        """Do not wait for the raw threads that some of these tests end while they hold a mutex."""
-        with mock.patch.object(shelter, "CLEANUP_TIMEOUT_S", 0.1):
-            cls.cluster.close()
+    def tearDown(self):
+        """Skip CPython's report of `Thread` objects. It cannot fail, and may take many seconds."""
 
     def mutex(self, *, reentrant):
         return self.cluster.mutex(next(self.names), reentrant)
@@ -46,3 +44,24 @@ class TestRLock(WithCluster, lock_tests.RLockTests):
 class TestCondition(WithCluster, lock_tests.ConditionTests):
     def condtype(self, lock=None):
         return threading.Condition(lock or self.mutex(reentrant=True))
+
+
+def test_a_foreign_thread_is_listed_only_while_it_runs():
+    """CPython's `test_thread_leak` no longer asserts this in recent versions."""
+    seen = queue.Queue()
+
+    def use_mutex():
+        # An earlier thread with this identifier may have left an entry, for example by logging.
+        threading._active.pop(threading.get_ident(), None)
+        with cluster.mutex("m"):
+            thread = threading._active.get(threading.get_ident())
+        seen.put(thread)
+
+    with folkmoot.sync.open("memory://") as cluster:
+        _thread.start_new_thread(use_mutex, ())
+        thread = seen.get(timeout=10)
+        assert thread is not None, "an exit would not wait for a holder that is not listed"
+        deadline = time.monotonic() + 5
+        while thread in threading.enumerate() and time.monotonic() < deadline:
+            time.sleep(0.01)
+        assert thread not in threading.enumerate()
