@@ -32,7 +32,8 @@ from folkmoot.core.client.background import BackgroundRetry
 from folkmoot.core.runtime.reloader import is_reloader_parent
 from folkmoot.core.session.retry import DELAY_MAX_S
 from folkmoot.integrations._run_requests import RunRequests, is_on_schedule, may_be_shared, spread_s
-from folkmoot.sync import background
+from folkmoot.primitives.watching.callbacks import Loop
+from folkmoot.sync.background import SCHEDULER, Background
 from folkmoot.sync.lost import Lost
 
 logger = logging.getLogger("folkmoot.apscheduler")
@@ -92,13 +93,29 @@ def only_one(scheduler: Any, cluster: folkmoot.sync.Cluster, name: str) -> None:
             f"{scheduler!r} would never return from its start: take a BackgroundScheduler"
         )
     runs = _Runs(cluster.map(f"{name}/runs", float))
-    candidate = _Candidate(scheduler, runs, cluster, name)
-    scheduler.start(paused=True)
-    candidate.start()
-    background.announce(candidate)
+    _Candidate(scheduler, runs, cluster, name).start()
 
 
-class _Candidate:
+class _Candidacy(Loop):
+    """A scheduler's part in its election, which ends when the scheduler does."""
+
+    def __init__(self, title: str, scheduler: Any) -> None:
+        super().__init__(title)
+        self.term: folkmoot.sync.Term[Any] | None = None
+        self.stopped, self._scheduler = Lost(), scheduler
+
+    def is_over(self) -> bool:
+        thread = getattr(self._scheduler, "_thread", None)  # `running` stays true if it dies
+        is_alive = self._scheduler.running and (thread is None or thread.is_alive())
+        return self.is_closed or not is_alive or _is_exiting() or is_reloader_parent()
+
+    def stop(self) -> None:
+        self.stopped.set()
+        if self.term is not None:
+            self.term.lost.set()
+
+
+class _Candidate(Background[_Candidacy]):
     """Lets a scheduler process jobs while it leads, and resigns when it cannot process them.
 
     APScheduler has no public hook before a job starts, and it counts a run as done whatever the
@@ -108,9 +125,10 @@ class _Candidate:
     def __init__(
         self, scheduler: Any, runs: _Runs, cluster: folkmoot.sync.Cluster, name: str
     ) -> None:
-        self._scheduler, self._cluster, self._name = scheduler, cluster, name
-        self._term: folkmoot.sync.Term[Any] | None = None
-        self._runs = runs
+        super().__init__(cluster)
+        self._policy, self._thread_name = SCHEDULER, f"folkmoot {name}"
+        self._scheduler, self._name = scheduler, name
+        self._record = runs
         self._requests = RunRequests(scheduler)
         self._failed = threading.Event()
         self._read_errors: list[Exception] = []
@@ -120,51 +138,36 @@ class _Candidate:
         scheduler._lookup_executor = lambda alias: _Executor(lookup(alias), runs)  # noqa: SLF001
 
     def start(self) -> None:
-        """Run for election in a new thread, until the scheduler or the cluster is closed."""
-        events = self._stopped, self._finished = Lost(), Lost()
-        name = f"folkmoot {self._name}"
-        threading.Thread(target=self._run, args=events, name=name, daemon=True).start()
-
-    def _suspend(self) -> tuple[Lost, Callable[[], None]]:
-        self._stopped.set()
-        if self._term is not None:
-            self._term.lost.set()
-        return self._finished, self.start
+        """Start the scheduler paused, and join the election."""
+        self._scheduler.start(paused=True)
+        self._start()
 
     def __repr__(self) -> str:
         return f"<scheduler {self._name!r}>"
 
-    def _run(self, stopped: Lost, finished: Lost) -> None:
-        def is_over() -> bool:
-            return stopped.is_set() or not self._is_alive() or is_reloader_parent()
+    def _new_loop(self) -> _Candidacy:
+        return _Candidacy(repr(self), self._scheduler)
 
-        cluster = self._cluster
-        try:
-            if background.start_cluster(cluster, self, is_over):
-                retry = BackgroundRetry(cluster.session().cluster.client, f"{self!r} cannot lead")
-                while not is_over():
-                    try:
-                        cluster.election(self._name).run(partial(self._lead, is_over, retry))
-                    except FolkmootError as error:
-                        stopped.wait(retry.delay_after(error))
-        except SchedulerNotRunningError:
-            pass
-        except Exception as error:  # noqa: BLE001 - there is no caller to raise it to
-            background.report_thread_end(cluster, self, error)
-        finally:
-            finished.set()
+    def _work(self, loop: _Candidacy) -> None:
+        retry = BackgroundRetry(self._cluster.session().cluster.client, f"{self!r} cannot lead")
+        with suppress(SchedulerNotRunningError):
+            while not loop.is_over():
+                try:
+                    self._cluster.election(self._name).run(partial(self._lead, loop, retry))
+                except FolkmootError as error:
+                    loop.stopped.wait(retry.delay_after(error))
 
     def _lead(
-        self, is_over: Callable[[], bool], retry: BackgroundRetry, term: folkmoot.sync.Term[Any]
+        self, loop: _Candidacy, retry: BackgroundRetry, term: folkmoot.sync.Term[Any]
     ) -> None:
-        self._term = term
-        if is_over():
+        loop.term = term
+        if loop.is_over():
             return
         self._failed.clear()
-        self._runs.take_over(term)
+        self._record.take_over(term)
         self._scheduler.resume()
         try:
-            while not is_over() and not term.lost.wait(LOOK_S):
+            while not loop.is_over() and not term.lost.wait(LOOK_S):
                 if self._failed.is_set():
                     raise Unavailable("the scheduler cannot process its jobs")
                 retry.succeeded()
@@ -172,11 +175,6 @@ class _Candidate:
                     self._scheduler.wakeup()
         finally:
             self._pause()
-
-    def _is_alive(self) -> bool:
-        thread = getattr(self._scheduler, "_thread", None)  # `running` stays true if it dies
-        has_died = thread is not None and not thread.is_alive()
-        return self._scheduler.running and not has_died and not _is_exiting()
 
     def _pause(self) -> None:
         with suppress(SchedulerNotRunningError):
@@ -189,7 +187,7 @@ class _Candidate:
         stores = self._stores()
         for store in stores:
             store.get_due_jobs = partial(self._due_jobs, store)
-        self._runs.was_refused, self._read_errors = False, []
+        self._record.was_refused, self._read_errors = False, []
         try:
             wait_s: float | None = self._process_jobs()
         except Exception as error:  # noqa: BLE001 - it would end the scheduler thread
@@ -197,7 +195,7 @@ class _Candidate:
             return None
         if stores and len(self._read_errors) == len(stores):
             self._resign(self._read_errors[0])
-        return RETRY_S if self._runs.was_refused else wait_s
+        return RETRY_S if self._record.was_refused else wait_s
 
     def _due_jobs(self, store: Any, now: datetime) -> Iterator[Any]:
         try:
@@ -208,7 +206,7 @@ class _Candidate:
         return self._claimed_jobs(store, jobs, now)
 
     def _claimed_jobs(self, store: Any, jobs: list[Any], now: datetime) -> Iterator[Any]:
-        for job in self._runs.claim_each(jobs, now, partial(self._requests.is_requested, store)):
+        for job in self._record.claim_each(jobs, now, partial(self._requests.is_requested, store)):
             yield job
             self._requests.record(job)  # APScheduler has stored its next run time
 
@@ -216,8 +214,8 @@ class _Candidate:
         """End the term. The next one rereads the runs, so a job that stays due is not repeated."""
         logger.error("cannot process jobs; resigning and rejoining the election", exc_info=error)
         self._pause()
-        while self._runs.unstarted:  # no other leader would start these
-            job, times = self._runs.unstarted.popleft()
+        while self._record.unstarted:  # no other leader would start these
+            job, times = self._record.unstarted.popleft()
             try:
                 if times:
                     self._lookup_executor(job.executor).submit_job(job, times)

@@ -1,71 +1,213 @@
-"""What the background threads of campaigns, callbacks and schedulers have in common."""
+"""The lifecycle of blocking background work: its thread, forks, reloaders and test isolation."""
 
 from __future__ import annotations
 
+import inspect
 import math
+import os
+import sys
+import traceback
 from collections.abc import Callable
-from typing import Protocol
+from enum import Enum
+from functools import partial
+from typing import Any, Generic, NamedTuple, TypeVar
+from weakref import WeakKeyDictionary
 
+from folkmoot.api.surroundings import REDIRECTION
 from folkmoot.core.client.background import BackgroundRetry, report_end
-from folkmoot.core.errors import FolkmootError
-from folkmoot.core.types import ConnectionState
+from folkmoot.core.diagnostics.loggers import client as logger
+from folkmoot.core.errors import FolkmootError, UsageError
+from folkmoot.core.runtime import native
+from folkmoot.core.runtime.reloader import is_reloader_parent
+from folkmoot.primitives.watching.callbacks import Loop
 from folkmoot.sync import thread
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.host_detection import detect_host
 from folkmoot.sync.lost import Lost
+from folkmoot.sync.process import ON_START, Process, this_process
+from folkmoot.sync.workers.preloading import after_uwsgi_fork, is_server_master
+from folkmoot.system.processes import at_fork
+
+L = TypeVar("L", bound=Loop)
+AfterFork = Enum("AfterFork", ["NOTHING", "WARN", "RESTART"])
 
 _POLL_S = 0.25
+_FORK = {"folkmoot_event": "fork"}
+_NOT_INHERITED = (
+    "%r was registered before a fork, and does not run in the child, process %d: call "
+    "restart_after_fork() on its handle, or restart_after_fork(False) if that is intended"
+)
+_DEFERRED = (
+    "%r %ss only when process %d first uses a cluster, because gevent has yet to patch it: "
+    "call gevent.monkey.patch_all() at the top of the application to %s it at once"
+)
 
 
-class Restartable(Protocol):
-    """Background work that the pytest plugin can move to a test's cluster."""
+class Policy(NamedTuple):
+    """The processes in which one kind of work runs."""
+
+    in_master: bool
+    """If false, starting it in a web server's master starts it in each worker instead."""
+    in_reloader: bool
+    after_fork: AfterFork
+    """What a child does if the work was running in its parent."""
+
+    def allows_this_process(self) -> bool:
+        """Return whether the work may run here."""
+        is_barred = not self.in_master and is_server_master()
+        return not is_barred and (self.in_reloader or not is_reloader_parent())
+
+
+CAMPAIGN = Policy(in_master=False, in_reloader=False, after_fork=AfterFork.NOTHING)
+CALLBACK = Policy(in_master=True, in_reloader=True, after_fork=AfterFork.WARN)
+SCHEDULER = Policy(in_master=True, in_reloader=False, after_fork=AfterFork.NOTHING)
+
+REGISTRY: WeakKeyDictionary[Background[Any], Background[Any] | None] = WeakKeyDictionary()
+"""All work. Work that a fork has to handle maps to itself, which keeps it alive."""
+
+
+class Run(NamedTuple, Generic[L]):
+    """The work in one process."""
+
+    loop: L
+    finished: Lost
+
+
+class Background(Generic[L]):
+    """Base class of work that has one daemon thread, or greenlet, in each process that runs it."""
+
+    _policy: Policy
+    _thread_name: str
+
+    def __init__(self, cluster: ClusterBase) -> None:
+        self._cluster = cluster
+        self._runs: dict[Process, Run[L]] = {}
+        """A child keeps its parent's runs, and never touches them."""
+        self._is_closed = False
+        self._outlives_test = REDIRECTION.address is None or _is_called_by("importlib._bootstrap")
+        REGISTRY[self] = None
+
+    def _new_loop(self) -> L:
+        """Create the state of a run, in the thread that starts it."""
+        raise NotImplementedError
+
+    def _work(self, loop: L) -> None:
+        """Do the work in its own thread, once the cluster has started."""
+        raise NotImplementedError
+
+    def _ended(self, loop: L) -> None:
+        """Clean up at the end of the thread."""
+        _interrupt(loop)
 
     @property
-    def _cluster(self) -> ClusterBase: ...
+    def _run(self) -> Run[L] | None:
+        return self._runs.get(this_process())
 
-    def _suspend(self) -> tuple[Lost | None, Callable[[], None]]:
-        """Stop without waiting.
+    def _here(self, loop: L | None = None) -> L | None:
+        """Return this process's loop. The first call starts it, if the policy allows."""
+        if self._run is None and not self._is_closed and self._policy.allows_this_process():
+            new = Run(loop or self._new_loop(), Lost())
+            if self._runs.setdefault(this_process(), new) is new:  # another thread may be first
+                REGISTRY[self] = None
+                if self._policy.after_fork is not AfterFork.NOTHING:
+                    self._watch_forks(may_start=False)
+                start_thread(partial(self._main, new), self._thread_name)
+        return run.loop if (run := self._run) else None
 
-        Returns an event that is set when its thread has finished, if it has one, and a function
-        that restores it as it was, in the session that its cluster has by then.
-        """
+    def _start(self) -> None:
+        """Start it here, or else in each worker that this process forks."""
+        if not (self._here() or self._is_closed or self._policy.in_master or REGISTRY[self]):
+            self._watch_forks(may_start=True)
+            after_uwsgi_fork(partial(self._after_fork, can_start=True))
+
+    def _stop(self) -> Run[L] | None:
+        """Close it without waiting. Idempotent."""
+        self._is_closed, REGISTRY[self] = True, None
+        if run := self._run:
+            _interrupt(run.loop)
+        return run
+
+    def _suspend(self) -> tuple[Run[L] | None, Callable[[], None]]:
+        """Stop it, and also return a function that restores it in its cluster's next session."""
+        was_closed, run = self._is_closed, self._stop()
+
+        def restore() -> None:
+            if not was_closed:
+                self._runs.pop(this_process(), None)
+                self._is_closed = False
+                if run is not None:
+                    self._start()
+
+        return run, restore
+
+    def _watch_forks(self, *, may_start: bool) -> None:
+        # A hook that starts threads must follow those that close the parent's files and sockets.
+        # Hooks run in order and cannot be unregistered, so a new one disables the others.
+        REGISTRY[self] = self
+        if may_start or not _latest_hook:
+            _latest_hook[:] = [hook := object()]
+            at_fork(after_in_child=partial(_forked, hook))
+
+    def _after_fork(self, *, can_start: bool) -> None:
+        if self._run is not None:
+            return
+        if self._runs and self._policy.after_fork is not AfterFork.RESTART:
+            REGISTRY[self] = None
+            if self._policy.after_fork is AfterFork.WARN:
+                logger.warning(_NOT_INHERITED, self, os.getpid(), extra=_FORK)
+        elif not can_start:
+            verb = "restart" if self._runs else "start"
+            logger.warning(_DEFERRED, self, verb, os.getpid(), verb, extra=_FORK)
+        else:
+            try:
+                self._here()
+            except UsageError as error:
+                REGISTRY[self] = None
+                logger.error("%r cannot start: %s", self, error)
+
+    def _main(self, run: Run[L]) -> None:
+        loop, process = run.loop, this_process()
+        loop.calls.begin()
+        try:
+            if _start_cluster(self._cluster, loop):
+                self._work(loop)
+        except BaseException as error:
+            if process is this_process() and loop.error is None:
+                session = self._cluster._session  # noqa: SLF001 - `session()` can raise in a fork
+                loop.error = report_end(session.cluster.client, loop.title, error)
+            if not isinstance(error, Exception):
+                raise
+        finally:
+            if process is this_process():  # or the work has forked, and this is the child
+                self._ended(loop)
+                run.finished.set()
 
 
-ON_CREATE: list[Callable[[Restartable], None]] = []
-
-
-def announce(work: Restartable) -> None:
-    """Pass new background work to the functions in `ON_CREATE`."""
-    for hook in ON_CREATE:
-        hook(work)
+def registered() -> list[Background[Any]]:
+    """Return all work, oldest first. Other threads may add more meanwhile."""
+    return [work for reference in REGISTRY.keyrefs() if (work := reference())]
 
 
 def start_thread(function: Callable[[], object], name: str) -> None:
     """Run a function in a daemon thread, or in a greenlet under gevent."""
-    process = thread.this_process()
+    process = this_process()
     # After a fork, the first call has yet to find out whether this process uses greenlets.
     host = process.host if process.thread else detect_host()
     host.starter(function, name)()
 
 
-def has_ended(cluster: ClusterBase) -> bool:
-    """Return whether a cluster will never accept an operation again."""
-    session = cluster._session  # noqa: SLF001 - `session()` raises in a fork of an embedded cluster
-    return session.state is ConnectionState.CLOSED or session.cluster.client.has_ended
+def _interrupt(loop: Loop) -> None:
+    async def stop() -> None:
+        loop.stop()
+
+    loop.is_closed = True  # the event loop may not have started yet
+    thread.run_later(stop)
 
 
-def report_thread_end(
-    cluster: ClusterBase, title: object, error: BaseException
-) -> Exception | None:
-    """Log and return why a background thread has ended. See `report_end`."""
-    session = cluster._session  # noqa: SLF001 - `session()` raises in a fork of an embedded cluster
-    return report_end(session.cluster.client, title, error)
-
-
-def start_cluster(cluster: ClusterBase, title: object, is_stopped: Callable[[], bool]) -> bool:
-    """Start a cluster, retrying temporary errors. Returns False if the work was stopped first."""
-    retry = BackgroundRetry(cluster.session().cluster.client, f"{title} cannot start")
-    while not is_stopped():
+def _start_cluster(cluster: ClusterBase, loop: Loop) -> bool:
+    """Start a cluster, retrying temporary errors. Returns False if the loop is over first."""
+    retry = BackgroundRetry(cluster.session().cluster.client, f"{loop.title} cannot start")
+    while not loop.is_over():
         try:
             cluster.start()
         except FolkmootError as error:
@@ -75,6 +217,29 @@ def start_cluster(cluster: ClusterBase, title: object, is_stopped: Callable[[], 
         for _ in range(max(1, math.ceil(delay_s / _POLL_S))):
             Lost().wait(_POLL_S)  # a sleep that also suits greenlets
             session = cluster.session()  # a request may have started it meanwhile
-            if is_stopped() or session.is_started or session.is_closed:
+            if loop.is_over() or session.is_started or session.is_closed:
                 break
     return False
+
+
+def _is_called_by(*modules: str) -> bool:
+    frames = traceback.walk_stack(inspect.currentframe())
+    return any(frame.f_globals.get("__name__") in modules for frame, _ in frames)
+
+
+def _forked(hook: object) -> None:
+    # `subprocess` runs fork hooks before its `exec`, with `preexec_fn` or under gevent.
+    if hook in _latest_hook and not _is_called_by("subprocess", "gevent.subprocess"):
+        # gunicorn's gevent worker patches after the fork, which fails once our thread has started.
+        will_patch = "gunicorn.workers.ggevent" in sys.modules
+        _notify(can_start=not will_patch or native.gevent_patches("threading"))
+
+
+def _notify(*, can_start: bool = True) -> None:
+    with this_process().lock:  # restarted work gets here too, when it starts the event loop
+        for work in filter(REGISTRY.get, registered()):
+            work._after_fork(can_start=can_start)  # noqa: SLF001 - of this module
+
+
+_latest_hook: list[object] = []
+ON_START.append(_notify)  # also for uWSGI, which forks without running Python's hooks

@@ -9,15 +9,13 @@ lasts until the process exits, because threads and exit handlers outlive the tes
 from __future__ import annotations
 
 import asyncio
-import inspect
 import os
-import traceback
 import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import Context
 from functools import cache, partial
-from weakref import WeakKeyDictionary
+from typing import Any
 
 from folkmoot.api.cluster import Cluster
 from folkmoot.api.opening import open as open_cluster
@@ -37,9 +35,7 @@ def isolate() -> BackgroundWork:
     if url := os.environ.get("FOLKMOOT_TEST_URL"):
         REDIRECTION.test_stores.update(_store_of(open_cluster(url)))
     REDIRECTION.stand_in = _StandIns().address_for
-    work = BackgroundWork()
-    background.ON_CREATE.append(work.add)
-    return work
+    return BackgroundWork()
 
 
 def _store_of(cluster: Cluster) -> frozenset[str]:
@@ -78,14 +74,8 @@ class BackgroundWork:
     """
 
     def __init__(self) -> None:
-        self._known: WeakKeyDictionary[background.Restartable, None] = WeakKeyDictionary()
-        self._stopped: dict[background.Restartable, Callable[[], None]] = {}
+        self._stopped: dict[background.Background[Any], Callable[[], None]] = {}
         """The function that restores each."""
-
-    def add(self, work: background.Restartable) -> None:
-        """Record new work, unless it belongs to the current test alone."""
-        if REDIRECTION.address is None or _is_importing():
-            self._known[work] = None
 
     @contextmanager
     def on_new_server(self, machines: Iterable[type[Machine]]) -> Iterator[None]:
@@ -110,19 +100,15 @@ class BackgroundWork:
 
     def stop(self) -> None:
         """Stop the work, and wait for its threads."""
-        stopping = [(work, *work._suspend()) for work in list(self._known)]
+        lasting = [work for work in background.registered() if work._outlives_test]
+        stopping = [(work, *work._suspend()) for work in lasting]
         for work, _, restore in stopping:
             self._stopped.setdefault(work, restore)
-        for work, finished, _ in stopping:
-            if finished is not None and not finished.wait(STOP_S):
-                finished.set()  # wait for each thread only once
+        for work, run, _ in stopping:
+            if run is not None and not run.finished.wait(STOP_S):
+                run.finished.set()  # wait for each thread only once
                 text = (
                     f"{work!r} did not stop within {STOP_S:g} s, and may disturb later tests: "
                     "a callback must return, and a job must return when term.lost is set"
                 )
                 warnings.warn(text, RuntimeWarning, stacklevel=2)
-
-
-def _is_importing() -> bool:
-    frames = traceback.walk_stack(inspect.currentframe())
-    return any(frame.f_globals.get("__name__") == "importlib._bootstrap" for frame, _ in frames)

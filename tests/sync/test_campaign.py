@@ -9,7 +9,7 @@ import pytest
 
 import folkmoot.sync
 from folkmoot import ClosedError, NotHeld, UsageError
-from folkmoot.sync.workers import inheritance
+from folkmoot.sync import background
 
 forks = pytest.mark.skipif(sys.platform != "linux", reason="forks, and uses shared://")
 
@@ -87,7 +87,7 @@ def test_the_master_of_uwsgi_is_no_candidate(election, monkeypatch):
             campaign.wait_elected()
         uwsgi.worker_id = lambda: 1
         campaign.wait_elected(timeout=5)
-    assert campaign not in inheritance.RUNNING
+    assert background.REGISTRY[campaign] is None
 
 
 FORK = """

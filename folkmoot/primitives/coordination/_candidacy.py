@@ -44,7 +44,7 @@ from folkmoot.primitives.base.grant_machine import HeldMachine
 from folkmoot.primitives.grants.guard import TaskGuard
 from folkmoot.primitives.grants.guarded_grant import Grant, claim_of
 from folkmoot.primitives.grants.lease import Lease, wait_until_renewed
-from folkmoot.primitives.watching.callbacks import Calls
+from folkmoot.primitives.watching.callbacks import Loop
 from folkmoot.transport.backend import caller, is_stray_cancellation, running_task
 
 T = TypeVar("T", bound=Grant)
@@ -79,7 +79,7 @@ def warn_unstarted(title: str) -> None:
     warnings.warn(text, RuntimeWarning, stacklevel=3)
 
 
-class Candidacy(Generic[T]):
+class Candidacy(Loop, Generic[T]):
     """One candidate that rejoins the election until it is closed. Only the event loop changes it.
 
     - `term` is replaced only after the previous term has ended, and never becomes None again.
@@ -87,12 +87,8 @@ class Candidacy(Generic[T]):
     """
 
     def __init__(self, election: object) -> None:
-        self.title = f"the campaign in {election!r}"
+        super().__init__(f"the campaign in {election!r}")
         self.term: T | None = None
-        self.error: Exception | None = None
-        self.is_closed = False
-        self.calls = Calls()
-        """Tells when code that `run` waits for would wait for `run`."""
         self._is_running = False
         self._leading: T | None = None
         """The term whose sequence has not finished."""

@@ -103,6 +103,24 @@ class Calls:
 _CALLS: ContextVar[Calls | None] = ContextVar("folkmoot_callback", default=None)
 
 
+class Loop:
+    """The state of a background loop in one process. `title` names it in the log."""
+
+    def __init__(self, title: str) -> None:
+        self.title = title
+        self.error: Exception | None = None
+        self.is_closed = False
+        self.calls = Calls()
+
+    def is_over(self) -> bool:
+        """Return whether it has to end."""
+        return self.is_closed
+
+    def stop(self) -> None:
+        """Begin to close it, in the event loop. Idempotent."""
+        raise NotImplementedError
+
+
 def check_callback(function: object, *, takes_argument: bool = True) -> None:
     """Raise UsageError unless calling `function`, with one argument or none, runs its body."""
     if not callable(function):

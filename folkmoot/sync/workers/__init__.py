@@ -1,7 +1,7 @@
 """What the blocking API does in the worker processes of web servers and pools.
 
-`inheritance.py` restarts background work after a fork, `preloading.py` recognizes a web server's
-master, and `sharing.py` lets unpickled copies of a cluster share one session.
+`preloading.py` recognizes a web server's master, and `sharing.py` lets unpickled copies of a
+cluster share one session.
 
 May import `sync`.
 """
