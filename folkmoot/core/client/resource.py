@@ -290,7 +290,7 @@ class Call(Awaited, Command, Generic[R]):
         note, self.note = self.note, None
         if note and self.target.warns_of(note):
             self.target.note = note
-            warn(f"{note}{_CONFIGURE_ADVICE if self.target.config else ''}")
+            warn(self.target.settings_note(note) + _CONFIGURE_ADVICE)
 
 
 def check_explicit_codec(target: Target) -> None:

@@ -131,9 +131,21 @@ class Target:
 
     def warns_of(self, note: str | None) -> bool:
         """Return whether an answer's note about the configuration calls for a warning."""
-        if not note or note == self.note:
-            return False
-        return bool(self.config) or "exists: version is" in note
+        return bool(note and note != self.note and self.config and self.settings_note(note))
+
+    def settings_note(self, note: str) -> str:
+        """Return the part of a note that concerns settings, or an empty string.
+
+        A server also reports the `type_version` that created the resource. That differs after every
+        upgrade of a machine, and needs no action.
+        """
+        head = f"{self.type_name} {self.name!r} exists: "
+        if not note.startswith(f"{head}version is "):
+            return note
+        first, _, rest = note.removeprefix(head).partition("; ")
+        if not first.endswith(f", not {self.type_version}"):  # a setting that is named "version"
+            return note
+        return rest and head + rest
 
     def learn(self, resource_id: int) -> None:
         """Name the resource by this ID from now on."""

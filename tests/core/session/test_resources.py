@@ -172,10 +172,13 @@ def test_an_invalid_version_is_reported_with_the_minimum():
         ({"size": 1}, "already reported", False),
         ({"size": 1}, "exists: size is 2", True),
         ({}, "exists: size is 2", False),
-        ({}, "exists: version is 2", True),
+        ({}, "queue 'n' exists: version is 2, not 1", False),
+        ({"size": 1}, "queue 'n' exists: version is 2, not 1", False),
+        ({"size": 1}, "queue 'n' exists: version is 2, not 1; size is 2, not 1", True),
+        ({"version": 7}, "queue 'n' exists: version is 6, not 7", True),
     ],
 )
-def test_a_new_note_warns_of_an_explicit_setting_or_the_version(config, note, warns):
+def test_a_new_note_warns_of_an_explicit_setting_only(config, note, warns):
     target = Target("n", "queue", 1, config)
     target.note = "already reported"
     assert target.warns_of(note) is warns
