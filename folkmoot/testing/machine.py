@@ -1,4 +1,4 @@
-"""One machine alone, for its tests: a log of a few lines around it, and no cluster.
+"""Tests a state machine without a cluster, under the same checks as a server.
 
 def test_the_best_score_counts():
     board = MachineHarness(Board)
@@ -20,17 +20,23 @@ from typing import Any
 
 import attrs
 
+from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import CommandError
 from folkmoot.core.protocol.choice import NUMBER_BITS
-from folkmoot.core.state.answers import carry
+from folkmoot.core.state.answers import carry, carry_error
+from folkmoot.core.state.commands import CHANGED
+from folkmoot.core.state.context_checks import check_note, check_work, pack_event
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.events import wrong_kind
-from folkmoot.core.state.machine import Machine, Retention, hooks_of
-from folkmoot.testing.machine_log import MachineLog
+from folkmoot.core.state.machine import Machine, Registry, Retention, declares, hooks_of
+from folkmoot.core.state.resource_types import ResourceTypes
+from folkmoot.testing.machine_context import Contexts
+from folkmoot.testing.machine_log import MachineLog, checked_deadline, new_machine
 from folkmoot.transport.codec import pack, unpack
 
 Operation = tuple[str, list[Any]]
 """The name of a command or a query, and its arguments."""
+_LIMITS = LimitsConfig()
 
 
 @attrs.frozen
@@ -55,8 +61,9 @@ class MachineHarness:
     query or rejected command changes state, if the wrong items are retained, or if a restored
     machine differs from the original.
 
-    The harness is also the machine's `Context`. Its `index`, `time` and `session` are those of the
-    last entry.
+    A class, configuration or context call that fails on a server with default limits also fails
+    here. The harness implements `Context`, but the machine sees only the members that a server
+    would give it. `index`, `time` and `session` are those of the last entry.
     """
 
     def __init__(
@@ -74,6 +81,10 @@ class MachineHarness:
             thorough: Compare state at every step. If false, compare only on `restart()`, which is
                 faster for large states.
         """
+        registry = Registry.of([kind])
+        if config:
+            types = ResourceTypes(registry, _LIMITS)
+            types.check(kind.__name__, kind.type_name, kind.type_version, dict(config))
         self.kind = kind
         self.version = kind.type_version
         """The active machine version. Lower it to test how older entries are applied."""
@@ -85,7 +96,7 @@ class MachineHarness:
         self.thorough = thorough
         self.log = MachineLog(kind)
         self.config = dict(config or {})
-        self.machine = kind(self.config)
+        self.machine = new_machine(kind, self.config)
         self.index = 0
         self.time = 0
         self.session = 0
@@ -95,6 +106,9 @@ class MachineHarness:
         self.choices: set[tuple[int, int]] = set()
         """Of several requests of a session one was fulfilled: see core/protocol/choice.py."""
         self._is_trying = False
+        self._has_effect = False
+        """Whether the current command has made a call after which it must not be rejected."""
+        self._contexts = Contexts(self)
 
     def command(self, session: int, operation: Any, *args: Any) -> Any:
         """Apply a command as one log entry.
@@ -116,13 +130,17 @@ class MachineHarness:
         before = self.digest()
         tried = self._try(name, args) if self.thorough else None
         self.log.begin(self.index, self.time, session, name, args)
+        self._has_effect = False
         try:
-            answer = self._call(self.machine.commands[name], args)
+            with self._contexts.entry() as context:
+                answer = self._call(self.machine.commands[name], context, args)
         except CommandError as error:
             kind = type(error)
             assert type(kind.code) is str, f"the code of {kind.__name__} is no text"
             assert self.digest() == before, f"{name}{args} was refused and changed the state"
             assert tried is not _Accepted, f"{name}{args} was refused behind context.accept()"
+            assert not self._has_effect, f"{name}{args} was refused after it had {CHANGED}"
+            carry_error(error)
             raise
         finally:
             self.log.end()
@@ -147,7 +165,7 @@ class MachineHarness:
         self.session = session
         before = self.digest()
         try:
-            return self._call(self.machine.queries[name], args)
+            return self._call(self.machine.queries[name], self._contexts.query(), args)
         finally:
             assert self.digest() == before, f"the query {name}{args} changed the state"
 
@@ -165,7 +183,7 @@ class MachineHarness:
             for key in sorted(key for key, at in self.deadlines.items() if at <= self.time):
                 if self.deadlines.get(key, end + 1) <= self.time:
                     del self.deadlines[key]
-                    self.machine.on_deadline(self, key)
+                    self._hook("on_deadline", key)
         self.time = end
 
     def end(self, session: int) -> None:
@@ -177,7 +195,7 @@ class MachineHarness:
         self.index += 1
         self.session = 0
         self.ended.add(session)
-        self.machine.session_ended(self, session)
+        self._hook("session_ended", session)
 
     def hand_over(self, session: int, heir: int) -> None:
         """Transfer a session's grants, reserving them for 50 ms.
@@ -188,10 +206,10 @@ class MachineHarness:
         """
         self.index += 1
         self.session = 0
-        hooks_of(self.machine).session_offered(self, session)
+        self._hook("session_offered", session)
         self.index += 1
         self.session = heir
-        hooks_of(self.machine).hand_over(self, session, heir, self.time + 50)
+        self._hook("hand_over", session, heir, self.time + 50)
 
     def cut(self, session: int) -> bool:
         """Remove a session's subscriptions, as a server does for a slow reader.
@@ -203,7 +221,8 @@ class MachineHarness:
             Whether it had any.
         """
         self.session = 0
-        return self.machine.cut_subscriptions(self, session)
+        had_any: bool = self._hook("cut_subscriptions", session)
+        return had_any
 
     def restart(self) -> None:
         """Replace the machine with one restored from its compacted state.
@@ -214,7 +233,7 @@ class MachineHarness:
         before = self.digest(always=True)
         if self.kind.retention is Retention.STATE:
             data = pack(self.machine.snapshot())
-            self.machine = self.kind(self.config)
+            self.machine = new_machine(self.kind, self.config)
             self.machine.restore(unpack(data))
         else:
             remainder = pack(self.machine.remainder()) if self.machine.has_record else None
@@ -258,7 +277,7 @@ class MachineHarness:
             kind: The events' name.
             payloads: Plain data for each event. There must be at least one.
         """
-        for payload in payloads:
+        for payload in (payloads[0], *payloads[1:]):  # a server requires the first
             self.publish(sessions, kind, payload)
 
     def folkmoot_track_record(self) -> None:
@@ -272,18 +291,20 @@ class MachineHarness:
     def publish(
         self, sessions: int | Iterable[int], kind: str, payload: Any = None, *, keep: bool = False
     ) -> None:
-        """Enter an event for each that lives."""
+        """Record an event for each live session."""
         if not isinstance(kind, str):
             raise wrong_kind(kind)
-        for session in [sessions] if isinstance(sessions, int) else sessions:
+        self._has_effect = True
+        targets: Any = [sessions] if type(sessions) is int else sessions
+        for session in sorted(targets) if isinstance(targets, set | frozenset) else targets:
             if session not in self.ended:
-                copy = unpack(pack(payload))
-                self.events.append(Event(session, self.index, kind, copy, keep))
+                event = pack_event(0, kind, payload, _LIMITS.session_event_bytes_max, keep=keep)
+                self.events.append(Event(session, self.index, kind, unpack(event)[2], keep))
 
     def set_deadline(self, key: str, time: int) -> None:
-        """Enter a deadline."""
-        Deadlines().set(0, key, time)  # raises as on a server
-        self.deadlines[key] = int(time)
+        """Set or move a deadline."""
+        self._has_effect = True
+        self.deadlines[key] = checked_deadline(key, time)
 
     def postpone_deadline(self, key: str, milliseconds: int) -> None:
         """Move a deadline later, if it exists."""
@@ -291,15 +312,19 @@ class MachineHarness:
             self.set_deadline(key, self.deadlines[key] + milliseconds)
 
     def clear_deadline(self, key: str) -> None:
-        """Forget one."""
+        """Cancel a deadline."""
+        Deadlines().clear(0, key)  # raises as on a server
+        self._has_effect = True
         self.deadlines.pop(key, None)
 
     def clear_deadlines(self) -> None:
-        """Forget all."""
+        """Cancel all deadlines."""
+        self._has_effect = True
         self.deadlines.clear()
 
     def retain(self, count: int = 1) -> None:
         """Let this entry own items."""
+        self._has_effect = True
         self.log.retain(self.index, count)
 
     def restate(self, name: str, *args: Any) -> None:
@@ -308,10 +333,12 @@ class MachineHarness:
 
     def supersede(self, index: int, ordinal: int = 0) -> None:
         """End an item."""
+        self._has_effect = True
         self.log.supersede(index, ordinal)
 
     def supersede_all(self, indexes: Iterable[int], parts: Iterable[tuple[int, int]] = ()) -> None:
         """End many items."""
+        self._has_effect = True
         for index, ordinal in [*((index, 0) for index in indexes), *parts]:
             self.log.supersede(index, ordinal)
 
@@ -329,6 +356,7 @@ class MachineHarness:
         Args:
             session: The session ID.
         """
+        hash(session)  # a server looks it up
         return False
 
     def is_overdue(self, session: int) -> bool:
@@ -337,16 +365,19 @@ class MachineHarness:
 
     def fulfilled(self, session: int, request: int) -> None:
         """Remember which of several requests was fulfilled."""
+        hash(session)  # a server looks it up
         if request >> NUMBER_BITS:
             self.choices.add((session, request >> NUMBER_BITS))
 
     def note(
         self, what: str, session: int, token: int = 0, waited_ms: int = 0, why: str = ""
     ) -> None:
-        """`Context.note`."""
+        """Check the arguments. Notes are not kept."""
+        check_note(what, session, token, waited_ms, why)
 
     def worked(self, count: int) -> None:
-        """Do nothing: there is no next batch here."""
+        """Check the argument. The harness has no batches."""
+        check_work(count)
 
     def client_name(self, session: int) -> str:
         """Return a name made of the session's number."""
@@ -356,7 +387,8 @@ class MachineHarness:
         """Try a command up to its `accept`; return _Accepted if it comes to that."""
         self._is_trying, before = True, self.digest()
         try:
-            self._call(self.machine.commands[name], args)
+            with self._contexts.entry(is_trial=declares(self.kind, "can_be_tried")) as context:
+                self._call(self.machine.commands[name], context, args)
         except (_Accepted, CommandError) as ended:
             return type(ended)
         finally:
@@ -366,10 +398,16 @@ class MachineHarness:
             )
         return CommandError
 
-    def _call(self, operation: Any, args: tuple[Any, ...]) -> Any:
+    def _hook(self, name: str, *args: object) -> Any:
+        with self._contexts.entry() as context:
+            answer = getattr(hooks_of(self.machine), name)(context, *args)
+        bool(answer)  # a server converts the result of every hook
+        return answer
+
+    def _call(self, operation: Any, context: object, args: tuple[Any, ...]) -> Any:
         plain = unpack(pack(list(args)))
         operation.check(plain)
-        answer, _ = carry(operation.function(self.machine, self, *plain))
+        answer, _ = carry(operation.function(self.machine, context, *plain))
         return unpack(pack(answer))
 
 
@@ -423,13 +461,19 @@ class MachineTwins:
 
     def ask_as_servers_do(self, session: int, number: int) -> None:
         """Compare what both say of a session, and of a number that may be a token or a request."""
-        self._same("owned_by", lambda one: hooks_of(one.machine).owned_by(session))
-        self._same("watches_of", lambda one: hooks_of(one.machine).watches_of(session))
-        self._same("keeps_open", lambda one: hooks_of(one.machine).keeps_open(one, session))
-        self._same("has_claim", lambda one: hooks_of(one.machine).has_claim(session, number))
-        self._same("holds_grant", lambda one: one.machine.holds_grant(number))
-        self._same("count_claims", lambda one: hooks_of(one.machine).count_claims())
-        self._same("idle", lambda one: one.machine.idle())
+        questions: dict[str, Callable[[MachineHarness], object]] = {
+            "owned_by": lambda one: hooks_of(one.machine).owned_by(session),
+            "watches_of": lambda one: int(hooks_of(one.machine).watches_of(session)),
+            "keeps_open": lambda one: one._hook("keeps_open", session),  # noqa: SLF001
+            "has_claim": lambda one: bool(hooks_of(one.machine).has_claim(session, number)),
+            "holds_grant": lambda one: bool(one.machine.holds_grant(number)),
+            "count_claims": lambda one: hooks_of(one.machine).count_claims(),
+            "stays_until": lambda one: int(hooks_of(one.machine).stays_until),
+            "idle": lambda one: bool(one.machine.idle()),
+        }
+        for hook, ask in questions.items():  # unlike in `_same`, a `CommandError` is a fault
+            one, other = ask(self.restored), ask(self.continued)
+            assert one == other, f"{self._which}, {hook} answers {one}, not {other}"
 
     def _same(self, what: str, call: Callable[[MachineHarness], Any]) -> Any:
         answers = []
@@ -643,7 +687,7 @@ def _check_idle(harness: MachineHarness) -> None:
     machine = harness.machine
     if machine.idle() and not hooks_of(machine).stays_until:  # else its numbers follow the log's
         state = machine.snapshot()
-        assert pack(state) == pack(harness.kind(harness.config).snapshot()), (
+        assert pack(state) == pack(new_machine(harness.kind, harness.config).snapshot()), (
             f"it says that it is idle (is_empty), so a server would forget this: {state}"
         )
 

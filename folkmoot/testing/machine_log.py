@@ -13,7 +13,11 @@ from typing import Any
 import attrs
 
 from folkmoot.core.protocol.snapshot_data import ONE
+from folkmoot.core.state.context import ITEMS_MAX
+from folkmoot.core.state.context_checks import check_item_count
+from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine import Machine, Retention
+from folkmoot.core.state.owned_items import OwnedItems
 from folkmoot.transport.codec import pack, unpack
 
 Item = tuple[int, int]
@@ -21,6 +25,18 @@ Item = tuple[int, int]
 
 TRIED_MAX = 50
 """Items of which `useless` tries whether anything depends on them."""
+
+
+def checked_deadline(key: str, time: int) -> int:
+    """Return the time that a server would store for a deadline, or raise as it would."""
+    deadlines = Deadlines()
+    deadlines.set(0, key, time)
+    return deadlines.get(0, key) or 0
+
+
+def new_machine(kind: type[Machine], config: Mapping[str, Any]) -> Machine:
+    """Create a machine from a decoded copy of its configuration, as a server does."""
+    return kind(unpack(pack(dict(config))))
 
 
 @attrs.define
@@ -37,7 +53,7 @@ class _RestoreContext:
             f"two items that live, one of entry {self.index}, set the deadline {key!r}: the older "
             "one was not superseded"
         )
-        self.deadlines[key] = int(time)
+        self.deadlines[key] = checked_deadline(key, time)
 
 
 @attrs.define
@@ -49,6 +65,8 @@ class MachineLog:
     live: dict[int, set[int]] = attrs.field(factory=dict)
     owner: int | None = None
     """The entry whose command is running and may still retain."""
+    _owned: OwnedItems = attrs.field(factory=OwnedItems, init=False, eq=False)
+    """The server's record of the same items, kept for its checks."""
 
     def begin(self, index: int, time: int, session: int, name: str, args: Any) -> None:
         """Come to a command."""
@@ -64,6 +82,8 @@ class MachineLog:
         """Let the entry own items."""
         assert self.owner == index, "retain() is called once in a command of an ENTRIES machine"
         assert count > 0, f"retain({count})"
+        check_item_count(count, ITEMS_MAX)
+        self._owned.add(index, count)
         self.owner = None
         self.live[index] = set(range(count))
 
@@ -78,6 +98,7 @@ class MachineLog:
         assert ordinal in self.live.get(index, ()), (
             f"supersede({index}, {ordinal}): it was never retained, or is superseded already"
         )
+        self._owned.remove(index, ordinal)
         self.live[index].remove(ordinal)
         if not self.live[index]:
             del self.live[index]
@@ -109,7 +130,7 @@ class MachineLog:
 
         Of the entry of the item `before`, only the ordinals below that are used.
         """
-        machine = self.kind(config)
+        machine = new_machine(self.kind, config)
         context = _RestoreContext({})
         if remainder is not None:
             machine.restore_remainder(unpack(remainder))

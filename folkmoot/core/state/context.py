@@ -27,7 +27,13 @@ from folkmoot.core.protocol.event_kinds import ESCAPED
 from folkmoot.core.protocol.fault_record import Fault, bounded
 from folkmoot.core.protocol.levels import LEVEL_1_ITEMS_MAX, PROGRAM, Levels, level_of
 from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
-from folkmoot.core.state.answers import INT_MAX
+from folkmoot.core.state.context_checks import (
+    STALE_CONTEXT,
+    check_item_count,
+    check_note,
+    check_work,
+    pack_event,
+)
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.events import KEPT, OF_SERVERS, PendingEvents, wrong_kind
 from folkmoot.core.state.journal import NOTE_MAX, Journal
@@ -78,7 +84,7 @@ class _Nobody:
     """Stands for `EntryContext.resource` while no machine may change anything."""
 
     def __getattr__(self, name: str) -> NoReturn:
-        raise UsageError("a context was used after the call that it was handed to")
+        raise UsageError(STALE_CONTEXT)
 
 
 _NOBODY = cast("Resource", _Nobody())
@@ -285,8 +291,7 @@ class EntryContext(ReadContext):
         """Count work that publishes nothing (see `Context.worked`). Where a machine fails it does
         not count: one that is known to fail is not called, and does none.
         """
-        if type(count) is not int or count < 0:
-            raise UsageError(f"worked({count!r}): it is a number of things")
+        check_work(count)
         if self.published != self.index:
             self._forget_entry()
         resource_id = self.resource.id
@@ -297,14 +302,7 @@ class EntryContext(ReadContext):
         self, what: str, session: int, token: int = 0, waited_ms: int = 0, why: str = ""
     ) -> None:
         """Take down what has happened to a session (see `Context.note`)."""
-        if not type(what) is type(why) is str or len(what) + len(why) > NOTE_MAX:
-            raise UsageError(f"note({what!r:.50}, why={why!r:.50}): {NOTE_MAX} characters at most")
-        (what + why).encode()  # fails here, and not where somebody asks for it
-        for number in (session, token, waited_ms):
-            if type(number) is not int or not 0 <= number <= INT_MAX:
-                raise UsageError(
-                    f"note({what!r}, ...): {number!r:.50} is no session, token or time"
-                )
+        check_note(what, session, token, waited_ms, why)
         found = self._sessions.get(session) or self.journal.ended.get(session)
         name = "" if found is None else found.client_name
         by = "" if self.session in (0, session) else self.client_name(self.session)
@@ -415,7 +413,7 @@ class EntryContext(ReadContext):
                     continue
                 session_id = session.id  # `target` may be True, or 2.0
                 reached.append(session_id)
-                event = event or self._packed(kind, payload, keep=keep)
+                event = event or pack_event(resource_id, kind, payload, self._bytes_max, keep=keep)
                 events = session.events
                 if source and session_id in self.overflowed and self.over_bounds(events):
                     self.overflowed[session_id][source] = True
@@ -487,16 +485,6 @@ class EntryContext(ReadContext):
                 one for number in found if number in leases for one in leases[number].followers
             ]
         return list(dict.fromkeys(sessions))
-
-    def _packed(self, kind: str, payload: object, *, keep: bool) -> bytes:
-        """Return an event of the present resource as its sessions get it."""
-        event = pack((self.resource.id, kind, payload))
-        if keep and len(event) > self._bytes_max:
-            raise UsageError(
-                f"publish(..., {kind!r}, keep=True): {len(event)} bytes; a session "
-                f"keeps {self._bytes_max} at most (session_event_bytes_max)"
-            )
-        return event
 
     def _is_flooding(self) -> bool:
         """Say whether an event that may be dropped is left out, and note it."""
@@ -771,9 +759,7 @@ class EntryContext(ReadContext):
             raise UsageError("retain() twice in one entry")
         if not self.resource.by_entries:
             raise UsageError("retain() by a machine whose retention is STATE")
-        most = LEVEL_1_ITEMS_MAX if self._is_level_1 else ITEMS_MAX
-        if type(count) is not int or not 1 <= count <= most:
-            raise UsageError(f"retain({count!r}): an entry owns 1 to {most} items, or says nothing")
+        check_item_count(count, LEVEL_1_ITEMS_MAX if self._is_level_1 else ITEMS_MAX)
         index = self.retained = self.index
         if count == 1:
             self._retained_items.append(index)

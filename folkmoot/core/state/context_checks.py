@@ -1,0 +1,49 @@
+"""Argument checks of `Context` methods, shared by servers and `MachineHarness`.
+
+Pure: no I/O, no clock, no randomness. A failed check breaks the resource, so changing one needs a
+feature level. `Deadlines` and `OwnedItems` check their own arguments.
+"""
+
+from __future__ import annotations
+
+from folkmoot.core.errors import UsageError
+from folkmoot.core.state.answers import INT_MAX
+from folkmoot.core.state.journal import NOTE_MAX
+from folkmoot.transport.codec import pack
+
+STALE_CONTEXT = "a context was used after the call that it was handed to"
+
+
+def check_work(count: int) -> None:
+    """Check the argument of `worked()`."""
+    if type(count) is not int or count < 0:
+        raise UsageError(f"worked({count!r}): it is a number of things")
+
+
+def check_note(what: str, session: int, token: int, waited_ms: int, why: str) -> None:
+    """Check the arguments of `note()`."""
+    if not type(what) is type(why) is str or len(what) + len(why) > NOTE_MAX:
+        raise UsageError(f"note({what!r:.50}, why={why!r:.50}): {NOTE_MAX} characters at most")
+    (what + why).encode()  # fail now, rather than when the note is read
+    for number in (session, token, waited_ms):
+        if type(number) is not int or not 0 <= number <= INT_MAX:
+            raise UsageError(f"note({what!r}, ...): {number!r:.50} is no session, token or time")
+
+
+def check_item_count(count: int, count_max: int) -> None:
+    """Check the argument of `retain()`."""
+    if type(count) is not int or not 1 <= count <= count_max:
+        raise UsageError(
+            f"retain({count!r}): an entry owns 1 to {count_max} items, or says nothing"
+        )
+
+
+def pack_event(source: int, kind: str, payload: object, bytes_max: int, *, keep: bool) -> bytes:
+    """Check and encode an event of the resource `source`. Only kept events have a size limit."""
+    event = pack((source, kind, payload))
+    if keep and len(event) > bytes_max:
+        raise UsageError(
+            f"publish(..., {kind!r}, keep=True): {len(event)} bytes; a session "
+            f"keeps {bytes_max} at most (session_event_bytes_max)"
+        )
+    return event
