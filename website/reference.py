@@ -17,6 +17,7 @@ import attrs
 
 import folkmoot
 import folkmoot.integrations
+from folkmoot import kit
 from folkmoot.core.diagnostics.internal_members import internal_members
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
 
@@ -75,8 +76,16 @@ MACHINE_INTERNALS = {
     "MachineHarness": " ".join({"choices", *dir(folkmoot.Context)} - {"epoch", "version"}),
 }
 """Omitted like members marked `@internal`, but left in `dir()`: custom machines can use them."""
+PROTECTED = {
+    kit.Proxy: ("_read", "_watch", "_write"),
+    kit.Held: ("_hold", "_obtain", "_words"),
+    kit.Waiting: ("_wait",),
+    kit.WaitingMachine: ("_waits",),
+}
+"""Members for subclasses, which are public in spite of their underscore."""
 CONSTRUCTED = {
     "AdminApp",
+    "Blocking",
     "HttpServer",
     "Machine",
     "MachineHarness",
@@ -167,6 +176,7 @@ def pages() -> dict[str, str]:
         blocks[page].append(COMMON_ERRORS)
     found = entries()
     page_of_name = {one.name: _page(one) for one in reversed(found) if not _is_sync(one)}
+    page_of_name["Blocking"] = "machines"
     for entry in sorted(found, key=_order):
         page = page_of_name.get(entry.name, "cluster") if _is_sync(entry) else _page(entry)
         blocks[page].append(_block(entry))
@@ -223,8 +233,13 @@ def _block(entry: Entry) -> str:
     if isinstance(value, type):
         if value.__name__ != name:
             return f"## `{path}` {{#{path}}}\n\nAn alias of `{value.__name__}`."
+        protected = "|".join(PROTECTED.get(value, ()))
         options.update(
-            filters=["!^_", "!^folkmoot_", f"!^({'|'.join(sorted(hidden_members(value)))})$"],
+            filters=[
+                f"!^(?!({protected})$)_",
+                "!^folkmoot_",
+                f"!^({'|'.join(sorted(hidden_members(value)))})$",
+            ],
             inherited_members=shows_inherited(value),
             merge_init_into_class=name in CONSTRUCTED,
             show_bases=issubclass(value, Exception | folkmoot.Machine),

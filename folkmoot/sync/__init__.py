@@ -21,6 +21,7 @@ from folkmoot.core.diagnostics.usage_hints import explained
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import SessionLifetime
 from folkmoot.sync import generated
+from folkmoot.sync.blocking import Blocking
 from folkmoot.sync.callbacks import Callback
 from folkmoot.sync.campaign import Campaign
 from folkmoot.sync.generated import *  # noqa: F403 - all that stand for asynchronous ones
@@ -37,6 +38,7 @@ from folkmoot.sync.transaction import Transaction
 from folkmoot.sync.views import MapView, SetView, ValueView
 
 __all__ = [
+    "Blocking",
     "Callback",
     "Campaign",
     "Consumer",

@@ -10,6 +10,7 @@ import pytest
 import folkmoot
 from folkmoot.cli.app import COMMANDS
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
+from tests.surface import record
 from website import commands, reference, tables
 
 PAGES = reference.pages()
@@ -59,6 +60,16 @@ def test_every_metric_and_alert_is_documented():
     assert re.findall(r"^\| `(\w+)`", tables.alerts_page(), re.M) == alerts
 
 
+def test_protected_members_that_the_manual_teaches_are_public():
+    manual = (Path(__file__).parents[2] / "docs/machines.md").read_text()
+    taught = set(re.findall(r"[.` ](_[a-z]\w+)", manual))
+    assert taught == {name for names in reference.PROTECTED.values() for name in names}
+    recorded = record.recorded()
+    for kind, names in reference.PROTECTED.items():
+        assert {f"folkmoot.kit:{kind.__name__}.{name}" for name in names} <= recorded.keys()
+        assert "|".join(names) in PAGES["reference/machines.md"]
+
+
 def documented_functions():
     for module, name, value in reference.entries():
         if inspect.isfunction(value):
@@ -67,7 +78,9 @@ def documented_functions():
             members = dir(value) if reference.shows_inherited(value) else vars(value)
             for member in set(members) - reference.hidden_members(value):
                 function = getattr(value, member, None)
-                if inspect.isfunction(function) and not member.startswith(("_", "folkmoot_")):
+                is_public = not member.startswith(("_", "folkmoot_"))
+                is_protected = member in reference.PROTECTED.get(value, ())
+                if inspect.isfunction(function) and (is_public or is_protected):
                     yield f"{module}.{name}.{member}", function
 
 

@@ -16,7 +16,7 @@ from itertools import pairwise
 
 from website import reference
 
-CONSTRUCTED = {"AdminApp", "Machine", "MachineHarness", "Node", "Simulation"}
+CONSTRUCTED = {"AdminApp", "Blocking", "Machine", "MachineHarness", "Node", "Simulation"}
 """Classes that users construct, besides errors, records and integrations."""
 PROTOCOLS = {
     f"__{name}__"
@@ -121,7 +121,8 @@ def _members(cls):
         found |= {*vars(base), *inspect.get_annotations(base)}
         if inspect.isfunction(base.__init__):
             found |= set(_stored_on_self(base.__init__))
-    return {name for name in found if name[0] != "_" or name in PROTOCOLS}
+    public = {*PROTOCOLS, *reference.PROTECTED.get(cls, ())}
+    return {name for name in found if name[0] != "_" or name in public}
 
 
 def _class_facts(cls):

@@ -3,6 +3,8 @@
 import contextlib
 import pickle  # noqa: TID251 - as a process pool does
 import queue
+import subprocess
+import sys
 import time
 
 import pytest
@@ -10,6 +12,7 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot import kit
+from tests.sync import typed_proxy
 
 
 class BoardMachine(kit.WatchedMachine):
@@ -171,3 +174,25 @@ def test_custom_proxies_and_handles_are_pickled(folkmoot_app_cluster):
     assert (board.submit(1), handle.query(BoardMachine.get)[0]) == (2, 2)
     board = pickle.loads(pickle.dumps(Board(folkmoot.open(url).resource(BoardMachine, "b"), 1)))
     assert (type(board), board.name, board.bonus) == (Board, "b", 1)
+
+
+def test_typed_calls_return_what_they_declare():
+    typed_proxy.main()
+
+
+@pytest.mark.slow
+def test_mypy_checks_typed_calls():
+    command = [sys.executable, "-m", "mypy", typed_proxy.__file__]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout
+
+
+def test_blocking_rejects_wrong_arguments(cluster):
+    resource = cluster.resource(BoardMachine, "b")
+    with pytest.raises(folkmoot.UsageError, match="pass a subclass of kit"):
+        folkmoot.sync.Blocking(BoardMachine, resource)
+    with pytest.raises(folkmoot.UsageError, match="pass a resource or cluster"):
+        folkmoot.sync.Blocking(Board, "b")
+    for method in (BoardMachine.submit, "submit", Board._write):
+        with pytest.raises(folkmoot.UsageError, match="pass a public method of Board"):
+            folkmoot.sync.Blocking(Board, resource).call(method, 1)

@@ -153,9 +153,13 @@ def held_words(
 
 
 class Held(Proxy):
-    """Base class of proxies for a `HeldMachine`."""
+    """Base class of proxies for a `HeldMachine`.
+
+    A subclass sets `_words`, and acquires grants with `_hold()` or `_obtain()`.
+    """
 
     _words: ClassVar[ClaimKind]
+    """The name and errors of the grants, from `held_words()`."""
 
     async def release(self, grant: Grant | None = None) -> None:
         """Release a grant, like `grant.release()`.
@@ -233,7 +237,15 @@ class Held(Proxy):
         part: int = 1,
         lease: Lease | LeaseRequest | None = None,
     ) -> Grant:
-        """Claim a part by a command that takes (request, timeout_ms, *args), and wait for it."""
+        """Wait for a grant and return it. Decorate the calling method with `@kit.acquires`.
+
+        Args:
+            operation: The machine's command, which takes `(request, timeout_ms, *args)`.
+            timeout: Seconds to wait for the grant. `None` means no limit.
+            *args: The command's remaining arguments.
+            part: The units of capacity that the command claims.
+            lease: A lease that owns the grant in place of the session.
+        """
         if lease is not None:
             return await self._obtain_for(lease, operation, timeout, args, part)
         resource, claim = self._resource, self._new_claim(part)
@@ -268,7 +280,15 @@ class Held(Proxy):
         part: int = 1,
         lease: Lease | None = None,
     ) -> Guarded[Grant]:
-        """Return what `async with` enters: it obtains a part, and gives it back."""
+        """Return an async context manager that acquires a grant and releases it on exit.
+
+        Args:
+            operation: The machine's command, which takes `(request, timeout_ms, *args)`.
+            timeout: Seconds to wait for the grant. `None` means no limit.
+            *args: The command's remaining arguments.
+            part: The units of capacity that the command claims.
+            lease: A lease that owns the grant in place of the session.
+        """
         return Guarded(
             lambda: self._obtain(operation, timeout, *args, part=part, lease=lease),
             f"{self!r}.{operation.__name__}()",

@@ -37,7 +37,11 @@ class Proxy:
 
     Given a resource or cluster of `folkmoot.sync` as its first argument, a subclass returns a
     blocking form of the proxy. Public methods block. Grants, watches, async context managers and
-    async generators that they return become their blocking counterparts.
+    async generators that they return become their blocking counterparts. For type checkers, use
+    `folkmoot.sync.Blocking`.
+
+    A subclass sends commands with `_write()`, runs queries with `_read()`, and creates watches with
+    `_watch()`. These methods are part of the public interface.
 
     In both APIs, a pickled proxy is rebuilt from its constructor's arguments.
     """
@@ -93,7 +97,19 @@ class Proxy:
         timeout: Duration | None = None,
         **unknown: object,
     ) -> Coroutine[Any, Any, R]:
-        """Send a command at once; the answer comes to who awaits what this returns."""
+        """Send a command immediately.
+
+        Args:
+            operation: The machine's method.
+            *args: The command's arguments, as plain data.
+            fence: A grant that must still be held when the command is applied.
+            lease: Act for this lease: the machine sees its number as `context.session`.
+            timeout: Seconds to wait for the response. `None` means no limit.
+            **unknown: Any other option raises `UsageError`, which names the calling method.
+
+        Returns:
+            A coroutine that returns the command's result.
+        """
         if lease is not None and self._resource.machine is None:
             unknown["lease"] = lease  # a built-in operation that can own something declares it
         if unknown:
@@ -121,7 +137,19 @@ class Proxy:
         timeout: Duration | None = None,
         **unknown: object,
     ) -> Coroutine[Any, Any, tuple[R, int]]:
-        """Make a read; it is sent when what this returns is awaited."""
+        """Run a query. It is sent when the result is awaited.
+
+        Args:
+            operation: The machine's method.
+            *args: The query's arguments, as plain data.
+            consistency: The consistency level.
+            at_least: The oldest revision that the result may reflect.
+            timeout: Seconds to wait for the response. `None` means no limit.
+            **unknown: Any other option raises `UsageError`, which names the calling method.
+
+        Returns:
+            A coroutine that returns the query's result and its revision.
+        """
         if unknown:
             raise _unknown(self, unknown, ReadOptions.__annotations__)
         if (direct := DIRECT_CALL.get()) is not None and direct.resource is self._resource:
@@ -141,8 +169,18 @@ class Proxy:
         follow: bool = False,
         key: str = "",
     ) -> Watch[C]:
-        """Return a watch of what the machine tells, to all or to who watches a key: see
-        `StateSource`.
+        """Return a watch of the events that the machine sends with `tell()`.
+
+        Args:
+            query: The machine's query that supplies the state for a `Resync`.
+            changes: For each kind of event, a function of its payload and revision that returns
+                the item to yield.
+            read: Converts the query's result to the snapshot of a `Resync`.
+            *args: The query's arguments.
+            initial: Start with a `Resync` that contains the current state.
+            buffer: Maximum number of unread events. `None` allows 64 MiB.
+            follow: If the resource is deleted, wait for a new one and continue with a `Resync`.
+            key: Subscribe to this key only.
         """
         source = StateSource(query, changes, read, *args)
         if key:

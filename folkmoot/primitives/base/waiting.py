@@ -132,7 +132,7 @@ class _Wait(Request):
 
 
 class Waiting(Proxy):
-    """Base class of proxies for a `WaitingMachine`."""
+    """Base class of proxies for a `WaitingMachine`. A subclass waits with `_wait()`."""
 
     _abandon: ClassVar[Callable[..., object]] = WaitingMachine.withdraw
     """The command that ends a request which nobody wants any more, whatever has become of it."""
@@ -145,12 +145,23 @@ class Waiting(Proxy):
         wanted: str = "",
         again: tuple[object, ...] | None = None,
     ) -> Answer:
-        """Send a command that takes (request, *args), and wait for its answer.
+        """Send a command and wait for its answer. A timeout or cancellation withdraws it.
 
-        Cancelled, or out of time, it withdraws; then OperationTimeout is raised, or OutcomeUnknown
-        where the cluster could not be asked whether it counted. `again`: it goes on through the
-        loss of a session, after which the cluster knows nothing of it any more, with these
-        arguments once it has had the first ones; else SessionExpired is raised.
+        Args:
+            operation: The machine's command, which takes `(request, *args)`.
+            *args: The command's remaining arguments.
+            timeout: Seconds to wait. `None` means no limit.
+            wanted: What the caller waits for, as named in the timeout's message.
+            again: Resend the command if the session is lost. `()` repeats `args`. Any other tuple
+                replaces them once the cluster has accepted the first command.
+
+        Returns:
+            The answer and its revision.
+
+        Raises:
+            OperationTimeout: The timeout expired and the request was withdrawn.
+            OutcomeUnknown: The timeout expired and the cluster did not confirm the withdrawal.
+            SessionExpired: The session was lost and `again` is `None`.
         """
         left = Deadline(timeout)
         retry = Retry(self._client, left, is_established=False)

@@ -136,6 +136,7 @@ class WaitingMachine(WatchedMachine):
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
         self._waits: WaitList[Any] = _Wants()
+        """The waiting requests. Subclasses may test its truth and take its `len()`."""
 
     # For subclasses
 
