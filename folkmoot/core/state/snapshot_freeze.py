@@ -29,6 +29,7 @@ from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKey, RecordKind, Trim
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import MachineFault, NotSaved, check_cause
+from folkmoot.core.state.queue_census import QueueCensus
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session
 from folkmoot.transport.codec import pack
@@ -55,6 +56,7 @@ class Changes:
         """Called before a machine may be asked for its state in the middle of an entry: were it to
         use a context then, one that it has kept, it would change one server alone.
         """
+        self.queues = QueueCensus()
         self._deadlines = deadlines
         self._frozen_index = 0
         self._changed: dict[RecordKey, Session | Resource | None] = {}
@@ -72,6 +74,8 @@ class Changes:
             self.withhold()
             resource.touched = self.period
             self._note((RecordKind.RESOURCE, resource.id), resource)
+            if resource.type_name == "queue":
+                self.queues.stale[resource.name] = resource
 
     def touch_record(self, resource: Resource) -> None:
         """Note that a resource's record is about to change, though its machine may have none."""
@@ -94,6 +98,8 @@ class Changes:
         """Note a new resource."""
         resource.touched = max(resource.touched, self.period)
         self._changed[RecordKind.RESOURCE, resource.id] = resource
+        if resource.type_name == "queue":
+            self.queues.stale[resource.name] = resource
 
     def remove_session(self, session: Session) -> None:
         """Note that a session is about to end."""
@@ -103,6 +109,8 @@ class Changes:
         """Note that a resource is about to go, with all deadlines."""
         self.withhold()
         self._remove((RecordKind.RESOURCE, resource.id))
+        if resource.type_name == "queue":
+            self.queues.forget(resource.name)
 
     @property
     def may_have_shrunk(self) -> bool:

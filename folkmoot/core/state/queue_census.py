@@ -1,0 +1,97 @@
+"""Cached figures of all queues, so that monitoring reads only the queues that have changed.
+
+Pure: no I/O, no clock, no randomness. This is not replicated state.
+
+`Changes` already notices the first change to a resource after a snapshot. Resetting
+`Resource.touched` after a count makes it notice the next one, so commands do no extra work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from heapq import nlargest
+from itertools import islice
+from typing import Any
+
+from folkmoot.core.state.machine import is_built_in
+from folkmoot.core.state.resource import Resource
+
+COUNTS = "ready", "running", "delayed", "dead"
+AGES = "ready_age", "running_age", "blocked_age"
+"""In seconds, or `None` if unknown or there is no such job. See `_blocked_ms` for the last."""
+
+
+class QueueCensus:
+    """One column for each figure, by queue name. Zero counts and unknown ages have no entry.
+
+    An age is stored as its value at log time 0, in milliseconds, so it stays valid as time passes.
+    """
+
+    def __init__(self) -> None:
+        self.stale: dict[str, Resource] = {}
+        """The queues that have changed since they were counted, in order of their first change."""
+        self._columns: dict[str, dict[str, int]] = {figure: {} for figure in COUNTS + AGES}
+
+    def forget(self, name: str) -> None:
+        """Remove a queue's figures."""
+        self.stale.pop(name, None)
+        for column in self._columns.values():
+            column.pop(name, None)
+
+    def refresh(self, count_max: int, now_ms: int) -> int:
+        """Count up to `count_max` stale queues, and return how many. Call it between batches."""
+        resources = list(islice(self.stale.values(), count_max))
+        for resource in resources:
+            self.forget(resource.name)
+            machine: Any = resource.machine
+            if is_built_in(type(machine)):  # neither broken, nor a custom type named "queue"
+                resource.touched = 0
+                self._store(resource.name, machine.figures(now_ms), now_ms)
+        return len(resources)
+
+    def totals(self) -> dict[str, int]:
+        """Return the sum of each count over all queues."""
+        return {figure: sum(self._columns[figure].values()) for figure in COUNTS}
+
+    def maxima(self, now_ms: int) -> dict[str, float | None]:
+        """Return the greatest value of each figure in any queue."""
+        return {
+            figure: _value(figure, max(column.values(), default=None), now_ms)
+            for figure, column in self._columns.items()
+        }
+
+    def figures_of(self, name: str, now_ms: int) -> dict[str, float | None]:
+        """Return one queue's figures. A missing queue counts as empty."""
+        return {
+            figure: _value(figure, column.get(name), now_ms)
+            for figure, column in self._columns.items()
+        }
+
+    def largest(self, figure: str, count: int) -> list[str]:
+        """Return the names of the queues with the greatest values of a figure."""
+        column = self._columns[figure]
+        return nlargest(count, column, key=column.__getitem__)
+
+    def _store(self, name: str, figures: Mapping[str, Any], now_ms: int) -> None:
+        for figure in COUNTS:
+            if figures[figure]:
+                self._columns[figure][name] = figures[figure]
+        ages_ms = figures["oldest_ready_ms"], figures["oldest_running_ms"], _blocked_ms(figures)
+        for figure, age_ms in zip(AGES, ages_ms, strict=True):
+            if age_ms is not None:
+                self._columns[figure][name] = age_ms - now_ms
+
+
+def _blocked_ms(figures: Mapping[str, Any]) -> int | None:
+    """Return how long ready jobs have waited for a job that has their key or occupies a worker."""
+    ready_ms: int | None = figures["oldest_ready_ms"]
+    running_ms: int | None = figures["oldest_running_ms"]
+    if ready_ms is not None and running_ms is not None:
+        return min(ready_ms, running_ms)
+    return ready_ms if figures["blocked"] else None
+
+
+def _value(figure: str, stored: int | None, now_ms: int) -> float | None:
+    if stored is None:
+        return None if figure in AGES else 0
+    return (stored + now_ms) / 1000 if figure in AGES else stored
