@@ -2,6 +2,7 @@
 
 docs/internals/results.md says what to run. Each result stands between `<!-- NAME: COMMAND -->` and
 `<!-- end -->`, and is replaced by the tables that the command prints, whether it passes or fails.
+A passing result omits the rows that only help to diagnose a failure.
 The row of docs/evidence.md that is marked `<!-- NAME -->` is then derived from that result.
 """
 
@@ -29,6 +30,21 @@ BLOCK = re.compile(
 TABLE = re.compile(r"(?:^\|.*\n)+", re.M)
 HEADING = re.compile(r"version (?P<version>\S+), commit .*\*\*(?P<verdict>passed|FAILED)\*\*")
 SUMMARY_ROW = re.compile(r"^(?P<method>\|.*<!-- (?P<name>[\w-]+) --> \|).*$", re.M)
+DIAGNOSTICS = (
+    # Simulations and random programs
+    "seeds a second",
+    "for each CPU second",
+    # Load
+    r"(clients|servers): [^|]+",
+    # Soak test: the final value of its counter, and the calls of its minor workloads
+    "counter",
+    r"(count|record|replay|visit|watch|work)( failed)?",
+)
+"""Patterns for the labels of rows that only help to diagnose a failure."""
+
+
+def without_diagnostics(tables: str) -> str:
+    return re.sub(rf"(?m)^[| ]+({'|'.join(DIAGNOSTICS)}) \|.*\n", "", tables)
 
 
 class Table:
@@ -119,7 +135,8 @@ def renew(page: Path, name: str, commit: str) -> bool:
         f"**{'FAILED' if done.returncode else 'passed'}**.\n"
     )
     block = _blocks(page)[name]  # again: the page may have been edited meanwhile
-    result = "\n".join(["", heading, *TABLE.findall(done.stdout), ""])
+    output = done.stdout if done.returncode else without_diagnostics(done.stdout)
+    result = "\n".join(["", heading, *TABLE.findall(output), ""])
     begin, end = block.span("result")
     page.write_text(block.string[:begin] + result + block.string[end:], encoding="utf-8")
     return not done.returncode

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from folkmoot import __version__
 from tests.evidence import AMOUNTS, BLOCK, PAGE, SUMMARY, SUMMARY_ROW, renew, summarize
 
@@ -13,6 +15,17 @@ def test_a_failure_replaces_an_earlier_pass(tmp_path: Path) -> None:
     assert not renew(page, "a", "abc")
     assert "passed" not in page.read_text()
     assert page.read_text().endswith(f"**FAILED**.\n\n| 42\n\n<!-- end -->\n{other}")
+
+
+@pytest.mark.parametrize("exit_code", [0, 1])
+def test_only_a_failure_keeps_its_diagnostic_rows(tmp_path, exit_code):
+    page = tmp_path / "page.md"
+    figure, diagnostic = "|  | sessions lost | 0 |", "|  | servers: longest turn, ms | 9 |"
+    program = f"print({figure!r}); print({diagnostic!r}); exit({exit_code})"
+    page.write_text(f'<!-- a: python -c "{program}" -->\n<!-- end -->\n')
+    renew(page, "a", "abc")
+    rows = [line for line in page.read_text().splitlines() if line.startswith("|")]
+    assert rows == ([figure, diagnostic] if exit_code else [figure])
 
 
 def test_the_summary_shows_a_failure_that_printed_no_table(tmp_path):
