@@ -26,14 +26,15 @@ GROUPS = {
     "One request at a time, against etcd's Python client": ["W1", "R1", "L1", "E1a"],
     "Many tasks per client, against etcd's Python client": ["W2", "R2", "W3"],
 }
-EVERYDAY_GROUPS = {
-    "The sync example above, over TLS on three servers, against etcd": ["example-tls"],
-    "The same on `shared://`, against Redis": ["example"],
-    "Eight blocking workers on `shared://`, against Redis": [
-        f"workers-{name}" for name in ("write", "read", "lock")
-    ],
-    "A mutex on `shared://`, against filelock": ["mutex"],
+HEADLINES = {
+    "example": "Lock, write and release, on `shared://`",
+    "mutex": "Acquire and release a mutex, on `shared://`",
+    "example-tls": "Lock, write and release, on three servers with TLS",
+    "C64w": "Writes from 64 connections, on three servers",
+    "C64r": "Reads from 64 connections, on three servers",
+    "W2": "Writes from 64 tasks of one Python client, on three servers",
 }
+"""The workloads that the README shows, with their titles there."""
 WORKLOADS = [name for names in GROUPS.values() for name in names]
 ROWS = [*WORKLOADS, "memory"]
 
@@ -42,22 +43,23 @@ def missing() -> str:
     return Etcd.missing() or missing_go()
 
 
-def _summary(results: Results) -> str:
-    lines = []
-    for title, names in GROUPS.items():
-        ratios = [median(results.ratios("etcd", name)) for name in names]
-        versions = " and ".join(sorted({_version(results, name) for name in names}))
-        lines.append(f"- {title}: {min(ratios):.2f} to {max(ratios):.2f} times ({versions})")
-    return "\n".join(lines)
+def verdict(ratio: float, peer: str) -> str:
+    """Describe Folkmoot's rate divided by a peer's in words."""
+    factor = round(max(ratio, 1 / ratio), 1)
+    if factor == 1:
+        return f"As fast as {peer}"
+    return f"{factor:.1f} times {'faster' if ratio > 1 else 'slower'} than {peer}"
 
 
-def _everyday_summary(results: Results) -> str:
-    lines = []
-    for title, names in EVERYDAY_GROUPS.items():
-        ratios = sorted(median(results.ratios(report.EVERYDAY[name][1], name)) for name in names)
-        span = " to ".join(dict.fromkeys(f"{ratio:.2f}" for ratio in (ratios[0], ratios[-1])))
-        lines.append(f"- {title}: {span} times ({_version(results, names[0])})")
-    return "\n".join(lines)
+def _summary(results: Results, everyday: Results) -> str:
+    lines = ["| Workload | Per second | Folkmoot is |", "|---|--:|---|"]
+    versions = set()
+    for name, title in HEADLINES.items():
+        run, peer = (results, "etcd") if name in WORKLOADS else (everyday, report.EVERYDAY[name][1])
+        comparison = verdict(median(run.ratios(peer, name)), report.NAMES[peer])
+        lines.append(report.line(title, run.cell("folkmoot", name, "rate"), comparison))
+        versions.add(_version(run, name))
+    return "\n".join([*lines, "", f"Measured with Folkmoot {' and '.join(sorted(versions))}."])
 
 
 def _everyday_table(results: Results, *peers: str) -> str:
@@ -124,7 +126,7 @@ def render(results: Results, everyday: Results) -> list[tuple[Path, str]]:
     lines = [line for name in WORKLOADS for line in report.workload_lines(results, name)]
     return [
         (ROOT / "docs/pictures/benchmark.svg", chart.draw(results, GROUPS)),
-        _fill(ROOT / "README.md", summary=f"{_summary(results)}\n{_everyday_summary(everyday)}"),
+        _fill(ROOT / "README.md", summary=_summary(results, everyday)),
         _fill(
             ROOT / "docs/comparison.md",
             throughput="\n".join([report.HEADER, *lines]),

@@ -30,7 +30,7 @@ WORKLOADS = {
     "E3": "Write to the last of 1,000 watchers",
 }
 EVERYDAY = {
-    "example": ("The README's example: a new lock and a write", "redis"),
+    "example": ("Lock, write and release", "redis"),
     "lock": ("Lock and release, with a new name", "redis"),
     "get": ("`cluster.map(name).get(key)`", "redis"),
     "set": ("`cluster.map(name).set(key, value)`", "redis"),
@@ -41,7 +41,7 @@ EVERYDAY = {
     "workers-read": ("Eight workers: read", "redis"),
     "workers-lock": ("Eight workers: lock and release", "redis"),
     "mutex": ("A mutex on `shared://`: acquire and release", "filelock"),
-    "example-tls": ("The README's example, over TLS on three servers", "etcd"),
+    "example-tls": ("Lock, write and release, over TLS on three servers", "etcd"),
 }
 """The title and the peer of each row of `benchmarks.everyday`."""
 TRIALS = {

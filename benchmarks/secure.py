@@ -36,7 +36,7 @@ class _Etcd(Etcd):
 
 
 def example(cluster: folkmoot.sync.Cluster) -> Call:
-    """Return the README's sync example, with a new invoice in each call."""
+    """Return the README's invoice example, with a new invoice in each call."""
     receipts, numbers = cluster.map("receipts"), itertools.count()
 
     def pay() -> None:

@@ -3,17 +3,12 @@
 python examples/first.py
 """
 
-import anyio
+import time
 
-import folkmoot
+import folkmoot.sync
 
-
-async def main() -> None:
-    async with folkmoot.open("shared://./data") as cluster:  # no server to set up
-        print("waiting for the lock")
-        async with cluster.lock("nightly").hold():
-            print("run", await cluster.counter("runs").add(1), "has the lock")
-            await anyio.sleep(5)
-
-
-anyio.run(main)
+cluster = folkmoot.sync.open("shared://./data")
+print("waiting for the lock")
+with cluster.lock("nightly").hold():
+    print("run", cluster.counter("runs").add(1), "has the lock")
+    time.sleep(5)

@@ -44,6 +44,12 @@ def test_docs_show_the_published_run():
         assert path.read_text() == text, "run `python -m benchmarks.publish`"
 
 
+def test_a_ratio_is_described_as_faster_or_slower():
+    assert publish.verdict(0.2, "etcd") == "5.0 times slower than etcd"
+    assert publish.verdict(0.98, "etcd") == "As fast as etcd"
+    assert publish.verdict(1.28, "etcd") == "1.3 times faster than etcd"
+
+
 def test_rows_that_were_not_measured_again_keep_their_version():
     def run(version, *names):
         return Results({"versions": {"folkmoot": version}}, [row("folkmoot", n) for n in names])

@@ -107,9 +107,8 @@ def test_no_example_goes_untested() -> None:
 
 def test_the_readme_shows_the_example_that_it_runs() -> None:
     shown = re.findall(r"```python\n(.*?)```", (EXAMPLES.parent / "README.md").read_text(), re.S)[0]
-    (_, _, _, main, run) = ast.parse((EXAMPLES / "first.py").read_text()).body
-    expected = ast.unparse([main, run]).replace(" -> None", "")
-    assert ast.unparse(ast.parse(shown).body[1:]) == expected
+    _docstring, *program = ast.parse((EXAMPLES / "first.py").read_text()).body
+    assert ast.unparse(ast.parse(shown)) == ast.unparse(program)
 
 
 @pytest.mark.e2e
