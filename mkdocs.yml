@@ -91,7 +91,7 @@ nav:
       - recipes.md
       - shell-jobs.md
       - testing.md
-      - History checker: history.md
+      - Linearizability checker: history.md
       - machines.md
       - machines-advanced.md
       - Migration:
