@@ -108,6 +108,8 @@ class Client(SessionDriver[ResourceHandle]):
 
         `session_id` is that of the session under which it was granted (see `Call.session_id`): if
         that has ended already, the guard hears so at once, from within this call.
+
+        Kept for compatibility: the package itself uses the guards in `primitives/grants/guard.py`.
         """
         if not self._running or self.state is ConnectionState.CLOSED:
             guard.on_lost("closed", 0)

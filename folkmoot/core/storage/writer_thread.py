@@ -4,9 +4,8 @@ What it is: the place where a durable log meets a server that must not wait for 
 no event loop and no policy. When to sync inline is the server's decision; it finds here what it
 needs for it.
 
-Who drives it: the server's loop, from ITS one thread: it calls `submit`, `submit_read`,
-`write_inline` and `close`. The callbacks are called FROM THE WORKER'S THREAD, so they must only
-hand over and wake.
+The server's loop calls `submit`, `write_inline` and `close`, all from one thread. The callbacks run
+on the worker's thread, so they must only queue their result and wake the loop.
 
 GROUP COMMIT is natural: while one sync runs, writes gather; the next sync takes them all. Nothing
 waits for a timer. INLINE (performance.md's "adaptive sync"): when nothing is under way, handing a
@@ -26,7 +25,6 @@ from collections.abc import Callable, Iterator, Sequence
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import StorageError
-from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import Write
 from folkmoot.core.runtime import native
 from folkmoot.core.storage.log_store import LogStore
@@ -41,13 +39,6 @@ _IDLE_S = 1.0
 
 
 @lazy_attrs.frozen
-class _BatchRead:
-    first_index: int
-    bytes_max: int
-    callback: Callable[[list[Batch]], None]
-
-
-@lazy_attrs.frozen
 class _Probe:
     sync: Callable[[], None]
 
@@ -58,7 +49,7 @@ class _Token:
 
 _WAKE = _Token()
 _STOP = _Token()
-_Job = Sequence[Write] | _BatchRead | _Probe | _Token
+_Job = Sequence[Write] | _Probe | _Token
 
 
 class StorageWriter:
@@ -87,7 +78,6 @@ class StorageWriter:
         self._clock = clock
         self._idle_s = idle_s
         self._jobs: native.SimpleQueue[_Job] = native.SimpleQueue()
-        self._reads: list[_BatchRead] = []
         self._lock = native.Lock()
         self._submitted = 0  # changed by the server's thread only
         self._finished = 0  # changed by the worker only
@@ -143,14 +133,6 @@ class StorageWriter:
         self._check_alive()
         self._submitted += 1
         self._jobs.put(writes)
-
-    def submit_read(
-        self, first_index: int, bytes_max: int, callback: Callable[[list[Batch]], None]
-    ) -> None:
-        """Let the worker read (see `LogStore.read`). `callback(batches)` comes from its thread."""
-        self._check_alive()
-        self._submitted += 1
-        self._jobs.put(_BatchRead(first_index, bytes_max, callback))
 
     def write_inline(self, writes: Sequence[Write]) -> int:
         """Write and sync here and now; return the highest durable number.
@@ -229,12 +211,11 @@ class StorageWriter:
             self._on_error(error)
 
     def _turn(self) -> bool:
-        """Take everything that waits: one group of writes first, then at most one read."""
+        """Commit all waiting writes as one group. Return False to end the thread."""
         self._worker_since = None
         jobs = self._gather()
         started_s = self._worker_since = self._clock()
-        groups = [job for job in jobs if not isinstance(job, _BatchRead | _Probe | _Token)]
-        self._reads += [job for job in jobs if isinstance(job, _BatchRead)]
+        groups = [job for job in jobs if not isinstance(job, _Probe | _Token)]
         if groups:
             with self._lock:
                 number = self._commit([write for group in groups for write in group])
@@ -243,14 +224,7 @@ class StorageWriter:
             self._on_durable(number, self._clock() - started_s)
         elif isinstance(probe := jobs[0] if jobs else None, _Probe):
             self._probe(probe)
-        if self._reads:
-            read = self._reads.pop(0)
-            batches = self._store.read(read.first_index, read.bytes_max)
-            self._finished += 1
-            read.callback(batches)
         if _STOP in jobs:
-            for read in self._reads:
-                read.callback(self._store.read(read.first_index, read.bytes_max))
             return False
         if self._store.wants_prepare:
             with self._lock:
@@ -260,7 +234,7 @@ class StorageWriter:
     def _gather(self) -> list[_Job]:
         """Wait for a job, unless there is something to do, and take all that wait."""
         jobs: list[_Job] = []
-        if not (self._reads or self._store.wants_prepare):
+        if not self._store.wants_prepare:
             first = self._wait()
             if first is not None:
                 jobs.append(first)
@@ -301,13 +275,6 @@ class InstantWriter(StorageWriter):
     def submit(self, writes: Sequence[Write]) -> None:
         """Write at once."""
         self._on_durable(self.write_inline(writes), 0.0)
-
-    def submit_read(
-        self, first_index: int, bytes_max: int, callback: Callable[[list[Batch]], None]
-    ) -> None:
-        """Read at once."""
-        self._check_alive()
-        callback(self._store.read(first_index, bytes_max))
 
     def write_inline(self, writes: Sequence[Write]) -> int:
         """Write, and make the next segment where it is time for that."""

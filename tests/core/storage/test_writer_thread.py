@@ -11,7 +11,6 @@ import pytest
 
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageError
-from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.log_store import LogStore
@@ -159,27 +158,13 @@ def test_idle_is_true_again_when_the_report_comes() -> None:
     store.close()
 
 
-def test_reads_are_served_in_order_and_see_what_was_written() -> None:
-    server = Server(MemoryFiles())
-    got: queue.SimpleQueue[list[Batch]] = queue.SimpleQueue()
-    server.submit(1, 2, 3)
-    server.writer.submit_read(2, 1 << 20, got.put)
-    server.writer.submit_read(1, 1, got.put)
-    assert got.get(timeout=WAIT_S) == batches(2, 3)
-    assert got.get(timeout=WAIT_S) == batches(1, 1)
-    server.writer.close()
-
-
 def test_close_finishes_what_was_submitted() -> None:
     server = Server(MemoryFiles())
-    got: queue.SimpleQueue[list[Batch]] = queue.SimpleQueue()
     for index in range(1, 30):
         server.submit(index)
-        server.writer.submit_read(1, 1, got.put)
     server.writer.close()
     server.writer.close()
     assert server.store.durable_index == 29
-    assert got.qsize() == 29
     with pytest.raises(StorageError, match="was closed"):
         server.submit(30)
     server.store.close()
@@ -199,8 +184,6 @@ def test_a_failure_is_reported_once_and_ends_everything(operation: str) -> None:
         server.submit(2)
     with pytest.raises(StorageError, match="on fire"):
         server.writer.write_inline([])
-    with pytest.raises(StorageError, match="on fire"):
-        server.writer.submit_read(1, 1, lambda _: None)
     server.store.close()
     assert server.errors.empty()
 
