@@ -13,30 +13,29 @@ import random
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import attrs
 
 from folkmoot.core.config import LimitsConfig, NodeConfig, StorageConfig
 from folkmoot.core.config import Member as MemberConfig
-from folkmoot.core.errors import NotAMember, RemoteProtocolError, StorageFull, Unavailable
+from folkmoot.core.errors import NotAMember, RemoteProtocolError, Unavailable
 from folkmoot.core.protocol.batch import Batch, Group, Kind
 from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.protocol.identity import NO_CLUSTER, Identity
 from folkmoot.core.protocol.levels import Calls
-from folkmoot.core.protocol.snapshot_data import Frozen
 from folkmoot.core.raft import Configuration, Raft, Role, Write
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.membership.founding import new_identity
 from folkmoot.core.replica.replica import Replica
+from folkmoot.core.server.housekeeper import Housekeeper, Task, Then
 from folkmoot.core.server.joining import identity_of
-from folkmoot.core.server.startup import recovered_raft, restored
-from folkmoot.core.snapshot.jobs import Job
-from folkmoot.core.state.fault_votes import Reports
+from folkmoot.core.server.member_loop import MemberLoop
+from folkmoot.core.server.startup import Environment, build_replica
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_open
-from folkmoot.core.storage.compaction import Compaction, merged
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.stored_snapshot import StoredSnapshot
@@ -59,7 +58,6 @@ STORAGE = StorageConfig(
     log_keep_bytes_max=1 << 20,
     reserve_bytes=0,
 )
-Then = Callable[[Any], None]
 
 
 @attrs.frozen
@@ -72,21 +70,17 @@ class Wired:
     body: bytes = attrs.field(repr=False)
 
 
-class Desk:
+class Desk(Housekeeper):
     """A member's disk, as its replica sees it: what is asked of it is done when the test says."""
 
     def __init__(self, store: LogStore) -> None:
-        self.store = store
+        super().__init__(store, wake=lambda: None)
         self.writes: list[Write] = []
-        self.jobs: deque[tuple[Job | Frozen | None, Then]] = deque()
-        self.done: deque[tuple[Then, Any]] = deque()
-        self.frozen: list[Frozen] = []
-        self.compaction: Compaction | None = None
+        self.jobs: deque[tuple[Task, Then]] = deque()
         self.holds_compactions = False
         """A compaction that has begun does not go on."""
         self.holds_jobs = False
         """Nothing beside the loop goes on."""
-        self._compacted: Then = lambda _: None
         self.boundary_from = store.boundary_from
         self.trim_target = store.trim_target
         self.wants_cleaning = store.wants_cleaning
@@ -100,67 +94,23 @@ class Desk:
         self.writes.extend(writes)
         return False
 
-    def post(self, job: Job, then: Then) -> None:
+    def post(self, job: Task, then: Then) -> None:
         self.jobs.append((job, then))
-
-    def compact(self, frozen: Frozen, then: Then) -> None:
-        self.jobs.append((frozen, then))
-
-    def stop_compaction(self, then: Then) -> None:
-        self.jobs.append((None, then))
-
-    def take_done(self) -> bool:
-        were_any = bool(self.done)
-        while self.done:
-            then, answer = self.done.popleft()
-            then(answer)
-        return were_any
 
     def work(self) -> None:
         """Do all that was asked for, and a compaction to its end."""
         while self.jobs and not self.holds_jobs:
-            self.work_once()
+            self.start(*self.jobs.popleft())
         is_held = self.holds_jobs or self.holds_compactions
         if self.compaction is not None and not is_held:
             self.finish_compaction()
 
-    def work_once(self) -> None:
-        """Do the next job."""
-        job, then = self.jobs.popleft()
-        if job is None:
-            self._give_up()
-            self.done.append((then, None))
-        elif isinstance(job, Frozen):
-            self._begin(job, then)
-        else:
-            self.done.append((then, job.run(self.store)))
-
     def finish_compaction(self) -> None:
-        assert self.compaction is not None
-        try:
-            finish(self.compaction.steps())
-        except StorageFull:
-            self._give_up()
-            return
-        assert not self.compaction.unfounded, "an item died that did not live"
-        self.store.install(self.compaction)
-        self.store.sweep()
-        self.compaction = None
-        self.frozen.clear()
-        self.done.append((self._compacted, self.store.snapshot.state_bytes))
-
-    def _begin(self, frozen: Frozen, then: Then) -> None:
-        assert self.compaction is None, "a compaction during another"
-        self.frozen = [merged([*self.frozen, frozen], self.store.compaction.index)]
-        self._compacted = then
-        self.compaction = self.store.compact(self.frozen)
-
-    def _give_up(self) -> None:
-        if self.compaction is not None:
-            self.compaction.give_up()
-            self.compaction = None
-            self.store.sweep()
-            self.done.append((self._compacted, None))
+        compaction = self.compaction
+        assert compaction is not None
+        while self.compaction is not None:
+            self.step(should_pause=lambda: False)
+        assert not compaction.unfounded, "an item died that did not live"
 
 
 class OneMember:
@@ -178,7 +128,6 @@ class OneMember:
         self.inbox: list[Wired] = []
         self.full_links: set[int] = set()
         """Members to which so much is unsent that what can wait should."""
-        """What clients sent, in order; None: the connection has closed."""
         self.trace: list[Any] = []
         self.refusals: list[Exception] = []
         """Why other members did not speak to it, or it to them."""
@@ -199,25 +148,14 @@ class OneMember:
             is_founded=world.cluster_id != NO_CLUSTER,
         )
         store = LogStore.open(self.files, config.storage, identity)
-        multiplexer, configuration = finish(
-            restored(store, config, world.registries[self.node_id], world.kind)
+        self.desk, self.inbox = Desk(store), []
+        new_raft = partial(Raft, rng=random.Random(self.node_id))
+        environment = Environment(
+            self.desk, self, lambda: self.world.now, new_raft, self.trace.append, world.kind
         )
-        reports, rng = Reports(), random.Random(self.node_id)
-        raft = recovered_raft(
-            store, config, configuration, multiplexer, Raft, rng=rng, now=world.now, reports=reports
-        )
-        self.desk = Desk(store)
-        self.inbox = []
-        self.replica = Replica(
-            config=config,
-            identity=store.identity,
-            raft=raft,
-            multiplexer=multiplexer,
-            storage=self.desk,
-            peers=self,
-            clock=lambda: self.world.now,
-        )
-        self.replica.local.trace = self.trace.append
+        registry = world.registries[self.node_id]
+        self.replica = finish(build_replica(store, config, registry, environment))
+        self.loop = MemberLoop(self.replica, self.desk, self._receive)
         self.is_up = True
         self.greet()
 
@@ -258,26 +196,25 @@ class OneMember:
         if isinstance(met, Exception):
             self.refusals.append(met)
         elif met.is_up:
-            self.replica.peer_up(met.node_id, met.told)
+            self.loop.link_changes.append((met.node_id, met.told))
 
     def turn(self) -> None:
-        now, replica = self.world.now, self.replica
-        if self.desk.take_done():
-            replica.timer.look()
+        self.loop.turn(self.world.now)
+
+    def _receive(self, now: float) -> None:
         inbox, self.inbox = self.inbox, []
         for one in inbox:
             try:
-                replica.peer_frame(NodeId(one.sender), one.frame_type, one.body, now)
+                self.replica.peer_frame(NodeId(one.sender), one.frame_type, one.body, now)
             except RemoteProtocolError:
                 if not self.world.is_hostile:
                     raise
             except NotAMember as error:
                 told = self.world[one.sender].replica.lifecycle
                 told.refused(NodeId(self.node_id), error.code, str(error))
-        replica.turn(now)
 
     def write(self) -> None:
-        """Make durable what was submitted."""
+        """Sync the submitted writes. The effects follow in the next turn, as with the thread."""
         writes, self.desk.writes = self.desk.writes, []
         if writes:
             self.desk.store.write(writes)

@@ -11,6 +11,8 @@ from folkmoot.core.protocol.snapshot_data import RecordKey, RecordKind
 from folkmoot.core.protocol.snapshot_files import ArchiveFile
 from folkmoot.core.raft.leader import LeaderState
 from folkmoot.core.replica.maintenance.storage import StorageMaintenance
+from folkmoot.core.server.housekeeper import Housekeeper
+from folkmoot.core.server.member_loop import MemberLoop
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.snapshot.compaction_states import Input
 from folkmoot.core.snapshot.install import InstallState, SnapshotInstall
@@ -31,7 +33,6 @@ from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.segmented_log import SegmentedLog
 from folkmoot.core.storage.snapshot_store import SnapshotStore
 from tests.planted.registry import Hidden, plants
-from tests.sim.disk import SimDisk
 
 # -- freezing ----------------------------------------------------------------------------------
 
@@ -214,8 +215,26 @@ def gone_over_before_it_is_durable(self: SnapshotInstall, applicable: int) -> An
     return state
 
 
-@plants(SimDisk, "stop_compaction")
-def compaction_goes_on_over_an_install(self: SimDisk, then: Any) -> None:
+_abandon, _turn = Housekeeper.abandon, MemberLoop.turn
+
+
+@plants(MemberLoop, "turn")
+def job_results_lost_beside_a_sync(self: MemberLoop, now: float) -> None:
+    """A turn that learns of a sync discards the housekeeper's results."""
+    if self.synced is not None:
+        self._housekeeper.done.clear()
+    _turn(self, now)
+
+
+@plants(Housekeeper, "abandon", changes="small-disks")
+def abandoned_changes_dropped(self: Housekeeper, cause: Any = None) -> None:
+    """The next snapshot lacks the changes that were frozen for an abandoned compaction."""
+    _abandon(self, cause)
+    self.frozen = []
+
+
+@plants(Housekeeper, "stop_compaction")
+def compaction_goes_on_over_an_install(self: Housekeeper, then: Any) -> None:
     """The own compaction is finished on top of another server's snapshot."""
     then(None)
 

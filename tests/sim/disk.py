@@ -17,15 +17,12 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError, StorageFull
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.identity import Identity
-from folkmoot.core.protocol.snapshot_data import Frozen
 from folkmoot.core.raft import Write
-from folkmoot.core.snapshot.jobs import Job
 from folkmoot.core.storage.keyring import Key, Keyring
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
-from folkmoot.core.storage.stored_snapshot import StoredSnapshot
 from tests.sim.checks import Violation
-from tests.sim.housekeeping import SimHousekeeping, Then
+from tests.sim.housekeeping import SimHousekeeping
 
 if TYPE_CHECKING:
     from tests.sim.member import Member
@@ -81,14 +78,19 @@ class SimDisk:
         nothing here damages what was durable.
         """
         self._queue, self.is_busy = [], False
-        self.housekeeping = SimHousekeeping(self, random.Random(self.rng.random()))
+        housekeeping_rng = random.Random(self.rng.random())
         options = self.member.world.options
         if options.encrypts:
             # Where servers compact, each start may be a rotation.
             keys = self.rng.sample(KEYS, len(KEYS)) if options.compacts else KEYS
             self.files.keyring = Keyring(keys, random_bytes=self.member.world.salts.randbytes)
         with self._faults() as whole:
-            self.store = LogStore.open(self.files, config, identity)
+            self.store = store = LogStore.open(self.files, config, identity)
+            self.housekeeping = keeper = SimHousekeeping(self, housekeeping_rng)
+            self.post, self.compact = keeper.post, keeper.compact
+            self.stop_compaction, self.received = keeper.stop_compaction, store.incoming.read_back
+            self.boundary_from, self.trim_target = store.boundary_from, store.trim_target
+            self.wants_cleaning, self.stale_index = store.wants_cleaning, store.stale_index
             whole.append(True)
         if whole and self.store.recovered.torn_tail is not None:
             self.member.world.trace.count("torn tails cut")
@@ -151,38 +153,6 @@ class SimDisk:
         """Read batches back."""
         self.member.world.trace.count("log reads")
         return self.store.read(first_index, bytes_max)
-
-    def boundary_from(self, index: int) -> int | None:
-        """The end of the first sealed segment that ends at or behind `index`."""
-        return self.store.boundary_from(index)
-
-    def trim_target(self, keep_bytes: int, keep_bytes_max: int, needed: int | None) -> int | None:
-        """Up to where the log can be given up."""
-        return self.store.trim_target(keep_bytes, keep_bytes_max, needed)
-
-    def wants_cleaning(self, *, minimize: bool = False) -> bool:
-        """Whether another compaction, at the same index, would make room."""
-        return self.store.wants_cleaning(minimize=minimize)
-
-    def stale_index(self) -> int:
-        """The highest index of a file that lacks the current key."""
-        return self.store.stale_index()
-
-    def compact(self, frozen: Frozen, then: Then) -> None:
-        """Compact beside the loop."""
-        self.housekeeping.compact(frozen, then)
-
-    def received(self) -> StoredSnapshot:
-        """The complete snapshot that was received."""
-        return self.store.incoming.read_back()
-
-    def stop_compaction(self, then: Then) -> None:
-        """Leave a compaction unfinished."""
-        self.housekeeping.stop_compaction(then)
-
-    def post(self, job: Job, then: Then) -> None:
-        """Have a job done beside the loop."""
-        self.housekeeping.post(job, then)
 
     def usage(self) -> DiskUsage:
         """Measure the directory and its disk."""

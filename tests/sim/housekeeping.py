@@ -1,87 +1,48 @@
-"""A member's housekeeping: compactions, step by step, and small jobs between the steps.
+"""Runs the server's `Housekeeper` on scheduler events instead of a thread.
 
-It mirrors core/server/housekeeping.py, with events of the scheduler in the place of the thread: a
-job is done, or a step taken, some time after the one before. Writes and syncs of the log, crashes
-and pauses come in between. What needs the writer to stand still waits until a group that was
-written is synced, too: the real thread waits for the writer's lock.
-
-One object is one life: after a crash nothing of it is left, and the files decide.
+Each job or compaction step is one event, so log writes, crashes and pauses can come between them.
+Work that needs the writer's lock waits until the current group of writes is synced.
 """
 
 from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.errors import StorageError, StorageFull
 from folkmoot.core.protocol.snapshot_data import Frozen
+from folkmoot.core.server.housekeeper import Housekeeper, Task, Then
 from folkmoot.core.snapshot.jobs import BeginReceiving, Job, ReadArchive, Receive, Sweep, Trim
-from folkmoot.core.storage.compaction import Compaction, merged
+from folkmoot.core.storage.compaction import Compaction
 from folkmoot.core.storage.incoming_snapshot import SUBDIR
 from folkmoot.core.storage.memory import PowerCut
 
 if TYPE_CHECKING:
     from tests.sim.disk import SimDisk
 
-Then = Callable[[Any], None]
-STOP = "stop"
-"""Asks for the present compaction to be left."""
 
-
-class SimHousekeeping:
-    """What the thread of one life would do."""
+class SimHousekeeping(Housekeeper):
+    """A member's housekeeping, from one start until its next crash or stop."""
 
     def __init__(self, disk: SimDisk, rng: random.Random) -> None:
-        self.compaction: Compaction | None = None
-        self._disk = disk
-        self._rng = rng
-        self._jobs: deque[tuple[Job | Frozen | str, Then]] = deque()
-        self._done: deque[tuple[Then, Any]] = deque()
-        self._frozen: list[Frozen] = []
-        self._steps: Iterator[int] = iter(())
-        self._compacted: Then = lambda _: None
-        self._phase = "steps"
-        """steps, install, sweep"""
+        super().__init__(disk.store, disk.member.wake)
+        self.checks_space = bool(disk.member.world.options.disk_bytes)  # or let the write fail
+        self._disk, self._rng = disk, rng
+        self._jobs: deque[tuple[Task, Then]] = deque()
         self._rotten: set[bytes] = set()
         self._is_scheduled = False
         self._is_waiting = False
         """For the writer."""
 
-    # -- the replica's port --------------------------------------------------------------------
-
-    def post(self, job: Job, then: Then) -> None:
-        """Have a job done."""
-        self._put(job, then)
-
-    def compact(self, frozen: Frozen, then: Then) -> None:
-        """Have the log compacted."""
-        self._put(frozen, then)
-
-    def stop_compaction(self, then: Then) -> None:
-        """Leave a compaction unfinished."""
-        self._put(STOP, then)
-
-    def take_done(self) -> bool:
-        """Hand out the answers that have come; say whether there were any."""
-        were_any = bool(self._done)
-        while self._done:
-            then, answer = self._done.popleft()
-            then(answer)
-        return were_any
-
-    @property
-    def is_answered(self) -> bool:
-        """Whether there are answers to hand out."""
-        return bool(self._done)
+    def post(self, job: Task, then: Then) -> None:
+        self._jobs.append((job, then))
+        self._go_on()
 
     @property
     def is_idle(self) -> bool:
         """Whether there is nothing to do, and all answers are handed out."""
-        return not (self._jobs or self._done or self.compaction)
-
-    # -- the world's side ----------------------------------------------------------------------
+        return not (self._jobs or self.done or self.compaction)
 
     def writer_is_idle(self) -> None:
         """A sync has ended: whoever waited for the writer may be next."""
@@ -91,17 +52,13 @@ class SimHousekeeping:
 
     def close(self) -> None:
         """Do what was posted, and leave a compaction unfinished."""
-        if self._phase == "sweep" and self.compaction is not None:
-            self._sweep(self.compaction)
+        if self.phase == "finish":
+            self.step()
         while self._jobs:
             self._do_next()
-        self._give_up()
+        self.abandon()
 
     # -- events --------------------------------------------------------------------------------
-
-    def _put(self, job: Job | Frozen | str, then: Then) -> None:
-        self._jobs.append((job, then))
-        self._go_on()
 
     def _delay_s(self) -> float:
         return self._disk.member.world.options.step_s * 2 * self._rng.random()
@@ -131,28 +88,20 @@ class SimHousekeeping:
             self._go_on()
 
     def _do_next(self) -> None:
-        """A job if there is one, else a step. Between an install and its sweep no job is taken."""
-        if not self._jobs or (self.compaction is not None and self._phase == "sweep"):
+        """Start the next task if that is allowed, or else take a compaction step."""
+        if not self._jobs or self.phase == "finish":
             self._step()
             return
-        job, then = self._jobs[0]
-        if isinstance(job, Frozen):
-            self._begin(job, then)
-        elif isinstance(job, str):
-            self._give_up()
-            self._finish(then, None)
-        elif job.exclusive and self._disk.is_busy:
+        task, then = self._jobs[0]
+        if self._disk.is_busy and getattr(task, "exclusive", False):
             self._is_waiting = True
             return
-        else:
-            answer = job.run(self._disk.store)
-            self._finish(then, answer)
-            self._tell(job, answer)
         self._jobs.popleft()
-
-    def _finish(self, then: Then, answer: Any) -> None:
-        self._done.append((then, answer))
-        self._disk.member.wake()
+        self.start(task, then)
+        if isinstance(task, Frozen):
+            self._trace("compaction begins", task.index)
+        elif task is not None:
+            self._tell(task, answer=self.done[-1][1])
 
     def _tell(self, job: Job, answer: Any) -> None:
         member = self._disk.member
@@ -195,66 +144,33 @@ class SimHousekeeping:
 
     # -- compaction ----------------------------------------------------------------------------
 
-    def _begin(self, frozen: Frozen, then: Then) -> None:
-        store = self._disk.store
-        assert self.compaction is None, f"a compaction to {frozen.index} during another"
-        self._frozen = [merged([*self._frozen, frozen], store.compaction.index)]
-        check = store.check_compaction if self._disk.member.world.options.disk_bytes else None
-        self.compaction = store.compact(self._frozen, check)
-        self._steps = self.compaction.steps()
-        self._compacted, self._phase = then, "steps"
-        self._trace("compaction begins", frozen.index)
-
     def _step(self) -> None:
-        compaction, member = self.compaction, self._disk.member
-        if compaction is None:
+        member = self._disk.member
+        if self.compaction is None:
             return
         if member.strike == "inside a step":
             member.strike = ""
             member.disk.cut_power_soon(3)
-        try:
-            if self._phase == "steps":
-                if member.world.options.disk_bytes:  # other runs let the write itself fail
-                    self._disk.store.space().check_compaction()
-                if next(self._steps, None) is None:
-                    self._phase = "install"
-            elif self._phase == "sweep":
-                self._sweep(compaction)
-            elif self._disk.is_busy:
-                self._is_waiting = True
-            else:
-                self._install(compaction)
-        except StorageFull:
-            self._give_up()
+        if self.phase == "install" and self._disk.is_busy:
+            self._is_waiting = True
+        else:
+            self.step()
         member.strikes("between steps")
 
-    def _install(self, compaction: Compaction) -> None:
+    def abandon(self, cause: StorageFull | None = None, /) -> None:
+        if self.compaction is not None:
+            self._trace("compaction given up", self.compaction.index)
+            self._disk.member.world.trace.count("compactions given up")
+        super().abandon(cause)
+
+    def finish(self, state_bytes: int | None) -> None:
+        super().finish(state_bytes)
+        self._disk.member.checks.swept(self._disk.member)
+
+    def install(self, compaction: Compaction) -> None:
         assert not compaction.unfounded, f"{compaction.unfounded} items died that did not live"
-        self._disk.store.install(compaction)
-        self._frozen.clear()
-        self._count(compaction)
+        super().install(compaction)
         self._trace("compacted", compaction.index)
-        self._phase = "sweep"
-
-    def _sweep(self, compaction: Compaction) -> None:
-        store = self._disk.store
-        self.compaction = None
-        store.sweep()
-        self._disk.member.checks.swept(self._disk.member)
-        self._finish(self._compacted, store.snapshot.state_bytes)
-
-    def _give_up(self) -> None:
-        compaction, self.compaction = self.compaction, None
-        if compaction is None:
-            return
-        self._trace("compaction given up", compaction.index)
-        self._disk.member.world.trace.count("compactions given up")
-        compaction.give_up()
-        self._disk.store.sweep()
-        self._disk.member.checks.swept(self._disk.member)
-        self._finish(self._compacted, None)
-
-    def _count(self, compaction: Compaction) -> None:
         count = self._disk.member.world.trace.count
         count("compactions installed")
         count("items files rewritten", compaction.rewritten)

@@ -164,6 +164,16 @@ BY_SCRIPT: dict[str, tuple[Script | None, dict[str, float], str]] = {
         {**COMPACTING, "step_s": 0.1},
         "",
     ),
+    "abandoned_changes_dropped": (
+        scripts.compactions_that_lack_space,
+        {**COMPACTING, "step_s": 0.05, "duration_s": 4.0},
+        "",
+    ),
+    "job_results_lost_beside_a_sync": (
+        None,
+        {**COMPACTING, "loop_s": 0.01, "duration_s": 4.0},
+        "Liveness",
+    ),
     "lost_chunks_not_asked_for_again": (
         scripts.left_behind_while_it_compacts,
         {**COMPACTING, "datagrams": True, "drop": 0.2, "block_bytes": 128},

@@ -1,29 +1,28 @@
-"""A server: its machine (clock, disk) and, while it is up, a Replica with a loop of its own.
+"""A simulated server: its clock and disk and, while it is up, the product's `MemberLoop`.
 
-The loop mirrors core/server/server.py: what arrived is gathered, `turn` is called once for all of
-it, what the turn sent is under way before the disk begins, and the next turn comes when something
-arrives or is due. A crash can strike between any two of these steps.
+A turn is scheduled when input arrives or a timer is due. Its messages leave before its writes
+begin, and a crash can strike between any two of these steps.
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import attrs
 
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import ConfigError, FolkmootError, Overloaded
+from folkmoot.core.errors import ConfigError, Overloaded
 from folkmoot.core.protocol.identity import Identity
-from folkmoot.core.protocol.levels import lacking
-from folkmoot.core.raft import Configuration, Role
+from folkmoot.core.raft import Configuration
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.replica.maintenance.state_comparison import StatesDiffer
 from folkmoot.core.replica.membership.founding import new_identity
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.serving.connection import ClientConnection
-from folkmoot.core.server.startup import recovered_raft, restored
+from folkmoot.core.server.member_loop import MemberLoop
+from folkmoot.core.server.startup import Environment, build_replica
 from folkmoot.core.snapshot.compaction_states import Phase
 from folkmoot.core.snapshot.trace import SnapshotDiscarded, SnapshotOvertaken, SnapshotTaken
 from folkmoot.core.state.fault_votes import Reports
@@ -88,19 +87,17 @@ class Member:
         self.met_at: dict[NodeId, str] = {}
         """Where others have said that they are."""
         self.replica: Replica
+        self.loop: MemberLoop
         self.raft: WatchedRaft
         self._rng = world.random(f"member {node_id}")
         self._timer = Timer(world.scheduler, self._on_timer)
         self._reader = FrameReader(FRAME_BYTES_MAX)
         self._is_turning = False
         self._now = 0.0
-        self._stop_by: float | None = None
         self._connections: dict[Connection, tuple[ClientConnection, ServerLink, FrameReader]] = {}
         self._clear()
 
     def _clear(self) -> None:
-        self._durable: int | None = None
-        self._ups: list[tuple[NodeId, Mapping[str, Any] | None]] = []
         self._peer_inbox: list[tuple[NodeId, list[Frame]]] = []
         self._sent = False
         self._connections.clear()
@@ -224,47 +221,33 @@ class Member:
         self.install_release(is_new=True)
 
     def _recover(self) -> None:
-        store = self.disk.store
         self._now = self.clock.now()
-        registry = self._registry()
-        multiplexer, configuration = end_of(
-            restored(store, self.config, registry, WatchedMultiplexer)
-        )
-        rng = random.Random(self._rng.random())
-        reports = Reports()
-        self.raft = recovered_raft(
-            store,
-            self.config,
-            configuration,
-            multiplexer,
-            WatchedRaft,
-            rng=rng,
-            now=self._now,
-            reports=reports,
-        )
-        if lacks := lacking(self.raft.configuration.levels, registry.levels):
-            raise ConfigError(lacks)
-        if registry.machines[Fragile.type_name] is not Fragile:
-            mend(registry, reports, store.compaction.index, self.world.faults)
-        self.raft.member = multiplexer.member = self
-        self.raft.state.effects.is_watched = True
-        self.replica = Replica(
-            config=self.config,
-            identity=store.identity,
-            raft=self.raft,
-            multiplexer=multiplexer,
+        registry, reports, leases = self._registry(), Reports(), self.world.options.lease_rate > 0
+        environment = Environment(
             storage=self.disk,
             peers=self,
             clock=self.local_now,
+            new_raft=self._new_raft,
+            trace=self._on_trace,
+            state_type=WatchedMultiplexer,
+            new_reports=lambda: reports,
+            unix_ms=lambda: int(1000 * (self.clock.now() + self.wall_offset_s)) if leases else 0,
+            boot_id=f"{self.name}.{self.boots}".encode().ljust(16) if leases else b"",
+            memory_gauge=lambda _: lambda: self.free_memory,
         )
-        self.replica.local.trace = self._on_trace
-        self.replica.free_memory = lambda: self.free_memory
-        if self.world.options.lease_rate:
-            self.replica.router.boot_id = f"{self.name}.{self.boots}".encode().ljust(16)
-            self.raft.state.unix_ms = lambda: int(1000 * (self.clock.now() + self.wall_offset_s))
+        self.replica = end_of(build_replica(self.disk.store, self.config, registry, environment))
+        self.loop = MemberLoop(self.replica, self.disk.housekeeping, self._receive)
+        self.raft.member = cast("WatchedMultiplexer", self.multiplexer).member = self
+        self.raft.state.effects.is_watched = True
+        if registry.machines[Fragile.type_name] is not Fragile:
+            mend(registry, reports, self.disk.store.compaction.index, self.world.faults)
+
+    def _new_raft(self, **recovered: Any) -> WatchedRaft:
+        self.raft = WatchedRaft(**recovered, rng=random.Random(self._rng.random()))
+        return self.raft
 
     def _begin_to_run(self) -> None:
-        self.is_up, self.is_paused, self.strike, self._stop_by = True, False, "", None
+        self.is_up, self.is_paused, self.strike = True, False, ""
         self._clear()
         trace, store = self.world.trace, self.disk.store
         where = store.start.index, store.compaction.index, store.last_index
@@ -391,21 +374,10 @@ class Member:
 
     def stop(self) -> None:
         """Stop gracefully: hand leadership over, finish, close."""
-        if self.is_up and self._stop_by is None:
+        if self.is_up and self.loop.stop_by is None:
             self.world.trace.add("stop", self.name)
-            self._stop_by = self.local_now() + STOP_TIMEOUT_S
+            self.loop.stop_by = self.local_now() + STOP_TIMEOUT_S
             self.wake()
-
-    def _may_stop(self) -> bool:
-        now, raft = self.local_now(), self.raft
-        assert self._stop_by is not None, "asked to stop"
-        if raft.role is not Role.LEADER or now >= self._stop_by:
-            return True
-        try:
-            raft.transfer_leadership(None, now)
-        except FolkmootError:
-            return True
-        return False
 
     def pause(self) -> None:
         """Stand still, as a stopped process does; time goes on, and what arrives waits."""
@@ -439,14 +411,9 @@ class Member:
         self._peer_inbox.append((sender, self._reader.feed(data)))
         self.wake()
 
-    def on_peer_up(self, node_id: NodeId, told: Mapping[str, Any]) -> None:
-        """A link to another member came up, which has said this of itself."""
-        self._ups.append((node_id, told))
-        self.wake()
-
-    def on_peer_down(self, node_id: NodeId) -> None:
-        """A link to another member is lost."""
-        self._ups.append((node_id, None))
+    def on_link_changed(self, node_id: NodeId, greeting: Mapping[str, Any] | None) -> None:
+        """A link to another member came up with this greeting, or was lost."""
+        self.loop.link_changes.append((node_id, greeting))
         self.wake()
 
     def on_peer_hello(self, node_id: NodeId) -> None:
@@ -465,7 +432,7 @@ class Member:
         )
         server = ClientConnection(link, self.replica.clients.answers.unflushed)
         server.identity = connection.client.identity
-        if self._stop_by is not None:
+        if self.loop.stop_by is not None:
             self.replica.table.refuse(server, Overloaded("this server is stopping"))
         else:
             self.replica.add_connection(server)
@@ -499,7 +466,7 @@ class Member:
 
     def on_durable(self, number: int) -> None:
         """Writes up to `number` are on disk."""
-        self._durable = number
+        self.loop.synced = number
         self.wake()
 
     def send(self, node_id: NodeId, data: bytes) -> None:
@@ -536,7 +503,7 @@ class Member:
         if not_a_member is not None and self.world.options.greets:
             self.world.sent_away(self, not_a_member)  # else it may be taken in again
             return
-        if self._stop_by is not None and self._may_stop():
+        if self.loop.stop_by is not None and self.loop.may_stop(self.local_now()):
             self._leave()
             return
         self._is_turning = True
@@ -553,44 +520,27 @@ class Member:
             self._timer.set(self._next_turn())
 
     def _next_turn(self) -> float:
-        waiting = self._durable is not None or self._peer_inbox or self._ups
-        if waiting or self.disk.housekeeping.is_answered:
+        waiting = self.loop.synced is not None or self._peer_inbox or self.loop.link_changes
+        if waiting or self.disk.housekeeping.done:
             return self.world.scheduler.now
         return self.clock.true(self.replica.due_at)
 
     def _settle_all(self) -> None:
-        while self.is_up and self._durable is not None:
-            self._settle()
+        while self.is_up and self.loop.synced is not None:
+            number, self.loop.synced = self.loop.synced, None
+            self.loop.durable(number, self.local_now())
+            self._after_turn()
 
-    def _settle(self) -> None:
-        """A write that the loop did itself is durable: half a turn, mostly."""
-        assert self._durable is not None, "nothing has become durable"
-        number, self._durable = self._durable, None
-        now = self.local_now()
-        self.replica.durable(number, now)
-        self.replica.settle(now)
-        self._after_turn()
-
-    def _turn(self) -> None:
-        now, replica = self.local_now(), self.replica
-        if self._durable is not None:
-            number, self._durable = self._durable, None
-            replica.durable(number, now)
-        if self.disk.housekeeping.take_done():
-            replica.timer.look()
-        ups, self._ups = self._ups, []
-        for node_id, told in ups:
-            if told is None:
-                replica.peer_down(node_id)
-            else:
-                replica.peer_up(node_id, told)
-                self.raft.peer_connected(node_id)
+    def _receive(self, now: float) -> None:
         peer_inbox, self._peer_inbox = self._peer_inbox, []
         for sender, frames in peer_inbox:
             for frame_type, _, body in frames:
-                replica.peer_frame(sender, frame_type, body, now)
+                self.replica.peer_frame(sender, frame_type, body, now)
+
+    def _turn(self) -> None:
+        replica = self.replica
         stalls, dropped = replica.counts.stalls, replica.counts.groups_dropped
-        replica.turn(now)
+        self.loop.turn(self.local_now())
         counts = self.world.trace.counts
         counts["stalls noticed"] += replica.counts.stalls - stalls
         counts["groups dropped"] += replica.counts.groups_dropped - dropped

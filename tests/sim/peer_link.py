@@ -80,7 +80,7 @@ class PeerLink:
             self._receipts.drop()
             self.stream, self.is_full = None, False
             if self.source.is_up:
-                self.source.on_peer_down(self.node_id)
+                self.source.on_link_changed(self.node_id, None)
                 self._tell(self._monitor.closed)
 
     def silence(self) -> None:
@@ -143,7 +143,7 @@ class PeerLink:
         self._target_life, self._receipt_at = target_life, target.clock.now() + RECEIPT_S
         self._tell(self._monitor.connected)
         self._tell(partial(self._monitor.heard, can_probe=not network.options.datagrams))
-        source.on_peer_up(self.node_id, told)
+        source.on_link_changed(self.node_id, told)
         _when_running(target, partial(target.on_peer_hello, source.node_id))
 
     def _greet(self) -> Mapping[str, Any] | None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from folkmoot.core.errors import StorageFull
 from tests.sim.client import SimClient
 from tests.sim.member import Member
 from tests.sim.network import Way
@@ -235,3 +236,15 @@ def left_behind_while_it_compacts(world: Simulation) -> None:
         catch(world, is_out_of_reach, go_on)
 
     world.scheduler.at(2.0, cut)
+
+
+def compactions_that_lack_space(world: Simulation) -> None:
+    """Repeatedly fail the next write of each running compaction. The log is unaffected."""
+
+    def write() -> int:
+        raise StorageFull("injected")
+
+    for member in world.up:
+        member.disk.housekeeping._steps = iter(write, None)
+    if not world.is_healing:
+        world.scheduler.after(0.3, compactions_that_lack_space, world)

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 import folkmoot
-from folkmoot.core.server.server import Server
+from folkmoot.core.server.member_loop import MemberLoop
 from folkmoot.testing import Simulation, simulate, virtual_time
 
 
@@ -49,15 +49,15 @@ async def hold() -> None:
 def test_all_ends_in_order(
     error: type[BaseException], where: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    turn, pending, tasks = Server._turn, [where == "start"], set[asyncio.Task[Any]]()
+    turn, pending, tasks = MemberLoop.turn, [where == "start"], set[asyncio.Task[Any]]()
 
-    def interrupted_turn(server: Server, now: float) -> None:
+    def interrupted_turn(loop: MemberLoop, now: float) -> None:
         # An earlier test may have left a server running in the thread of `folkmoot.sync`.
         if pending[0] and threading.current_thread() is threading.main_thread():
             pending[0] = False
             tasks.update(asyncio.all_tasks())
             interrupt()
-        turn(server, now)
+        turn(loop, now)
 
     async def test(simulation: Simulation) -> None:
         assert where != "start"
@@ -74,7 +74,7 @@ def test_all_ends_in_order(
             await simulation.sleep(5)
             pytest.fail("it went on")
 
-    monkeypatch.setattr(Server, "_turn", interrupted_turn)
+    monkeypatch.setattr(MemberLoop, "turn", interrupted_turn)
     monkeypatch.setattr(virtual_time, "_REPEAT_S", 30)  # real time: a busy machine needs over 1 s
     with pytest.raises(error) as caught:
         simulate(test)

@@ -43,7 +43,7 @@ class DiskDriver:
         self._clock = RunningClock()
         clock = time.perf_counter if in_memory else self._clock.now  # only a watchdog ticks it
         self._writer = kind(store, self._on_durable, self._on_error, clock=clock)
-        self._housekeeping = Housekeeping(
+        self.housekeeping = Housekeeping(
             store, self._writer, config, wakeup.set_from_thread, self._on_error, in_memory=in_memory
         )
         self._config = config
@@ -53,13 +53,10 @@ class DiskDriver:
         self.wants_cleaning = store.wants_cleaning
         self.stale_index = store.stale_index
         self.usage = store.usage
-        self.post = self._housekeeping.post
-        self.answers = self._housekeeping.done
-        """Those to what was posted beside the log, until `take_answers`."""
-        self.take_answers = self._housekeeping.take_done
-        self.compact = self._housekeeping.compact
+        self.post = self.housekeeping.post
+        self.compact = self.housekeeping.compact
         self.received = store.incoming.read_back
-        self.stop_compaction = self._housekeeping.stop_compaction
+        self.stop_compaction = self.housekeeping.stop_compaction
 
     def watch(self, directory: str) -> None:
         """Log stalls of the disk that holds `directory`, and probe it while the log is idle."""
@@ -95,7 +92,7 @@ class DiskDriver:
         """What an operator wants to know of the disk."""
         return {
             **self.store.status(),
-            "compacting": self._housekeeping.is_compacting,
+            "compacting": self.housekeeping.compaction is not None,
             **self._writer.status(),
         }
 
@@ -111,7 +108,7 @@ class DiskDriver:
 
     def close(self) -> None:
         """Finish what was submitted, and close the log. A compaction is left unfinished."""
-        self._housekeeping.close()
+        self.housekeeping.close()
         self._writer.close()
         if self._watchdog is not None:
             self._watchdog.close()

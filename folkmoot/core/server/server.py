@@ -1,21 +1,14 @@
-"""The server's loop: it feeds `core/replica/replica.py` with what arrives and carries out what it
-says.
+"""Runs a `MemberLoop` on a real event loop, network and disk.
 
-One task owns the replica. All others (links, the storage's worker thread, timers) put inputs
-into the inbox and wakes it; it takes all of them at once and does one turn. Nothing in a turn
-awaits.
+One task owns the replica. Links, timers and storage threads queue inputs and wake that task, which
+handles all of them in one turn. Nothing in a turn awaits. The task then syncs the turn's writes
+itself if the disk is fast and idle; otherwise the storage thread does.
 
-    wait -> turn: inbox, timers -> messages, writes, answers
-         -> writes done here and now when the disk is quick and nothing else waits (else by the
-         worker thread) -> turn
+Raft holds back messages that depend on a write until it is durable (§3.8). A leader's appends do
+not, and are handed to the kernel before an inline sync begins (§10.2.1).
 
-PERSIST BEFORE YOU SPEAK (§3.8): consensus holds back what must not leave before a write is durable.
-What may leave before it (a leader's appends, §10.2.1) is handed to the kernel before an inline sync
-begins.
-
-A failed write or sync, or a machine that fails in a way that other servers may not share, stops the
-server: `run` raises, and nothing more
-is acknowledged.
+A failed write or sync, or a machine fault that other servers may not share, stops the server: `run`
+raises, and nothing more is acknowledged.
 """
 
 from __future__ import annotations
@@ -24,6 +17,7 @@ import logging
 import time
 from collections import deque
 from collections.abc import Callable, Generator, Mapping, Sequence
+from functools import partial
 from random import Random, SystemRandom
 from typing import Any, TypeVar
 
@@ -35,15 +29,14 @@ from anyio.abc import TaskStatus
 from folkmoot.core.config import Member, NodeConfig, replicated_limits
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.trace import TraceEvent
-from folkmoot.core.errors import ConfigError, FolkmootError, RemoteProtocolError, StorageError
+from folkmoot.core.errors import ConfigError, RemoteProtocolError, StorageError
 from folkmoot.core.protocol.client_frames import SMALL_BYTES_MAX
 from folkmoot.core.protocol.identity import Identity
-from folkmoot.core.protocol.levels import calls_of, check_known
-from folkmoot.core.raft import Configuration, Raft, Role
+from folkmoot.core.protocol.levels import calls_of
+from folkmoot.core.raft import Configuration, Raft
 from folkmoot.core.raft.trace import Committed
 from folkmoot.core.replica.membership.founding import founded_alone, new_identity
 from folkmoot.core.replica.membership.handshake import Met
-from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay
 from folkmoot.core.runtime.wakeup import Wakeup
 from folkmoot.core.server.audit_trail import AuditTrail
@@ -59,16 +52,15 @@ from folkmoot.core.server.joining import (
     join_again,
     removed,
 )
+from folkmoot.core.server.member_loop import MemberLoop
 from folkmoot.core.server.migration import check_log, replace_log
 from folkmoot.core.server.peer import Peers
 from folkmoot.core.server.progress_report import Progress, Reporter, of_snapshot
 from folkmoot.core.server.self_report import RecentEvents, host_facts, settings_of
-from folkmoot.core.server.startup import recovered_raft, restored
+from folkmoot.core.server.startup import Environment, build_replica
 from folkmoot.core.snapshot.bootstrap import Bootstrap, differing
-from folkmoot.core.state.fault_votes import Reports
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import KnownFault, Outvoted
-from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.resource_directory import shapes_of
 from folkmoot.core.storage import manifest
 from folkmoot.core.storage.files import Files
@@ -91,13 +83,13 @@ T = TypeVar("T")
 IDLE_S = 10.0
 """The loop turns at least this often, whatever its timers say."""
 LATE_S = 0.15
-"""A turn that begins so long after it was due is counted: something else had the event loop."""
+"""A turn that is delayed by this much counts as late: something else blocked the event loop."""
 LET_RUN_S = 0.01
-"""What takes long lets others run this often."""
+"""Recovery yields to other tasks this often."""
 STOP_TIMEOUT_S = 5.0
-"""A graceful stop takes no longer: what is not finished then is cut off."""
+"""The longest that a graceful stop waits for another member to take over."""
 TRACEBACKS_MAX, TRACEBACKS_S = 20, 10.0
-"""So many tracebacks of machines are logged in so long; of further faults a line each."""
+"""The rate limit for machines' tracebacks. Further faults are logged as one line each."""
 
 
 class Server:
@@ -116,13 +108,10 @@ class Server:
     ) -> None:
         self.config = config
         self._lists_others = len(config.members) > 1
-        """Then it would not begin alone on an empty directory. Noted here, as `config` loses the
-        list where this server has joined later.
-        """
+        """Recorded now, because `config` loses the list if this server joined later."""
         self.transport = transport
         self.clock = clock
         self.unix_clock = unix_clock or clock
-        """The time of day, which is told to people."""
         self.rng = rng if rng is not None else Random(SystemRandom().getrandbits(64))
         self.client_address = ""
         self.peer_address = ""
@@ -130,13 +119,8 @@ class Server:
         self._recent = RecentEvents(self.unix_clock)
         self._registry = registry
         self._files = files
-        self._peer_changes: list[tuple[NodeId, Mapping[str, Any] | None]] = []
         self._tracebacks: deque[float] = deque(maxlen=TRACEBACKS_MAX)
         """When the last ones were logged."""
-        self._stopping = False
-        self._stop_by = 0.0
-        self._handing_over_term = 0
-        """The term whose leadership it has begun to hand over, in order to stop; 0: none."""
         self._stopped = anyio.Event()
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
@@ -215,7 +199,7 @@ class Server:
         return trail
 
     async def _identity(self) -> Identity:
-        """Return whose data directory it has to be, or will be if there is none yet."""
+        """Return the identity that the data directory must have, or is created with."""
         config = self.config
         if not config.is_embedded:
             check_reachable(config.member().peer_address)
@@ -241,7 +225,7 @@ class Server:
                     "this server would create a separate cluster"
                 )
             return founded_alone(identity) if config.is_embedded else identity
-        # Who joined later may have an id that no list of first members has.
+        # A member that joined later may be missing from the list of initial members.
         is_first = bool(Bootstrap.decode(found.bootstrap).configuration.members)
         is_listed = is_first or found.node_id in {one.node_id for one in config.members}
         if config.members and is_listed:
@@ -249,7 +233,7 @@ class Server:
         return attrs.evolve(identity, node_id=NodeId(0))
 
     def _joins_as(self, new_id: bytes) -> bytes | None:
-        """Return the directory id under which it has to ask to be taken in; None: it is a member.
+        """Return the directory ID to join with, or None if this server is already a member.
 
         A newcomer that has none of the log yet may have been given up while it was down. If not,
         the cluster knows its id, and it goes on with what it has received.
@@ -290,52 +274,20 @@ class Server:
         )
         try:
             await self._prepare_migration(store)
-            steps = restored(store, config, self._registry, Multiplexer)
-            multiplexer, configuration = await self._run_steps("restoring the state", steps)
-            raft = recovered_raft(
-                store,
-                config,
-                configuration,
-                multiplexer,
-                Raft,
-                rng=self.rng,
-                now=self.clock(),
-                reports=Reports(),
-            )
-        except RemoteProtocolError as error:  # members say the same in the log as on the wire
+            steps = build_replica(store, config, self._registry, self._environment())
+            self.replica = await self._run_steps("restoring the state", steps)
+        except RemoteProtocolError as error:  # log entries use the wire's decoders
             raise StorageError(f"{config.data_dir}: {error}") from error
-        self.replica = Replica(
-            config=config,
-            identity=store.identity,
-            raft=raft,
-            multiplexer=multiplexer,
-            storage=self.disk,
-            peers=self.peers,
-            clock=self.clock,
-        )
+        self.loop = MemberLoop(self.replica, self.disk.housekeeping, self._receive)
         self.incoming = IncomingLinks(
             self.replica, config.limits, self.clock, self.wakeup.set, self._peer_greeted
         )
-        self.replica.report.dead_links = self.peers.dead_links
         if self.transport.identity:
             self.replica.peer_handshake.present(self.transport.identity)
-        self.replica.member_types.begins_list = True
-        self.replica.local.trace, self.replica.timings.report = self._log_trace, self._log_slow
-        raft.state.unix_ms = lambda: int(1000 * self.unix_clock())
-        if self.clock is boot_clock:
-            self.replica.router.boot_id = boot_id()
         self._downtime = Downtime(self.replica, self._files, self.clock())
-        if config.data_dir is not None:
-            self.replica.processes.running = ProofReader(config.data_dir).running
-        self._check_members(raft.configuration)
-        if config.storage.memory_reserve_bytes:
-            self.replica.free_memory = FreeMemory(self.replica.space.memory.plenty_bytes)
-        self.replica.report.version, self.replica.report.self_report = (
-            __version__,
-            self._self_report,
-        )
-        # One that others have been members of is no mistake, however old its --join is.
-        present, first = raft.configuration, Bootstrap.decode(store.identity.bootstrap)
+        present, first = self.replica.raft.configuration, Bootstrap.decode(store.identity.bootstrap)
+        self._check_members(present)
+        # An outdated --join is harmless once the cluster has had other members.
         was_alone = present.is_alone(config.node_id) and present.last_id == config.node_id
         was_alone = was_alone and config.node_id in first.configuration.members
         if config.join.addresses and was_alone:
@@ -343,10 +295,28 @@ class Server:
         self._log_recovery(store, config.members)
         self._log_risk(config)
 
+    def _environment(self) -> Environment:
+        data_dir = self.config.data_dir
+        return Environment(
+            storage=self.disk,
+            peers=self.peers,
+            clock=self.clock,
+            new_raft=partial(Raft, rng=self.rng),
+            trace=self._log_trace,
+            unix_ms=lambda: int(1000 * self.unix_clock()),
+            boot_id=boot_id() if self.clock is boot_clock else b"",
+            memory_gauge=FreeMemory if self.config.storage.memory_reserve_bytes else None,
+            running_processes=None if data_dir is None else ProofReader(data_dir).running,
+            begins_call_list=True,
+            version=__version__,
+            self_report=self._self_report,
+            dead_links=self.peers.dead_links,
+            report_slow=self._log_slow,
+        )
+
     def _check_members(self, present: Configuration) -> None:
-        """Refuse a directory of a later release, and that of a cluster for an embedded node."""
+        """Refuse to open a cluster member's directory as an embedded node."""
         config = self.config
-        check_known(present.levels, self._registry.levels, "this data directory")
         others = sorted(present.members.keys() - {config.node_id})
         if config.is_embedded and others:
             raise ConfigError(
@@ -379,7 +349,7 @@ class Server:
                 let_run_s = time.monotonic()
 
     def _log_recovery(self, store: LogStore, members: Sequence[Member]) -> None:
-        """Say what was found on the disk that an operator should know."""
+        """Log repairs, and settings that the stored data overrides."""
         torn = store.recovered.torn_tail
         if torn is not None:
             log.warning(
@@ -481,7 +451,7 @@ class Server:
 
     def _peer_changed(self, node_id: NodeId, told: Mapping[str, Any] | None) -> None:
         self._recent.add(f"the link to member {node_id} is {'down' if told is None else 'up'}")
-        self._peer_changes.append((node_id, told))
+        self.loop.link_changes.append((node_id, told))
         self.wakeup.set()
 
     def _peer_greeted(self, met: Met) -> None:
@@ -498,24 +468,27 @@ class Server:
     # the loop
 
     async def _loop(self, links: anyio.CancelScope) -> None:
-        """Turn until stopped. A task of its own: it is woken for each operation, with all that
-        awaits it.
-        """
+        """Run turns until stopped. This is a separate task, to keep each wakeup's stack short."""
         shelter_task()
-        replica, disk, clock = self.replica, self.disk, self.clock
+        loop, replica, disk, clock = self.loop, self.replica, self.disk, self.clock
         writes_at_once = self.transport.can_write_at_once
         try:
             now = clock()
             while True:
                 wait_s = min(max(replica.due_at - now, 0.0), IDLE_S)
                 await self.wakeup.wait(wait_s)
-                if self._stopping and self._may_stop():
+                if loop.stop_by is not None and loop.may_stop(clock()):
                     break
                 begun = clock()
                 if begun - now > wait_s + DELAY_MIN_S:
                     replica.timings.delayed(Delay.HELD_UP, now + wait_s, begun)
                     replica.counts.late_turns += begun - now > wait_s + LATE_S
-                self._turn(begun)
+                if (failure := disk.failure or replica.lifecycle.not_a_member) is not None:
+                    raise failure
+                if disk.done:
+                    loop.synced, took_s = disk.take_done()
+                    replica.timings.delayed(Delay.DISK, begun - took_s, begun)
+                loop.turn(begun)
                 while disk.inline:
                     # What this turn sent leaves before the own disk is asked (§10.2.1).
                     if not writes_at_once and self.peers.links:
@@ -523,8 +496,7 @@ class Server:
                     before, number, now = clock(), disk.sync_inline(), clock()
                     if now - before >= DELAY_MIN_S:
                         replica.timings.delayed(Delay.DISK, before, now)
-                    replica.durable(number, now)
-                    replica.settle(now)
+                    loop.durable(number, now)
                 now = clock()
                 if replica.raft.state.term != self._downtime.recorded_term:
                     self._downtime.record(now)
@@ -538,39 +510,16 @@ class Server:
             raise
         links.cancel()
 
-    def _turn(self, now: float) -> None:
-        replica, disk, incoming = self.replica, self.disk, self.incoming
-        if disk.failure is not None:
-            raise disk.failure
-        if replica.lifecycle.not_a_member is not None:
-            raise replica.lifecycle.not_a_member
-        if disk.done:
-            number, took_s = disk.take_done()
-            replica.timings.delayed(Delay.DISK, now - took_s, now)
-            replica.durable(number, now)
-        if disk.answers:
-            disk.take_answers()
-            replica.timer.look()
-        if self._peer_changes:
-            self._take_peer_changes()
+    def _receive(self, now: float) -> None:
+        incoming = self.incoming
         if incoming.inbox:
             incoming.take_members(now)
         if now >= incoming.look_at:
             incoming.look(now)
             self._report_progress()
-        replica.turn(now)
-
-    def _take_peer_changes(self) -> None:
-        changes, self._peer_changes = self._peer_changes, []
-        for node_id, told in changes:
-            if told is None:
-                self.replica.peer_down(node_id)
-            else:
-                self.replica.peer_up(node_id, told)
-                self.replica.raft.peer_connected(node_id)
 
     def _report_progress(self) -> None:
-        """Say how far a snapshot has come that is received."""
+        """Report the progress of an incoming snapshot."""
         snapshots = self.replica.snapshots
         if snapshots.receiver.table is not None or self.progress.present is not None:
             self.progress.report(of_snapshot(snapshots.status()["receiving"]))
@@ -582,28 +531,11 @@ class Server:
 
         Bounded by STOP_TIMEOUT_S; repeating it is allowed.
         """
-        if not self._stopping:
-            self._stopping = self.incoming.is_closing = True
-            self._stop_by = self.clock() + STOP_TIMEOUT_S
+        if self.loop.stop_by is None:
+            self.incoming.is_closing = True
+            self.loop.stop_by = self.clock() + STOP_TIMEOUT_S
             self.wakeup.set()
         await self._stopped.wait()
-
-    def _may_stop(self) -> bool:
-        """Whether no member is left to hand leadership to, or it has been handed over."""
-        now, raft = self.clock(), self.replica.raft
-        if raft.role is not Role.LEADER or now >= self._stop_by:
-            if 0 < self._handing_over_term < raft.term:
-                log.info("leadership was transferred: the new term is %d", raft.term)
-            elif self._handing_over_term:
-                log.info("stopping without handing leadership over: no other member took over")
-            return True
-        try:
-            raft.transfer_leadership(None, now)
-        except FolkmootError as error:
-            log.info("stopping without handing leadership over: %s", error)
-            return True
-        self._handing_over_term = raft.term
-        return False
 
     def status(self) -> dict[str, object]:
         """This server's status, as the admin operation of that name gives it."""

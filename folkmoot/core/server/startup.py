@@ -1,25 +1,24 @@
-"""Starting again from the disk: the snapshot becomes the state, the log behind it consensus's.
+"""Builds a replica from a store, for the server and the simulator.
 
-What it is: the one place that puts together what a server begins with. What it is not: the reading
-itself (`core/state/restore.py`, `storage/snapshot_store.py`), nor the applying of the log behind
-the snapshot, which the loop does as it always does.
-
-Who drives it: `core/server/server.py` and the simulator, step by step, as a large state takes
-seconds.
+The snapshot becomes the state, and the log goes to Raft. Later turns apply the entries after the
+snapshot. Restoring a large state takes seconds, so it runs in steps that yield their progress.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from random import Random
-from typing import TypeVar
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from typing import Any, TypeVar
 
+from folkmoot.core import lazy_attrs
 from folkmoot.core.config import NodeConfig, with_replicated_limits
 from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.levels import check_known
 from folkmoot.core.raft import Configuration, HardState, Raft
 from folkmoot.core.raft.log import LogView
 from folkmoot.core.raft.membership import from_batch
 from folkmoot.core.raft.quorum import Quorums
+from folkmoot.core.replica.ports import PeerPort, StoragePort
+from folkmoot.core.replica.replica import Replica
 from folkmoot.core.server.missing_machines import MissingMachines
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.snapshot.compaction_policy import decode_members
@@ -29,14 +28,66 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.types import NodeId
 
-R = TypeVar("R", bound=Raft)
 M = TypeVar("M", bound=Multiplexer)
+
+
+@lazy_attrs.frozen
+class Environment:
+    """What a driver supplies to a replica. By default, nothing is known about the host."""
+
+    storage: StoragePort
+    peers: PeerPort
+    clock: Callable[[], float]
+    new_raft: Callable[..., Raft]
+    """Takes the arguments of `Raft`, and adds `rng`."""
+    trace: Callable[[Any], None]
+    state_type: type[Multiplexer] = Multiplexer
+    new_reports: Callable[[], Reports] = Reports
+    unix_ms: Callable[[], int] = lambda: 0
+    boot_id: bytes = b""
+    memory_gauge: Callable[[int], Callable[[], int | None]] | None = None
+    """Creates `Replica.free_memory`, given the number of bytes that count as plenty."""
+    running_processes: Callable[[Iterable[bytes]], set[bytes] | None] | None = None
+    begins_call_list: bool = False
+    version: str = ""
+    self_report: Callable[[], Mapping[str, object]] = dict
+    dead_links: Callable[[], Sequence[Mapping[str, object]]] = list
+    report_slow: Callable[[str], None] = lambda _: None
+
+
+def build_replica(
+    store: LogStore, config: NodeConfig, registry: Registry, environment: Environment
+) -> Generator[tuple[int, int | None], None, Replica]:
+    """Recover a member. Raises ConfigError if its data needs a later release or other machines."""
+    state, configuration = yield from restored(store, config, registry, environment.state_type)
+    raft = _recover_raft(store, config, configuration, state, environment)
+    check_known(raft.configuration.levels, registry.levels, "this data directory")
+    raft.state.unix_ms = environment.unix_ms
+    replica = Replica(
+        config=config,
+        identity=store.identity,
+        raft=raft,
+        multiplexer=state,
+        storage=environment.storage,
+        peers=environment.peers,
+        clock=environment.clock,
+    )
+    replica.local.trace, replica.timings.report = environment.trace, environment.report_slow
+    replica.router.boot_id = environment.boot_id
+    replica.member_types.begins_list = environment.begins_call_list
+    replica.report.version, replica.report.dead_links = environment.version, environment.dead_links
+    replica.report.self_report = environment.self_report
+    if environment.running_processes is not None:
+        replica.processes.running = environment.running_processes
+    if environment.memory_gauge is not None:
+        replica.free_memory = environment.memory_gauge(replica.space.memory.plenty_bytes)
+    return replica
 
 
 def restored(
     store: LogStore, config: NodeConfig, registry: Registry, kind: type[M]
 ) -> Generator[tuple[int, int | None], None, tuple[M, Configuration]]:
-    """Make the state and the members as of the compaction index, under the cluster's own limits.
+    """Restore the state and members as of the compaction index, under the cluster's own limits.
 
     Yields how many entries are restored, and of how many, once that is known. Raises
     StorageCorrupt, or MachineMissing where a resource's type is not registered.
@@ -61,32 +112,26 @@ def restored(
             multiplexer = end.value
     store.snapshot.loaded(source)
     saved = decode_members(source.configuration)
-    # The list of the beginning stands in full in the bootstrap, also where that was a restore.
+    # The bootstrap has the complete initial configuration, even in a restored cluster.
     return multiplexer, saved if saved.index else configuration
 
 
-def recovered_raft(
+def _recover_raft(
     store: LogStore,
     config: NodeConfig,
     configuration: Configuration,
     state: Multiplexer,
-    kind: type[R],
-    *,
-    rng: Random,
-    now: float,
-    reports: Reports,
-) -> R:
-    """Make consensus as it was: the term and the vote, and the log from where it starts.
+    environment: Environment,
+) -> Raft:
+    """Recover the term, vote and log, and tell `state` about the machine faults that are logged.
 
-    What members say in the log of machines that failed is counted in `reports`, and `state`, to
-    which the log is to be applied, is told. Raises MachineMissing where the log makes resources
-    whose type is not registered.
+    Raises MachineMissing if the log creates a resource whose type is not registered.
     """
     hard_state, start = store.hard_state, store.start
     voted_for = None if hard_state.voted_for is None else NodeId(hard_state.voted_for)
-    missing = MissingMachines(state)
+    missing, reports = MissingMachines(state), environment.new_reports()
     batches = missing.reading(store.batches(start.index + 1))
-    raft = kind(
+    raft = environment.new_raft(
         node_id=config.node_id,
         config=config.raft,
         configuration=configuration,
@@ -99,16 +144,15 @@ def recovered_raft(
             cache_bytes=config.raft.cache_bytes,
         ),
         committed_index=store.compaction.index,
-        rng=rng,
-        now=now,
+        now=environment.clock(),
     )
     missing.check([*store.known_faults, *reports.faults()])
     state.foresee(reports.faults())
-    if raft.configuration.is_alone(config.node_id):  # else what is old may be uncommitted
+    if raft.configuration.is_alone(config.node_id):  # otherwise old entries may be uncommitted
         state.expect(reports.settled, reports.told())
     return raft
 
 
 def quorums_of(batch: Batch) -> Quorums:
-    """Return who votes from a batch on that holds a configuration."""
+    """Return the quorums that a configuration batch establishes."""
     return from_batch(batch).quorums

@@ -4,7 +4,7 @@ Pure: no I/O, no clock, no randomness of its own: a job says what to call of the
 the small things that the server's loop wants done elsewhere than in a turn, as each waits for the
 disk. A compaction is none: it takes many steps (core/storage/compaction.py).
 
-The server's loop posts them; `core/server/housekeeping.py`, or the simulator, runs them.
+The server's loop posts them; `core/server/housekeeper.py` runs them.
 """
 
 from __future__ import annotations

@@ -20,8 +20,7 @@ the server's loop run in between. Nothing that exists is changed, in the files o
 compaction that is given up leaves files that are not listed, and what was frozen goes into the
 next.
 
-Source: §5.3 (log cleaning). Who drives it: `core/server/housekeeping.py` from a thread of its own;
-the simulator and tests, step by step.
+Source: §5.3 (log cleaning). `core/server/housekeeper.py` runs the steps.
 """
 
 from __future__ import annotations

@@ -139,7 +139,7 @@ def test_a_compaction_is_installed_and_answered_with_the_bytes_of_its_records(be
     ((_, records_bytes),) = bench.until(1)
     assert records_bytes == bench.store.snapshot.state_bytes > 0
     assert bench.store.compaction.index == bench.history.history.index
-    assert not bench.thread.is_compacting
+    assert bench.thread.compaction is None
     bench.check()
     bench.compact(60)
     bench.until(2)
@@ -166,7 +166,7 @@ def test_jobs_are_done_between_two_steps_of_a_compaction() -> None:
     for word in "ab":
         bench.thread.post(Say(word), bench.then("said"))
     assert bench.until(2) == [("said", "a"), ("said", "b")]
-    assert bench.thread.is_compacting, "it sleeps, so as not to write too fast"
+    assert bench.thread.compaction is not None, "it sleeps, so as not to write too fast"
     bench.close()
     bench.thread.take_done()
     assert bench.answers[2:] == [("compacted", None)], "closing leaves it"
@@ -180,7 +180,7 @@ def test_a_compaction_that_is_stopped_is_answered_before_who_stopped_it(
     bench.compact(200)
     bench.thread.stop_compaction(bench.then("stopped"))
     assert bench.until(2) == [("compacted", None), ("stopped", None)]
-    assert not bench.thread.is_compacting
+    assert bench.thread.compaction is None
     assert bench.store.compaction.index == 0
     assert bench.files.list("prefix") == []
     sleeps.undo()

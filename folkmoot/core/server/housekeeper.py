@@ -1,0 +1,125 @@
+"""The order of compaction steps and storage jobs, shared by the server and the simulator."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, nullcontext
+from typing import Any, Literal
+
+from folkmoot.core.errors import StorageFull
+from folkmoot.core.protocol.snapshot_data import Frozen
+from folkmoot.core.snapshot.jobs import Job
+from folkmoot.core.storage.compaction import Compaction, merged
+from folkmoot.core.storage.log_store import LogStore
+
+Then = Callable[[Any], None]
+Task = Job | Frozen | None
+"""A job to run, a state to compact to, or None to abandon the current compaction."""
+
+
+class Housekeeper(ABC):
+    """Runs jobs and one compaction at a time. A subclass decides when to call `start` and `step`.
+
+    A full disk only abandons the compaction. Other storage errors propagate and stop the server.
+    """
+
+    checks_space = True
+    """Whether a compaction stops before it takes the space reserved for the log."""
+
+    def __init__(
+        self,
+        store: LogStore,
+        wake: Callable[[], None],
+        pause_writer: Callable[[], AbstractContextManager[None]] = nullcontext,
+    ) -> None:
+        self.store, self._wake, self._pause_writer = store, wake, pause_writer
+        self.done: deque[tuple[Then, object]] = deque()
+        self.frozen: list[Frozen] = []
+        """Changes that no snapshot holds yet, including those of abandoned compactions."""
+        self.compaction: Compaction | None = None
+        self.phase: Literal["idle", "write", "install", "finish"] = "idle"
+        self.written_bytes = 0
+        self._steps: Iterator[int] = iter(())
+        self._compacted: Then = lambda _: None
+
+    @abstractmethod
+    def post(self, job: Task, then: Then) -> None:
+        """Queue a task for `start`. `take_done` passes its result to `then`."""
+
+    def compact(self, frozen: Frozen, then: Then) -> None:
+        """Queue a compaction. Its result is the size of the saved state, or None if abandoned."""
+        self.post(frozen, then)
+
+    def stop_compaction(self, then: Then) -> None:
+        """Queue a request to abandon the current compaction."""
+        self.post(None, then)
+
+    def take_done(self) -> None:
+        """Deliver the results so far. Called on the server's loop."""
+        while self.done:
+            then, answer = self.done.popleft()
+            then(answer)
+
+    def start(self, task: Task, then: Then) -> None:
+        """Run a job to its end, or begin or abandon a compaction."""
+        assert self.phase != "finish", "a task between the install and the end of a compaction"
+        store = self.store
+        if task is None:
+            self.abandon()
+            self._answer(then, None)
+        elif isinstance(task, Frozen):
+            assert self.compaction is None, f"a compaction to {task.index} during another"
+            self.frozen = [merged([*self.frozen, task], store.compaction.index)]
+            check = store.check_compaction if self.checks_space else None
+            self.compaction = store.compact(self.frozen, check)
+            self._steps, self._compacted, self.phase = self.compaction.steps(), then, "write"
+        else:
+            with self._pause_writer() if task.exclusive else nullcontext():
+                answer = task.run(store)
+            self._answer(then, answer)
+
+    def step(self, should_pause: Callable[[], bool] = lambda: True) -> None:
+        """Advance the compaction to its next phase, or until `should_pause` interrupts writing."""
+        assert self.compaction is not None, "no compaction is running"
+        try:
+            if self.phase == "write":
+                self._write(should_pause)
+            elif self.phase == "install":
+                self.install(self.compaction)
+            else:
+                self.finish(self.store.snapshot.state_bytes)
+        except StorageFull as error:
+            self.abandon(error)
+
+    def _write(self, should_pause: Callable[[], bool]) -> None:
+        if self.checks_space:
+            self.store.space().check_compaction()
+        for written_bytes in self._steps:
+            self.written_bytes = written_bytes
+            if should_pause():
+                return
+        self.phase = "install"
+
+    def install(self, compaction: Compaction) -> None:
+        """Make the written files the store's snapshot."""
+        with self._pause_writer():
+            self.store.install(compaction)
+        self.frozen, self.phase = [], "finish"
+
+    def abandon(self, _cause: StorageFull | None = None, /) -> None:
+        """End the compaction, if there is one, and keep its frozen state for the next."""
+        if self.compaction is not None:
+            self.compaction.give_up()
+            self.finish(None)
+
+    def finish(self, state_bytes: int | None) -> None:
+        """Delete the files that are no longer needed, and report the compaction's result."""
+        self.compaction, self.phase = None, "idle"
+        self.store.sweep()
+        self._answer(self._compacted, state_bytes)
+
+    def _answer(self, then: Then, answer: object) -> None:
+        self.done.append((then, answer))
+        self._wake()

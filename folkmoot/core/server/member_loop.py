@@ -1,0 +1,72 @@
+"""The order of a replica's inputs and its stop rule, shared by the server and the simulator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from folkmoot.core.diagnostics.loggers import server as log
+from folkmoot.core.errors import FolkmootError
+from folkmoot.core.raft import Role
+from folkmoot.core.replica.replica import Replica
+from folkmoot.core.server.housekeeper import Housekeeper
+from folkmoot.core.types import NodeId
+
+
+class MemberLoop:
+    """Holds the inputs for the next turn. The driver decides when that runs."""
+
+    def __init__(
+        self, replica: Replica, housekeeper: Housekeeper, receive: Callable[[float], None]
+    ) -> None:
+        """`receive(now)` passes the frames that other members have sent to the replica."""
+        self.replica, self._housekeeper, self._receive = replica, housekeeper, receive
+        self.synced: int | None = None
+        """The last write that became durable since the previous turn."""
+        self.link_changes: list[tuple[NodeId, Mapping[str, Any] | None]] = []
+        """Members whose link came up, with their greeting, or went down, with None."""
+        self.stop_by: float | None = None
+        """The deadline of a graceful stop, once the driver has requested one."""
+        self._transfer_term = 0
+
+    def turn(self, now: float) -> None:
+        """Deliver all pending inputs, and run one turn."""
+        replica = self.replica
+        if self.synced is not None:
+            number, self.synced = self.synced, None
+            replica.durable(number, now)
+        if self._housekeeper.done:
+            self._housekeeper.take_done()
+            replica.timer.look()
+        while self.link_changes:
+            node_id, greeting = self.link_changes.pop(0)
+            if greeting is None:
+                replica.peer_down(node_id)
+            else:
+                replica.peer_up(node_id, greeting)
+                replica.raft.peer_connected(node_id)
+        self._receive(now)
+        replica.turn(now)
+
+    def durable(self, number: int, now: float) -> None:
+        """Continue a turn whose writes the driver has synced inline."""
+        self.replica.raft.durable(number, now)
+        self.replica.settle(now)
+
+    def may_stop(self, now: float) -> bool:
+        """Return whether a requested stop can proceed. A leader first tries to hand over."""
+        assert self.stop_by is not None, "no stop was requested"
+        raft = self.replica.raft
+        if raft.role is not Role.LEADER or now >= self.stop_by:
+            if 0 < self._transfer_term < raft.term:
+                log.info("leadership was transferred: the new term is %d", raft.term)
+            elif self._transfer_term:
+                log.info("stopping without handing leadership over: no other member took over")
+            return True
+        try:
+            raft.transfer_leadership(None, now)
+        except FolkmootError as error:
+            log.info("stopping without handing leadership over: %s", error)
+            return True
+        self._transfer_term = raft.term
+        return False
