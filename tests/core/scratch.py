@@ -14,7 +14,7 @@ from folkmoot.core.protocol.batch import Group, Kind, decode_batch, encode_batch
 from folkmoot.core.protocol.client_frames import decode_operations, encode_commands
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.replica.membership.machine_versions import MemberTypes
-from folkmoot.core.replica.serving.admission import UpgradeNeeded, admitted
+from folkmoot.core.replica.serving.admission import admitted
 from folkmoot.core.state.apply_results import Applied, Results
 from folkmoot.core.state.machine import Context, Machine, QueryContext, Registry, command, query
 from folkmoot.core.state.multiplexer import Multiplexer
@@ -211,18 +211,6 @@ REGISTRY = Registry.of([Scratch, Other])
 SMALL = LimitsConfig(session_window=8, session_events_max=16, session_event_bytes_max=8192)
 
 
-def admitted_after_upgrade(group: Group, mux: Multiplexer) -> Group:
-    """Admit a frame as if the first use of a feature had finished the upgrade."""
-    levels = mux.levels
-    try:
-        return admitted(group, mux, MemberTypes())
-    except UpgradeNeeded:
-        mux.levels = mux.directory.types.levels
-        return admitted(group, mux, MemberTypes())
-    finally:
-        mux.levels = levels
-
-
 class Log:
     """A log with one server. `time` is the log time of the next batch.
 
@@ -314,7 +302,7 @@ class Client:
             return group
         with suppress(RemoteProtocolError):  # a server refuses the frame; apply must bear it
             group.decoded = decode_operations(body)
-            return admitted_after_upgrade(group, self.log.mux)
+            return admitted(group, self.log.mux, MemberTypes())
         return group
 
     def send(self, *operations: Any, first: int | None = None) -> list[Results]:

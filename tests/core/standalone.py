@@ -29,6 +29,8 @@ from folkmoot.core.protocol.client_frames import (
     encode,
     error_fields,
 )
+from folkmoot.core.replica.membership.machine_versions import MemberTypes
+from folkmoot.core.replica.serving.admission import admitted
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.session_delivery import SessionDelivery
 from folkmoot.core.runtime.wakeup import Wakeup
@@ -38,7 +40,6 @@ from folkmoot.core.state.sessions import encode_close, encode_expire, encode_kee
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.frame import Frame
 from folkmoot.transport.link import Link, Listener, Transport
-from tests.core.scratch import admitted_after_upgrade
 
 CLUSTER_ID = b"standalone-test!"
 
@@ -324,7 +325,7 @@ class Standalone:
             return
         connection.refused_from = 0
         group = Group(Kind.COMMANDS, len(operations), body, operations)
-        self.apply([admitted_after_upgrade(group, self.multiplexer)])
+        self.apply([admitted(group, self.multiplexer, MemberTypes())])
 
     def _read(self, connection: ClientConnection, body: bytes) -> None:
         request_id, _, _, _, operations = decode(FrameType.READ, body)

@@ -17,6 +17,11 @@ HERE = Path(__file__).parent
 ARCHIVES = sorted(path.name.removesuffix(".tar.xz") for path in HERE.glob("*.tar.xz"))
 
 
+def recorded_as(commit):
+    """Return the name under which a release's fixtures are stored."""
+    return {"77bfce76": "0.6.0"}.get(commit, commit)
+
+
 def extract(release, directory):
     """Unpack a release's files, and return the content that the release read from them."""
     with tarfile.open(HERE / f"{release}.tar.xz") as tar:

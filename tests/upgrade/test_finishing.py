@@ -10,9 +10,9 @@ import folkmoot
 from folkmoot.cli.local.ports import free_ports
 from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL, calls_of
 from folkmoot.core.protocol.releases import AUTOMATIC_LEVEL, RELEASES
-from folkmoot.core.state import machine
 from folkmoot.core.state.machine import needs_level
 from folkmoot.primitives.data.counter_machine import CounterMachine
+from tests.upgrade.old_store import announce_level
 
 pytestmark = pytest.mark.anyio
 
@@ -78,7 +78,7 @@ class Store:
                 )
                 with pytest.MonkeyPatch.context() as patch:
                     if release == "old":
-                        patch.setattr(machine, "PROGRAM_LEVEL", AUTOMATIC_LEVEL)
+                        announce_level(patch, AUTOMATIC_LEVEL)
                     node = folkmoot.Node(config, machines=[Notes if release == "old" else NewNotes])
                     await stack.enter_async_context(node)
                 replicas.append(node.server.replica)
@@ -127,7 +127,7 @@ async def test_map_history_finishes_the_upgrade(tmp_path, caplog, way):
         elif way == "configure":
             await m.configure(history=5)
         since = await m.set("k", 1)
-        assert level(replica) == PROGRAM_LEVEL
+        assert level(replica) == 5
         await m.set("k", 2)
         async with m.watch(since=since) as changes:
             assert (await anext(changes)).value == 2

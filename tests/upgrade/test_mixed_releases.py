@@ -16,11 +16,11 @@ import folkmoot
 from folkmoot.cli.common.members import ask_member, look
 from folkmoot.cli.local.processes import local_cluster
 from tests.upgrade import old_data
-from tests.upgrade.archives import HERE, extract
+from tests.upgrade.archives import HERE, extract, recorded_as
 
 pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.anyio, pytest.mark.timeout(180)]
 
-RELEASES = ["b5d269ed", "581bcc88"]
+RELEASES = ["b5d269ed", "581bcc88", "77bfce76"]
 BEFORE_0_4 = {"b5d269ed"}
 ROOT = HERE.parents[1]
 
@@ -110,7 +110,7 @@ async def test_old_client_uses_every_primitive(release, old_environment, tmp_pat
         async with folkmoot.open(servers.url) as cluster:
             data = await old_data.read(cluster, "client")
             assert found == data | await old_data.read_since_0_2(cluster, "client")
-    recorded = extract(release, tmp_path)["one"]
+    recorded = extract(recorded_as(release), tmp_path)["one"]
     with_old_server = recorded["data"]["log"] | recorded["data since 0.2"]["log"]
     for name in found.keys() - {"map", "messages", "cursors", "own", "queue", "dead", "ids"}:
         assert found[name] == with_old_server[name]  # the others contain log indexes or names

@@ -14,18 +14,18 @@ import folkmoot
 from folkmoot.core import config
 from folkmoot.primitives.base.proxy import Proxy
 from tests.upgrade import pickles
-from tests.upgrade.archives import HERE
+from tests.upgrade.archives import HERE, recorded_as
 from tests.upgrade.test_mixed_releases import old_environment  # noqa: F401 - a fixture
 
-PREVIOUS = "8f0109d0"
-"""The release that must load today's pickles."""
+PREVIOUS = ["8f0109d0", "77bfce76"]
+"""The releases that a deploy can return to, and that must load today's pickles."""
 SAMPLES = sorted(path.name for path in HERE.glob("*.pickles.xz"))
 SETTINGS = [kind for name, kind in vars(config).items() if name.endswith("Config")]
 
 
-@pytest.fixture(scope="module")
-def release():
-    return PREVIOUS
+@pytest.fixture(scope="module", params=PREVIOUS)
+def release(request):
+    return request.param
 
 
 def imported_names(data):
@@ -51,8 +51,8 @@ def test_todays_pickles_work_in_the_previous_release(old_environment, tmp_path):
     check_usable(tmp_path / "pickles", tmp_path, old_environment)
 
 
-def test_pickles_name_only_what_the_previous_release_can_import():
-    previous = pickles.read(HERE / f"{PREVIOUS}.pickles.xz")
+def test_pickles_name_only_what_the_previous_release_can_import(release):
+    previous = pickles.read(HERE / f"{recorded_as(release)}.pickles.xz")
     known = set().union(*map(imported_names, previous.values()))
     for name, data in pickles.samples().items():
         assert imported_names(data) <= known, (

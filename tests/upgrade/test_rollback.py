@@ -1,4 +1,4 @@
-"""A store of 0.5.0 is upgraded and rolled back under load, until the upgrade is finished."""
+"""Stores of 0.5.0 and 0.6.0 are upgraded and rolled back under load, until the upgrade ends."""
 
 import json
 import os
@@ -15,14 +15,16 @@ from anyio.streams.buffered import BufferedByteReceiveStream
 import folkmoot
 from folkmoot.cli.common.members import look
 from folkmoot.cli.local.processes import local_cluster
-from folkmoot.core.protocol.levels import PROGRAM_LEVEL, calls_of
-from folkmoot.core.protocol.releases import AUTOMATIC_LEVEL
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL, calls_of, higher
+from folkmoot.core.protocol.releases import oldest_release
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.shared.control import query
 from folkmoot.shared.layout import Layout
+from tests.thorough import scaled
 from tests.upgrade.archives import HERE
+from tests.upgrade.old_store import announce_level
 from tests.upgrade.test_leases_after_upgrade import restart
 from tests.upgrade.test_mixed_releases import (  # noqa: F401 - two fixtures
     ROOT,
@@ -38,6 +40,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.anyio, pytest.mark.
 
 MACHINE = "old_data:Tally"
 LOCKED_OUT = f"feature level {PROGRAM_LEVEL} is in force"
+LEVELS = {"8f0109d0": 4, "77bfce76": 5}
+each_release = pytest.mark.parametrize("release", LEVELS, indirect=True)
 
 
 class Release:
@@ -92,8 +96,8 @@ class Release:
 
 
 @pytest.fixture(scope="module")
-def release():
-    return "8f0109d0"
+def release(request):
+    return getattr(request, "param", "8f0109d0")
 
 
 @pytest.fixture
@@ -106,7 +110,8 @@ def new(tmp_path):
     return Release(ROOT, tmp_path)
 
 
-def test_nothing_beyond_the_old_release_comes_in_force_by_itself(old):
+@each_release
+def test_nothing_beyond_the_old_release_comes_in_force_by_itself(release, old):
     program = """if True:
         from folkmoot.core.protocol.levels import calls_of
         from folkmoot.core.state.machine import Registry
@@ -119,13 +124,16 @@ def test_nothing_beyond_the_old_release_comes_in_force_by_itself(old):
     output = subprocess.check_output([sys.executable, "-Pc", program], env=old.environment)
     levels, calls = json.loads(output)
     directory = Multiplexer(Registry.of(BUILTIN_MACHINES), folkmoot.LimitsConfig()).directory
-    own = directory.level_rules.calls_at(AUTOMATIC_LEVEL, calls_of(directory.calls()))
-    assert directory.types.automatic_levels == levels
+    own = directory.level_rules.calls_at(LEVELS[release], calls_of(directory.calls()))
+    assert directory.types.levels_at(LEVELS[release]) == levels
+    assert higher(levels, directory.types.automatic_levels) == levels
     changed = [name for name in own if [*own[name]] != calls.get(name)]
     assert not changed, "leave released commands unchanged, and mark new ones with needs_level"
 
 
-async def test_shared_directory(old, new, tmp_path):
+@each_release
+async def test_shared_directory(release, old, new, tmp_path):
+    version = oldest_release(LEVELS[release])
     url, layout = f"shared://{tmp_path}/data", Layout(f"{tmp_path}/data")
     async with old.deployed(url, "before"), old.load(url) as advance:
         async with new.deployed(url, "snapshot"):
@@ -133,14 +141,14 @@ async def test_shared_directory(old, new, tmp_path):
             await new.run(f"--url {url} snapshot save new.fm")  # compacts
         async with new.deployed(url, "log"):
             status = json.loads(await new.run(f"--url {url} status --json"))
-            assert status["upgrade"]["oldest_release"] == "0.5.0"
-            assert "0.5.0 or later can open the data" in await new.run(f"--url {url} doctor")
+            assert status["upgrade"]["oldest_release"] == version
+            assert f"{version} or later can open the data" in await new.run(f"--url {url} doctor")
         server = await query(layout)
         assert server.version == folkmoot.__version__
         os.kill(server.pid, signal.SIGKILL)
         await advance()
         async with old.deployed(url, "after"):
-            assert (await query(layout)).version == "0.5.0"
+            assert (await query(layout)).version == version
 
     await old.run(f"snapshot restore new.fm --embedded --data-dir by-old --machine {MACHINE}")
     await new.run(f"snapshot restore new.fm --embedded --data-dir by-new --machine {MACHINE}")
@@ -183,6 +191,19 @@ async def test_map_history_on_an_old_store_with_an_old_client(old, new, tmp_path
             assert (await anext(lost)).snapshot == {"key": 4}
 
 
+@pytest.mark.parametrize("release", ["77bfce76"], indirect=True)
+async def test_map_history_does_not_lock_out_the_release_that_added_it(old, tmp_path):
+    with pytest.MonkeyPatch.context() as patch:
+        announce_level(patch, 4)
+        async with folkmoot.open(tmp_path / "data") as cluster:
+            await cluster.counter("c").add()
+    async with folkmoot.open(tmp_path / "data") as cluster:
+        since = await cluster.map("m", history=5).set("key", 1)
+        await cluster.map("m").set("key", 2)
+    line = await old.run(f"--url shared://{tmp_path}/data watch m --since {since} --count 1")
+    assert line.split()[1:] == ["set", "key", "2"]
+
+
 async def test_finishing_a_closed_directory(old, new, tmp_path):
     url = f"--url shared://{tmp_path}/data"
     await old.run(f"{url} set m key 1")
@@ -191,12 +212,14 @@ async def test_finishing_a_closed_directory(old, new, tmp_path):
     assert "every worker" in refusal
     assert "--yes" in refusal
     assert await old.run(f"{url} get m key") == "1\n"
-    assert "needs 0.6.0 or later" in await new.run(f"{url} upgrade finish --yes")
+    assert "needs 0.7.0 or later" in await new.run(f"{url} upgrade finish --yes")
     assert json.loads(await new.run(f"{url} upgrade finish --json"))["level"] == PROGRAM_LEVEL
     assert LOCKED_OUT in await old.run(f"{url} get m key", fails=True)
 
 
-async def test_three_servers(old, new):
+@pytest.mark.parametrize("release", [*LEVELS][: scaled(1, 2)], indirect=True)
+async def test_three_servers(release, old, new):
+    version = oldest_release(LEVELS[release])
     with local_cluster(nodes=3, port=0, machines=[MACHINE]) as servers:
         with mock.patch.dict(os.environ, old.environment):
             servers.start()
@@ -219,7 +242,7 @@ async def test_three_servers(old, new):
                     await advance()
             async with old.deployed(url, "after"):
                 members = (await look(servers.addresses, timeout_s=5)).members
-                assert [one.status["version"] for one in members] == ["0.5.0"] * 3
+                assert [one.status["version"] for one in members] == [version] * 3
                 assert all(one.storage["compaction_index"] for one in members)
         for server in servers.servers:
             assert "Traceback" not in server.log_path.read_text()

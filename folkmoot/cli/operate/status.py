@@ -145,7 +145,7 @@ async def show_members(options: Options) -> int:
         out.console().print(render(view))
     else:
         out.table(rows(view), COLUMNS)
-    if view.upgrade and not out.as_json and (out.is_terminal or not view.upgrade["finished"]):
+    if view.upgrade and not out.as_json and not view.upgrade["finished"]:
         options.notice(typed(view.upgrade_in_words))
     if shared:
         _show_processes(options, shared)

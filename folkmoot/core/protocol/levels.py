@@ -20,7 +20,7 @@ is its `type_version`. Level 1 is the first of each, and is not written down.
     3               resources record the codec of their values; keys can expire by wall time;
                     sessions are reserved for operators
     4               leases; sessions with the process lifetime
-    5               see releases.py; from here on, a level rises only when it is asked for
+    5 and above     see releases.py; these rise only when they are asked for
 
 A machine may also gain a command, a parameter or a setting in the same version. So beside the
 levels the configuration lists the CALLS that all members have, each as a checksum. They change
@@ -37,7 +37,7 @@ from typing import Any
 from folkmoot.core.errors import ConfigError
 
 PROGRAM = ""
-PROGRAM_LEVEL = 5
+PROGRAM_LEVEL = 6
 """The highest that this program knows."""
 LEVEL_1_ITEMS_MAX = 1 << 16
 """Items that one entry may own at level 1."""

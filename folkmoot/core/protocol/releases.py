@@ -3,21 +3,17 @@
 Pure: no I/O, no clock, no randomness.
 
 Raising a level locks earlier releases out of the data. An existing store therefore rises by itself
-only as far as `AUTOMATIC_LEVELS`. It rises further when its upgrade is finished: by an operator, or
-by the first command of a new feature (core/replica/membership/upgrade.py).
+only as far as `AUTOMATIC_LEVEL`. An operator raises it to the newest level, and the first use of a
+feature to the level of that feature (core/replica/membership/upgrade.py).
 """
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-from folkmoot.core.protocol.levels import PROGRAM, Levels
-
 AUTOMATIC_LEVEL = 4
-AUTOMATIC_LEVELS: Levels = {PROGRAM: AUTOMATIC_LEVEL, "queue": 2, "semaphore": 2}
-"""The levels of 0.5.0. Its other built-in machines are at version 1."""
 FINISHING = "folkmoot.finishing_upgrade"
-"""The code of a REFUSED_COMMANDS frame that asks the client to resend once the level has risen."""
+"""The code of a REFUSED_COMMANDS frame that asks the client to resend after a pause."""
 
 
 class Release(NamedTuple):
@@ -26,19 +22,27 @@ class Release(NamedTuple):
     version: str
     brings: tuple[str, ...] = ()
     """The features and corrections that wait for the upgrade to be finished, for operators."""
+    machines: tuple[tuple[str, int], ...] = ()
+    """From `AUTOMATIC_LEVEL` on, the built-in machines whose version is above 1."""
 
 
 RELEASES = {
     1: Release("0.3.0"),
     2: Release("0.4.0"),
     3: Release("0.4.0"),
-    4: Release("0.5.0"),
+    4: Release("0.5.0", machines=(("queue", 2), ("semaphore", 2))),
     5: Release(
         "0.6.0",
         (
             "stopped or dead waiters do not block a mutex or a leased grant",
             "map history",
         ),
+        (("queue", 2), ("semaphore", 2)),
+    ),
+    6: Release(
+        "0.7.0",
+        ("the ages of running jobs", "revoking a running job", "the dead_letters setting"),
+        (("queue", 2), ("semaphore", 2)),
     ),
 }
 

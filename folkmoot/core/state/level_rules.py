@@ -6,9 +6,13 @@ Pure: no I/O, no clock, no randomness.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from operator import itemgetter
+from typing import Any
 
-from folkmoot.core.protocol.levels import SETTING, Calls, checksums, forms, joined
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL, SETTING, Calls, checksums, forms, joined
 from folkmoot.core.state.machine import LevelRule, Machine
+
+_REFERENCE, _NAME = itemgetter(0), itemgetter(1)
 
 
 class LevelRules:
@@ -26,18 +30,28 @@ class LevelRules:
         for type_name, kind in machines.items():
             for name in kind.folkmoot_setting_rules.keys() & kind.folkmoot_settings.keys():
                 self.by_command[type_name, SETTING + name] = kind.folkmoot_setting_rules[name]
-        self.recent_names = frozenset(
-            name
-            for (_, name), rule in self.by_command.items()
-            if rule.feature or isinstance(rule.level, int)
-        )
-        """The commands that can need more than `AUTOMATIC_LEVEL`."""
+        self.features: dict[str, int] = {}
+        """The level that each feature needs."""
+        self._recent_names = {"open"}
+        for (_, name), rule in self.by_command.items():
+            if rule.feature or isinstance(rule.level, int):
+                self._recent_names.add(name)
+            if rule.feature:
+                level = rule.level if isinstance(rule.level, int) else PROGRAM_LEVEL
+                self.features[rule.feature] = min(level, self.features.get(rule.feature, level))
         self._last: tuple[int, Calls, Calls] = 0, {}, {}
 
-    def of_settings(self, type_name: str, names: Iterable[object]) -> list[LevelRule]:
-        """Return the rules for creating a resource with these settings."""
-        found = (self.by_command.get((type_name, f"{SETTING}{name}")) for name in names)
-        return [rule for rule in found if rule is not None]
+    def may_apply(self, operations: list[Any]) -> bool:
+        """Return False if no command can need more than `AUTOMATIC_LEVEL`. This is a quick test."""
+        has_recent_name = not self._recent_names.isdisjoint(map(_NAME, operations))
+        return has_recent_name or list in map(type, map(_REFERENCE, operations))
+
+    def settings_above(
+        self, level: int, type_name: str, names: Iterable[str]
+    ) -> dict[str, LevelRule]:
+        """Return the rules of those creation settings that need a higher level."""
+        found = ((name, self.by_command.get((type_name, f"{SETTING}{name}"))) for name in names)
+        return {name: rule for name, rule in found if rule and rule.level_for(()) > level}
 
     def calls_at(self, level: int, calls: Calls) -> Calls:
         """Return `calls` without the commands that a higher level adds.

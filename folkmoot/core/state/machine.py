@@ -175,6 +175,9 @@ class Context(QueryContext, Protocol):
     ) -> None:
         """Record an event for `folkmoot explain`. Notes are not part of the replicated state.
 
+        More than 500 characters in `what` and `why` together break the resource. Truncate text that
+        comes from a client.
+
         Args:
             what: A word or two, such as `"granted"`.
             session: The affected session, or 0.
@@ -392,30 +395,41 @@ def needs(action: Action) -> Callable[[F], F]:
     return mark
 
 
+OlderCommand = Callable[..., tuple[str, list[Any]] | None]
+
+
 @lazy_attrs.frozen
 class LevelRule:
-    """The feature level that a command needs. See `needs_level`."""
+    """The feature level that a command or a creation setting needs. See `needs_level`."""
 
     level: int | Callable[..., int]
     feature: str
+    instead: OlderCommand | None = None
+    is_used_by: Callable[[Mapping[str, Any]], object] = bool
+    """For a setting: whether a resource that is created with these settings uses the feature."""
 
     def level_for(self, args: Sequence[object]) -> int:
         """Return the level that a call with these arguments needs."""
         return self.level if isinstance(self.level, int) else self.level(*args)
 
 
-def needs_level(level: int | Callable[..., int], feature: str = "") -> Callable[[F], F]:
+def needs_level(
+    level: int | Callable[..., int], feature: str = "", instead: OlderCommand | None = None
+) -> Callable[[F], F]:
     """Mark a command that stays out of the log until a feature level is in force.
 
     Args:
         level: The level that added the command, or a function from a call's arguments to the level
             that it needs. A function that can exceed `AUTOMATIC_LEVEL` needs a `feature`.
         feature: The name by which users know the new feature. If it is given, the first call
-            finishes the upgrade. Otherwise calls are refused until something else has finished it.
+            that would succeed raises the level. Otherwise calls are refused until it is in force.
+        instead: Takes the machine and the arguments of a valid call. It returns None if the call
+            uses the feature, and otherwise the name and arguments of an older command with the same
+            effect. It raises CommandError if there is no such command.
     """
 
     def mark(function: F) -> F:
-        function.folkmoot_level = LevelRule(level, feature)  # type: ignore[attr-defined]
+        function.folkmoot_level = LevelRule(level, feature, instead)  # type: ignore[attr-defined]
         return function
 
     return mark

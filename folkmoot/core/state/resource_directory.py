@@ -624,13 +624,8 @@ class Directory(LeaseCommands):
         (core/replica/serving/admission.py), so most likely the members' machines differ, and they
         are to compare what they found.
         """
-        if len(self.resources) + beside >= self._limits.resources_max:
-            raise LimitExceeded(
-                f"there are {len(self.resources)} resources, as many as resources_max allows"
-            )
+        self.check_creation(context, beside)
         creator, config = _creator(context), without_claim(config)
-        if isinstance(creator, str):
-            self.quotas.check(creator, "resources", self.quotas.created[creator] + beside)
         new = partial(Resource, number or context.index, name, type_name, version, config, creator)
         resource = new(Machine({}))
         try:
@@ -644,6 +639,15 @@ class Directory(LeaseCommands):
             raise context.quarantine(resource, CONSTRUCTOR, error) from error
         context.resource = self.itself
         return resource
+
+    def check_creation(self, context: EntryContext, beside: int) -> None:
+        """Raise LimitExceeded unless there is room for one resource, and `beside` others."""
+        if len(self.resources) + beside >= self._limits.resources_max:
+            raise LimitExceeded(
+                f"there are {len(self.resources)} resources, as many as resources_max allows"
+            )
+        if isinstance(creator := _creator(context), str):
+            self.quotas.check(creator, "resources", self.quotas.created[creator] + beside)
 
     def make_broken(
         self,

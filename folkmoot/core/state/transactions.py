@@ -138,7 +138,7 @@ def _ignore(*args: object, **options: object) -> None:
 
 
 @lazy_attrs.define
-class _Plan:
+class Plan:
     """What the commands that were tried so far will do, besides what the state says."""
 
     session: Session
@@ -178,7 +178,103 @@ def _plain(session: Session, operations: Sequence[list[Any]]) -> list[_Plain] | 
     return [*found.values()]
 
 
-class TransactionRunner:
+class Trials:
+    """Finds the resources of commands, and runs each command up to its `accept`."""
+
+    def __init__(self, context: EntryContext, directory: Directory) -> None:
+        self._context = context
+        self._directory = directory
+        self._trial = _TrialContext(context)
+
+    def _is_accepted(self, plan: Plan, resource: Resource, position: int) -> bool:
+        """Ask a command's machine. False: it has nothing to do. Raises what the machine raises."""
+        context, operation = self._context, plan.operations[position]
+        name, args = operation[1], operation[2]
+        if context.known:
+            if any(type(one[1]) is FailingName for one in plan.operations):
+                return True  # all were, and one failed when it was done
+            context.heed(resource, _call(name, position))
+        if resource.name not in plan.tried:
+            plan.events = _checked_events(plan.events + resource.hooks.count_claims())
+        plan.events = _checked_events(plan.events + resource.hooks.events_of(name, args))
+        if resource.name in plan.tried and resource.id != DIRECTORY:
+            return self._do_on_draft(plan, resource, position)
+        plan.tried[resource.name] = None
+        self._trial.index = context.index + 1 + position
+        self._trial.act_as_in(plan.session, operation)
+        try:
+            resource.call(self._trial, name, args)
+        except _Accepted:
+            return True
+        return False
+
+    def _do_on_draft(self, plan: Plan, resource: Resource, position: int) -> bool:
+        """Do a command that is not the first for its resource; say whether it was accepted."""
+        draft, positions = plan.tried[resource.name], [position]
+        if draft is None:
+            commands = {
+                at: (name, args)
+                for at, (reference, name, args, *_) in enumerate(plan.operations)
+                if _refers_to(reference, resource)
+            }
+            machine = self._directory.types.new_machine(resource.type_name, resource.config)
+            if not resource.hooks.draft(machine, [*commands.values()]):
+                names = ", ".join(repr(name) for name, _ in [*commands.values()][:5])
+                raise BadCommand(
+                    f"{resource.describe()} cannot do {names} in one transaction: give it one "
+                    "of them"
+                )
+            draft = plan.tried[resource.name] = attrs.evolve(resource, machine=machine)
+            positions = [min(commands), position]
+        context = _DraftContext(self._context)
+        context.time = self._context.time
+        for at in positions:
+            context.act_as_in(plan.session, plan.operations[at])
+            context.index, context.is_accepted = self._context.index + 1 + at, False
+            draft.call(context, *plan.operations[at][1:3])
+        self._trial.work += context.work
+        return context.is_accepted
+
+    def _resource_of(self, plan: Plan, position: int) -> Resource:
+        """Find what a command is for; where it is to be made, one that nobody will see."""
+        context, directory, session = self._context, self._directory, plan.session
+        reference, name, _, *fence = plan.operations[position]
+        if type(reference) is int and not fence and reference in session.opened:
+            return session.opened[reference]
+        context.resource = directory.itself
+        if type(name) is FailingName:
+            return directory.itself  # it is not tried, and its type may be unknown here
+        if fence:
+            check_scope(context, directory, plan.operations[position])
+        if reference == DIRECTORY:
+            if name != REQUIRE and name not in REFUSALS:
+                raise BadCommand(f"{name!r} of the directory is not done together with others")
+            return directory.itself
+        if type(reference) is int:
+            found = directory.resources.get(reference)
+            if found is None:
+                raise deleted(reference)
+        else:
+            directory.check_claim(context, reference, plan.codecs)
+            found, _ = directory.resolve(*reference)
+            found = found or plan.made.get(reference[0])
+            if found is not None and found.type_name != reference[1]:
+                text = f"{found.name!r} is of type {found.type_name}, not {reference[1]}"
+                raise ResourceTypeError(text)
+        where = reference[0] if found is None else found.name
+        if where not in plan.opened and (found is None or found.id not in session.opened):
+            directory.check_open(found, session, beside=len(plan.opened))
+            plan.opened.add(where)
+        if found is None:
+            index = context.index + 1 + position
+            found = plan.made[where] = self._make(reference, index, len(plan.made))
+        return found
+
+    def _make(self, reference: list[Any], number: int, beside: int) -> Resource:
+        return self._directory.make(self._context, *reference, number=number, beside=beside)
+
+
+class TransactionRunner(Trials):
     """Does several commands, or none."""
 
     def __init__(
@@ -193,13 +289,11 @@ class TransactionRunner:
         """`apply` does one command, `fail` breaks the resource of one whose machine failed, and
         `miss` says that this server stops at a type that it does not know.
         """
-        self._context = context
-        self._directory = directory
+        super().__init__(context, directory)
         self._changes = changes
         self._apply = apply
         self._fail = fail
         self._miss = miss
-        self._trial = _TrialContext(context)
 
     def do(self, session: Session, operations: Sequence[list[Any]], *, is_judged: bool) -> Answers:
         """Do the commands behind a marker, whose entry the context is at.
@@ -211,7 +305,7 @@ class TransactionRunner:
         trial.time, trial.session, trial.work = context.time, session.id, 0
         trial.folkmoot_attempt = None
         plain = None if is_judged or context.known else _plain(session, operations)
-        refused = self._try_plain(plain) if plain else self._try_all(_Plan(session, operations))
+        refused = self._try_plain(plain) if plain else self._try_all(Plan(session, operations))
         if refused is None:
             return self._apply_all(session, operations, plain)
         position, error = refused
@@ -271,7 +365,7 @@ class TransactionRunner:
             return position, _nothing_to_do(resource, name)
         return None
 
-    def _try_all(self, plan: _Plan) -> tuple[int, CommandError] | None:
+    def _try_all(self, plan: Plan) -> tuple[int, CommandError] | None:
         """Try each command. Return the first that keeps all from being done, and why."""
         context = self._context
         for position, operation in enumerate(plan.operations):
@@ -303,91 +397,6 @@ class TransactionRunner:
         if resource.id not in self._directory.resources:
             self._directory.add(resource)  # it was to be made, and is made broken
         return self._context.quarantine(resource, _call(name, position), error)
-
-    def _is_accepted(self, plan: _Plan, resource: Resource, position: int) -> bool:
-        """Ask a command's machine. False: it has nothing to do. Raises what the machine raises."""
-        context, operation = self._context, plan.operations[position]
-        name, args = operation[1], operation[2]
-        if context.known:
-            if any(type(one[1]) is FailingName for one in plan.operations):
-                return True  # all were, and one failed when it was done
-            context.heed(resource, _call(name, position))
-        if resource.name not in plan.tried:
-            plan.events = _checked_events(plan.events + resource.hooks.count_claims())
-        plan.events = _checked_events(plan.events + resource.hooks.events_of(name, args))
-        if resource.name in plan.tried and resource.id != DIRECTORY:
-            return self._do_on_draft(plan, resource, position)
-        plan.tried[resource.name] = None
-        self._trial.index = context.index + 1 + position
-        self._trial.act_as_in(plan.session, operation)
-        try:
-            resource.call(self._trial, name, args)
-        except _Accepted:
-            return True
-        return False
-
-    def _do_on_draft(self, plan: _Plan, resource: Resource, position: int) -> bool:
-        """Do a command that is not the first for its resource; say whether it was accepted."""
-        draft, positions = plan.tried[resource.name], [position]
-        if draft is None:
-            commands = {
-                at: (name, args)
-                for at, (reference, name, args, *_) in enumerate(plan.operations)
-                if _refers_to(reference, resource)
-            }
-            machine = self._directory.types.new_machine(resource.type_name, resource.config)
-            if not resource.hooks.draft(machine, [*commands.values()]):
-                names = ", ".join(repr(name) for name, _ in [*commands.values()][:5])
-                raise BadCommand(
-                    f"{resource.describe()} cannot do {names} in one transaction: give it one "
-                    "of them"
-                )
-            draft = plan.tried[resource.name] = attrs.evolve(resource, machine=machine)
-            positions = [min(commands), position]
-        context = _DraftContext(self._context)
-        context.time = self._context.time
-        for at in positions:
-            context.act_as_in(plan.session, plan.operations[at])
-            context.index, context.is_accepted = self._context.index + 1 + at, False
-            draft.call(context, *plan.operations[at][1:3])
-        self._trial.work += context.work
-        return context.is_accepted
-
-    def _resource_of(self, plan: _Plan, position: int) -> Resource:
-        """Find what a command is for; where it is to be made, one that nobody will see."""
-        context, directory, session = self._context, self._directory, plan.session
-        reference, name, _, *fence = plan.operations[position]
-        if type(reference) is int and not fence and reference in session.opened:
-            return session.opened[reference]
-        context.resource = directory.itself
-        if type(name) is FailingName:
-            return directory.itself  # it is not tried, and its type may be unknown here
-        if fence:
-            check_scope(context, directory, plan.operations[position])
-        if reference == DIRECTORY:
-            if name != REQUIRE and name not in REFUSALS:
-                raise BadCommand(f"{name!r} of the directory is not done together with others")
-            return directory.itself
-        if type(reference) is int:
-            found = directory.resources.get(reference)
-            if found is None:
-                raise deleted(reference)
-        else:
-            directory.check_claim(context, reference, plan.codecs)
-            found, _ = directory.resolve(*reference)
-            found = found or plan.made.get(reference[0])
-            if found is not None and found.type_name != reference[1]:
-                text = f"{found.name!r} is of type {found.type_name}, not {reference[1]}"
-                raise ResourceTypeError(text)
-        where = reference[0] if found is None else found.name
-        if where not in plan.opened and (found is None or found.id not in session.opened):
-            directory.check_open(found, session, beside=len(plan.opened))
-            plan.opened.add(where)
-        if found is None:
-            index = context.index + 1 + position
-            found = directory.make(context, *reference, number=index, beside=len(plan.made))
-            plan.made[where] = found
-        return found
 
     def _break(self, done: dict[Resource, str], failed: str, error: BaseException) -> None:
         """Break what has done its part beside a command that failed."""

@@ -39,12 +39,27 @@ from folkmoot.primitives.maps.map_history import (
 from folkmoot.primitives.watching.subscription_table import PROGRESS, SubscribedMachine
 
 HISTORY_TYPES = frozenset({"map", "sorted_map"})
-_RULE = LevelRule(5, "map history")
+_RULE = LevelRule(5, "map history", is_used_by=lambda config: config.get("history"))
 _DEFAULTS = {"history": 0, "history_bytes": BYTES_DEFAULT}
 _SETTINGS = {
     "history": Annotated[int, Between(0, COUNT_MAX)],
     "history_bytes": Annotated[int, Between(1, BYTES_MAX)],
 }
+
+
+def _without_history(
+    machine: HistoryMachine, changes: Mapping[str, int | None]
+) -> tuple[str, list[Any]] | None:
+    """Return a command that does nothing, unless the changes turn the history on."""
+    if changes.get("history"):
+        return None
+    if changes.get("history_bytes") not in (None, BYTES_DEFAULT):
+        raise BadCommand(
+            f"history_bytes={changes['history_bytes']} cannot be stored without a history until "
+            "the upgrade is finished: set history=N too, or run `folkmoot upgrade finish`"
+        )
+    # Clients look up the settings' names in the answer, so it must be a collection.
+    return "folkmoot_delete_many", [[]]
 
 
 class HistoryMachine(SubscribedMachine):
@@ -83,7 +98,7 @@ class HistoryMachine(SubscribedMachine):
     @command
     @operates
     @frees_if(lambda changes: changes == {"history": 0})
-    @needs_level(_RULE.level, _RULE.feature)
+    @needs_level(_RULE.level, _RULE.feature, instead=_without_history)
     def folkmoot_configure(
         self, context: Context, changes: Annotated[dict[str, int | None], Count(CHANGES_MAX)]
     ) -> dict[str, int]:

@@ -187,10 +187,10 @@ class MemberChanges:
         """Put in force what all members support, as far as that keeps the way back open."""
         return self._raise_to(self._local.multiplexer.directory.types.automatic_levels, now)
 
-    def raise_all_levels(self, now: float, news: str) -> None:
-        """Put in force everything that all members support, unless another change is running."""
-        newest = self._local.multiplexer.directory.types.levels
-        if self._is_settled() and self._raise_to(newest, now):
+    def raise_levels_to(self, wanted: Levels, now: float, news: str) -> None:
+        """Put levels in force that all members support, unless another change is running."""
+        automatic = self._local.multiplexer.directory.types.automatic_levels
+        if self._is_settled() and self._raise_to(higher(automatic, wanted), now):
             self._tell(news, 0)
 
     def _raise_to(self, wanted: Levels, now: float) -> bool:

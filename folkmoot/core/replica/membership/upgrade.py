@@ -2,7 +2,8 @@
 
 Pure: no I/O, no clock, no randomness.
 
-An operator asks the leader. A command of a new feature asks through its client's server:
+An operator asks the leader for the newest levels. A command that uses a new feature asks for that
+feature's level, through its client's server (serving/feature_gate.py):
 
     1. the server refuses the command's frame with FINISHING, and passes the request to the leader
     2. the leader appends a configuration with the new levels
@@ -17,7 +18,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from folkmoot.core.errors import BadCommand, FolkmootError
-from folkmoot.core.protocol.levels import PROGRAM, higher, level_of
+from folkmoot.core.protocol.levels import PROGRAM, Levels, higher, level_of
 from folkmoot.core.protocol.releases import oldest_release, waiting_above
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_frames import encode_finish_upgrade
@@ -49,7 +50,7 @@ class Upgrade:
     @operates
     def finish_upgrade(self, now: float) -> int | None:
         """Return the newest feature level once it is in force. None: ask again."""
-        self._finish(now, "`folkmoot upgrade finish`")
+        self._finish(self._newest, now, "`folkmoot upgrade finish`")
         applied = self._local.multiplexer.levels
         return level_of(applied, PROGRAM) if higher(applied, self._newest) == applied else None
 
@@ -62,20 +63,22 @@ class Upgrade:
             self._post(leader, encode_finish_upgrade(feature))
 
     def requested(self, now: float, feature: str) -> None:
-        """Finish because a client uses a feature, if this server can do so now."""
-        with suppress(FolkmootError):  # the client asks again
-            self._finish(now, f"the first use of {feature}")
+        """Raise the level to that of a feature, if this server can do so now."""
+        directory = self._local.multiplexer.directory
+        if level := directory.level_rules.features.get(feature):
+            with suppress(FolkmootError):  # the client asks again
+                self._finish(directory.types.levels_at(level), now, f"the first use of {feature}")
 
-    def _finish(self, now: float, cause: str) -> None:
+    def _finish(self, wanted: Levels, now: float, cause: str) -> None:
         self._peer_handshake.check_leader()
         present = self._local.raft.configuration.levels
-        if higher(present, self._newest) == present:
+        if higher(present, wanted) == present:
             return
-        if obstacle := self._member_types.obstacle(self._newest):
+        if obstacle := self._member_types.obstacle(wanted):
             raise BadCommand(f"the upgrade cannot be finished, because {obstacle}")
-        oldest = oldest_release(self._newest[PROGRAM])
-        news = f"{cause} finished the upgrade: releases before {oldest} can no longer open the data"
-        self._member_changes.raise_all_levels(now, news)
+        oldest = oldest_release(wanted[PROGRAM])
+        news = f"{cause} finished the upgrade to {oldest}: earlier releases cannot open the data"
+        self._member_changes.raise_levels_to(wanted, now, news)
 
     def status(self) -> dict[str, object]:
         """Return this part of the server's status."""

@@ -17,10 +17,9 @@ nothing may pass here that was not judged, unless it will not reach a machine.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
-from folkmoot.core.errors import BadCommand
+from folkmoot.core.errors import BadCommand, CommandError
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Group
 from folkmoot.core.protocol.client_frames import DIRECTORY, encode_commands
 from folkmoot.core.protocol.codec_record import (
@@ -54,22 +53,13 @@ REASON_MAX = 200
 """Characters of an error in a marker, lest it be larger than what it stands for."""
 MANY = 4
 """From so many commands on it is worth looking whether they are alike."""
-_REFERENCE, _NAME = itemgetter(0), itemgetter(1)
-
-
-class UpgradeNeeded(Exception):
-    """A command uses a new feature that all members support, but whose level is not in force."""
-
-    def __init__(self, feature: str) -> None:
-        super().__init__(f"the upgrade is being finished for {feature}")
-        self.feature = feature
 
 
 def admitted(group: Group, state: Multiplexer, members: MemberTypes) -> Group:
     """Return a client's frame with markers for the commands that are wrong.
 
     Where there are none this server need not check the frame again when it applies it.
-    Raises UpgradeNeeded.
+    Calls of new features are left to feature_gate.py.
     """
     level = level_of(state.levels, PROGRAM)
     if level < CODEC_LEVEL:
@@ -80,7 +70,7 @@ def admitted(group: Group, state: Multiplexer, members: MemberTypes) -> Group:
     if level < LEASE_LEVEL:
         found |= _needing_leases(group.decoded)
     if level < PROGRAM_LEVEL:
-        found |= _premature(group.decoded, state, members, found)
+        found |= _premature(group.decoded, state, found)
     if not found:
         group.is_checked = True
         return group
@@ -142,60 +132,40 @@ def wrong_codecs(operations: list[Any], first: int, directory: Directory) -> dic
 
 
 def _premature(
-    operations: list[Any],
-    state: Multiplexer,
-    members: MemberTypes,
-    doubted: Mapping[int, BadCommand | None],
+    operations: list[Any], state: Multiplexer, doubted: Mapping[int, BadCommand | None]
 ) -> dict[int, BadCommand]:
-    """Refuse the valid commands that need a higher feature level, or raise UpgradeNeeded."""
+    """Refuse the valid commands that need a higher feature level, and cannot raise it."""
     directory, in_force = state.directory, level_of(state.levels, PROGRAM)
-    rules = directory.level_rules
     found: dict[int, BadCommand] = {}
-    if (
-        in_force >= AUTOMATIC_LEVEL
-        and rules.recent_names.isdisjoint(names := set(map(_NAME, operations)))
-        and "open" not in names
-        and list not in map(type, map(_REFERENCE, operations))
-    ):
+    if in_force >= AUTOMATIC_LEVEL and not directory.level_rules.may_apply(operations):
         return found
     for position, (reference, name, args, *_) in enumerate(operations):
         if position in doubted and not isinstance(doubted[position], _NewerVersion):
             continue
-        needed = [(one.level_for(args), one) for one in _rules_of(directory, reference, name, args)]
-        if not needed:
-            continue
-        level, rule = max(needed, key=itemgetter(0))
-        if level <= in_force:
+        rule = command_rule(directory, reference, name)
+        if rule is None or (level := rule.level_for(args)) <= in_force:
             continue
         if level <= AUTOMATIC_LEVEL:
             text = f"This call of {name!r} needs feature level {level}. Upgrade all members first."
+            found[position] = BadCommand(text)
         elif not rule.feature:
             text = f"{name!r} needs feature level {level}: run `folkmoot upgrade finish`"
-        elif obstacle := members.obstacle(directory.types.built_in_levels):
-            text = f"{rule.feature} needs feature level {level}, but {obstacle}"
-        else:
-            raise UpgradeNeeded(rule.feature)
-        found[position] = BadCommand(text)
+            found[position] = BadCommand(text)
     return found
 
 
-def _rules_of(
-    directory: Directory, reference: list[Any] | int, name: str, args: list[Any]
-) -> list[LevelRule]:
-    """Return the rules of a command, and of the settings with which it may create a resource."""
-    rules = directory.level_rules
-    own = rules.by_command.get((_type_of(reference, directory), name))
-    named = args if (reference, name) == (DIRECTORY, "open") else reference
-    found = rules.of_settings(named[1], named[3]) if isinstance(named, list) else []
-    return found if own is None else [own, *found]
-
-
-def _type_of(reference: list[Any] | int, directory: Directory) -> str:
+def command_rule(directory: Directory, reference: list[Any] | int, name: str) -> LevelRule | None:
+    """Return the level rule of a command, if it has one and its resource was not deleted."""
+    rules = directory.level_rules.by_command
     if isinstance(reference, list):
-        return str(reference[1])
-    return (
-        directory.type_name if reference == DIRECTORY else directory.resources[reference].type_name
-    )
+        return rules.get((reference[1], name))
+    resource = directory.numbered(reference)
+    return None if resource is None else rules.get((resource.type_name, name))
+
+
+def refusal(error: CommandError) -> list[object]:
+    """Return the marker that answers with BadCommand and this error's message."""
+    return [DIRECTORY, "refuse", [str(error)[:REASON_MAX]]]
 
 
 def _instead(operation: list[Any], error: BadCommand) -> list[object]:
@@ -207,7 +177,7 @@ def _instead(operation: list[Any], error: BadCommand) -> list[object]:
         else:
             args = _in_version(args, error.version)
         return [reference, command, args, *fence]
-    return [DIRECTORY, "refuse", [str(error)[:REASON_MAX]]]
+    return refusal(error)
 
 
 def marked(group: Group, markers: Mapping[int, list[object]]) -> Group:
@@ -262,12 +232,12 @@ def doubts(
             elif not _is_judged(state, members, *operation[:3]):
                 found[position] = None
             elif reference == DIRECTORY and operation[1] == TOGETHER:
-                behind = _behind(operations, position)
+                behind = behind_marker(operations, position)
                 _judge_together(directory, operations[behind.start : behind.stop])
         except BadCommand as error:
             found[position] = error
             if operation[:2] == [DIRECTORY, TOGETHER]:
-                alone |= dict.fromkeys(_behind(operations, position), error)
+                alone |= dict.fromkeys(behind_marker(operations, position), error)
     return found | alone
 
 
@@ -332,7 +302,7 @@ def _is_judged(
     return True
 
 
-def _behind(operations: list[Any], position: int) -> range:
+def behind_marker(operations: list[Any], position: int) -> range:
     """Return the positions of the commands that a marker is for."""
     count = next(iter(operations[position][2]), 0)
     count = count if type(count) is int and count > 0 else 0

@@ -14,6 +14,9 @@ client resends from that point. Frames that would only make the log grow are ref
 A single command that is invalid in every state is replaced by a marker (admission.py). So is a
 queued command that its client cancels. Only the first copy of a sequence number is applied, so this
 is safe even if the command has reached the log by another route.
+
+A call of a new feature may have to wait (feature_gate.py). The commands before it are accepted,
+and the rest of the frame is refused with FINISHING.
 """
 
 from __future__ import annotations
@@ -41,15 +44,17 @@ from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.replica.membership.upgrade import Upgrade
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.serving.access_control import AccessControl
-from folkmoot.core.replica.serving.admission import UpgradeNeeded, admitted, marked, wrong_codecs
+from folkmoot.core.replica.serving.admission import admitted, marked, wrong_codecs
 from folkmoot.core.replica.serving.backlog import WorkMeter
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
+from folkmoot.core.replica.serving.feature_gate import FeatureGate
 from folkmoot.core.replica.serving.read_gate import ReadGate
 from folkmoot.core.replica.storage_full import sift
 
 _CODEC_KEY_BYTES = CODEC_KEY.encode()
 _CANCELLED: list[object] = [DIRECTORY, "refuse", ["cancelled"]]
+_DEFERRED = "a command waits for a feature level: send it again"
 ACKNOWLEDGE_S = 30.0
 """So long a client may leave answers unacknowledged that keep its next commands out of the log."""
 
@@ -74,7 +79,7 @@ class CommandGate:
         self._outstanding = outstanding
         self._access_control = access_control
         self._member_types = member_types
-        self._upgrade = upgrade
+        self._feature_gate = FeatureGate(local, member_types, upgrade, read_gate)
         self._read_gate = read_gate
         self._shortage = shortage
         self._meter = meter
@@ -105,12 +110,7 @@ class CommandGate:
         group = Group(Kind.COMMANDS, count, body, operations)
         if self._local.multiplexer.sessions.policy.is_active:  # first: other refusals tell more
             group = self._access_control.sift(connection, group, now)
-        try:
-            group = admitted(group, self._local.multiplexer, self._member_types)
-        except UpgradeNeeded as needed:
-            self._upgrade.request(now, needed.feature)
-            self._refuse(connection, first, FINISHING, str(needed))
-            return
+        group = admitted(group, self._local.multiplexer, self._member_types)
         if _CODEC_KEY_BYTES in body:  # cheaper than a loop over the operations
             state = self._local.multiplexer
             if records := wrong_codecs(group.decoded, first, state.directory):
@@ -134,6 +134,11 @@ class CommandGate:
                 return
             group = taken
         connection.refused_from = 0
+        group = self._feature_gate.sift(connection, group, now)
+        if group.count < count:
+            self._refuse(connection, first + group.count, FINISHING, _DEFERRED)
+            if not group.count:
+                return
         if self._access_control.record is not None:
             self._access_control.audit_commands(connection, group)
         outstanding.add_commands(session_id, group, now)

@@ -93,6 +93,10 @@ class ClientConnection:
     """First unanswered sequence when a session was resumed here (0: it was not). A frame whose low
     water lies below it was made before anything was answered here: it may be a repetition.
     """
+    current_for: int = attrs.field(default=0, kw_only=True)
+    """The last sequence for which this server has started to catch up (feature_gate.py)."""
+    current_until: float = attrs.field(default=0.0, kw_only=True)
+    """Until when that counts. Infinite while the server is still catching up."""
     sign: int = 0
     """The number of the keep-alive that this server sent for the client when it resumed (0: none).
     """

@@ -181,7 +181,10 @@ class ClientOutput:
             if read.connection not in self._table.connections:
                 continue  # its client has left
             self._access_control.is_current = True  # until then all reads were linearizable
-            if read.is_question or read.resume is not None:
+            if read.then is not None:
+                reads.done(read)
+                read.then()
+            elif read.is_question or read.resume is not None:
                 reads.done(read)
                 self._on_current(read)
             else:

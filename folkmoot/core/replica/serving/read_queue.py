@@ -72,6 +72,8 @@ class PendingRead:
     """Not a read but a session that wants to be resumed: it needs the log's end just the same."""
     is_question: bool = attrs.field(default=False, kw_only=True)
     """Not a read but an ADMIN frame, which is to be judged by the newest access rules."""
+    then: Callable[[], None] | None = attrs.field(default=None, kw_only=True)
+    """Not a read but a function to call once this server has caught up."""
     arrived_at: float = attrs.field(default=0.0, kw_only=True)
     refusal: str = ""
     """Why its operations are not asked, but refused."""

@@ -12,9 +12,12 @@ command with an index above i, and after the answer to its own entry.
 
 from __future__ import annotations
 
+import attrs
+
 from folkmoot.core import lazy_attrs
 from folkmoot.core.protocol.client_frames import RESULTS, FrameType
 from folkmoot.core.replica.serving.answer_frame import FRAME_BYTES, AnswerFrame
+from folkmoot.core.replica.serving.corrections import Correction, corrected
 from folkmoot.core.state.apply_results import Results
 from folkmoot.core.state.sessions import Session
 from folkmoot.transport.codec import pack_checked
@@ -33,6 +36,13 @@ class SessionDelivery:
     """The first sequence whose answer has not been sent."""
     event_index: int
     """Index of the last event batch that was sent."""
+    _corrections: dict[int, Correction] = attrs.field(factory=dict)
+    """By sequence, for answers that have not been sent. The session's window bounds them."""
+
+    def correct(self, sequence: int, correction: Correction) -> None:
+        """Correct the answer of a rewritten command when it is sent."""
+        if sequence >= self.next_sequence:
+            self._corrections[sequence] = correction
 
     def next_frame(self) -> bytes | None:
         """Make the next frame; None when there is nothing to tell now."""
@@ -45,7 +55,14 @@ class SessionDelivery:
                 return encode_frame(FrameType.EVENTS, pack_checked((batches,)))
             last_index = session.events.next_index(self.event_index)
         results = session.kept_from(self.next_sequence, last_index)
-        return None if results is None else self._answers(results)
+        if results is None:
+            return None
+        if not self._corrections:
+            return self._answers(results)
+        frame = self._answers(corrected(results, self._corrections))
+        for sequence in range(results.first_sequence, self.next_sequence):
+            self._corrections.pop(sequence, None)
+        return frame
 
     def _answers(self, results: Results) -> bytes:
         """Make a frame of as many of these answers as fit into one."""

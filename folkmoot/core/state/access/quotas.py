@@ -125,6 +125,15 @@ class Quotas:
             used = self._sum.others_bytes + stored_bytes(self._sum.resource)
             self._sum = _Sum(resource, used - stored_bytes(resource))  # it may give some back
 
+    def predict(self, identity: str, resource: Resource, name: str, args: list[Any]) -> None:
+        """Raise LimitExceeded if a command needs a quota that is used up. Changes nothing."""
+        usage = self.usage_of(identity)
+        if name in ("subscribe", _WAIT):
+            self.check(identity, "watches", usage["watches"])
+        if self._directory.types.may_store(resource.type_name, name, args):
+            added = 0 if self._counts(identity, resource) else stored_bytes(resource)
+            self.check(identity, "bytes", usage["bytes"] + added)
+
     def _check_bytes(self, context: EntryContext, resource: Resource | None) -> None:
         """Refuse a write, or let its resource count for the writer; None: it will be new."""
         identity = context.identity

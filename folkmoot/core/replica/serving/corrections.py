@@ -1,0 +1,40 @@
+"""Restores the answers of commands that were rewritten before they entered the log.
+
+Pure: no I/O, no clock, no randomness.
+
+The log holds only what the previous release can apply (feature_gate.py), so its answer can lack a
+warning or the class of an error. Corrections belong to a connection. A client that reconnects may
+get the uncorrected answer, which has the same outcome.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+
+from folkmoot.core.errors import CommandError
+from folkmoot.core.protocol.client_frames import error_fields
+from folkmoot.core.state.apply_results import Results
+
+Correction = CommandError | Callable[[], str | None]
+"""The error that a marker stands for, or a function that returns the note of a command by name."""
+
+
+def corrected(results: Results, corrections: dict[int, Correction]) -> Results:
+    """Return a copy of the answers with the corrections, which are keyed by sequence number."""
+    values, size_bytes = [*results.values], results.size_bytes
+    errors = {fields[0]: fields for fields in results.errors or ()}
+    for offset, value in enumerate(results.values):
+        correction = corrections.get(results.first_sequence + offset)
+        if isinstance(correction, CommandError):
+            # An earlier copy of the command may have been applied instead of the marker.
+            if offset in errors and str(correction).startswith(errors[offset][2]):
+                errors[offset] = [offset, *error_fields(correction)]
+                size_bytes += len(str(correction).encode())
+        elif correction is not None and type(value) is list and (note := correction()):
+            values[offset] = [*value[:2], note, *value[3:]]
+            size_bytes += len(note.encode())
+    return attrs.evolve(
+        results, values=values, errors=[*errors.values()] or None, size_bytes=size_bytes
+    )
