@@ -75,14 +75,19 @@ def _manifest(*templates):
     return HEADER.format("helm/folkmoot") + text.removeprefix("---\n")
 
 
-def generated():
-    """Yield each generated file and its text, the chart's inputs first."""
+def generated_inputs():
+    """Yield each generated file of the chart and its text. This does not need helm."""
     head = (CHART / "Chart.yaml").read_text().partition("\nversion:")[0]
     semver = re.sub(r"\.?(?=[a-z])", "-", __version__, count=1)
     yield CHART / "Chart.yaml", f'{head}\nversion: {semver}\nappVersion: "{__version__}"\n'
     alerts = (DEPLOY / "monitoring/alerts.yml").read_text()
     yield CHART / "files/alerts.yml", HEADER.format("monitoring/alerts.yml") + alerts
     yield CHART / "values.schema.json", _schema(alerts)
+
+
+def generated():
+    """Yield each generated file and its text, the chart's inputs first."""
+    yield from generated_inputs()
     yield DEPLOY / "kubernetes/servers.yaml", _manifest("services", "policies", "statefulset")
     yield DEPLOY / "kubernetes/admin.yaml", _manifest("admin")
 
