@@ -66,7 +66,9 @@ def pytest_runtestloop() -> Generator[None, object, object]:
 
     Scanning them takes longer than most tests, and every run in virtual time starts with a full
     collection. Such a run also unfreezes the heap when it ends, so that call is disabled here.
+    Young objects are collected less often than by default, as most of them end with their test.
     """
+    gc.set_threshold(20_000)
     gc.collect()
     gc.freeze()
     without_unfreeze = SimpleNamespace(**vars(gc) | {"unfreeze": lambda: None})

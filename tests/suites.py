@@ -2,7 +2,7 @@
 
 import re
 import tomllib
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
 from pathlib import Path
 
 import pytest
@@ -21,6 +21,7 @@ def compile_patterns(patterns: Iterable[str]) -> re.Pattern[str]:
 
 _QUICK = compile_patterns(PATTERNS["quick"])
 _LONG = compile_patterns(PATTERNS["long"])
+_SLOW_MODULE = re.compile(r"^pytestmark = .*\bpytest\.mark\.slow\b", re.MULTILINE)
 
 
 def suite_of(node_id: str, markers: set[str]) -> str:
@@ -48,11 +49,36 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         config.rootpath
     ):
         return None
+    if collection_path.suffix == ".py" and _SLOW_MODULE.search(collection_path.read_text("utf-8")):
+        return True
     return is_all_long(collection_path.relative_to(config.rootpath).as_posix()) or None
+
+
+def _shares_compilation(config: pytest.Config) -> bool:
+    return config.getoption("--suite") == "quick" and hasattr(config, "workerinput")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    """Let the second worker import the files in reverse order.
+
+    In a fresh clone, collection is mostly compilation. This way, each worker compiles half of the
+    files, and finds the others in the cache.
+    """
+    report = yield
+    config = collector.config
+    is_second = _shares_compilation(config) and config.workerinput["workerid"] == "gw1"
+    if is_second and isinstance(collector, pytest.Directory):
+        report.result.reverse()
+    return report
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if _shares_compilation(config):
+        items.sort(key=lambda item: item.path.parts)  # all workers must report the same order
     config.stash[COLLECTED] = [item.nodeid for item in items]
     wanted = config.getoption("--suite")
     if wanted is None:

@@ -5,6 +5,7 @@ Each failure says in a sentence what was forgotten.
 
 from __future__ import annotations
 
+import functools
 import re
 from pathlib import Path
 from typing import Any
@@ -30,14 +31,18 @@ def text_of(folder: Path, pattern: str) -> str:
     return "\n".join(path.read_text(encoding="utf-8") for path in sorted(folder.glob(pattern)))
 
 
+@functools.cache
+def names_in_proxies() -> set[str]:
+    """Return each `SomeMachine.name` in the sources of the proxies."""
+    paths = (path for path in PRIMITIVES.rglob("*.py") if not path.name.endswith("_machine.py"))
+    return {
+        name for path in paths for name in re.findall(r"\b[A-Z_]\w*\.\w+", path.read_text("utf-8"))
+    }
+
+
 @each_machine
 def test_an_operation_is_complete(machine: type[Machine]) -> None:
     kind = machine.type_name
-    proxies = "\n".join(
-        path.read_text(encoding="utf-8")
-        for path in PRIMITIVES.rglob("*.py")
-        if not path.name.endswith("_machine.py")
-    )
     scripts = re.sub("#.*", "", text_of(ROOT / "tests" / "scripts" / kind, "*.txt"))
     parent = next((one for one in machine.__mro__[1:] if one in BUILTIN_MACHINES), Machine)
     known = {*parent.commands, *parent.queries}  # tried there
@@ -45,7 +50,7 @@ def test_an_operation_is_complete(machine: type[Machine]) -> None:
         owner = next(one for one in machine.__mro__ if name in vars(one)).__name__
         if name in vars(ConfigurableMachine):  # one client function serves all machines
             owner = ConfigurableMachine.__name__
-        assert re.search(rf"\b{owner}\.{name}\b", proxies), (
+        assert f"{owner}.{name}" in names_in_proxies(), (
             f"no proxy in folkmoot/primitives sends {kind}'s {name!r}"
         )
         assert re.search(rf"^\S+ (\? )?{name}\b", scripts, re.MULTILINE), (

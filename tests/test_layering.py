@@ -10,6 +10,7 @@ import ast
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import lru_cache
 from pathlib import Path
 
 import pytest
@@ -54,7 +55,11 @@ def says_pure(tree: ast.Module) -> bool:
 
 
 SOURCES = sources()
-PURE = {module for module, source in SOURCES.items() if says_pure(ast.parse(source))}
+PURE = {
+    module
+    for module, source in SOURCES.items()
+    if "Pure:" in source and says_pure(ast.parse(source))
+}
 
 
 def is_pure(name: str) -> bool:
@@ -66,9 +71,16 @@ def within(module: str, parents: tuple[str, ...]) -> bool:
     return any(module == parent or module.startswith(parent + ".") for parent in parents)
 
 
+@lru_cache(maxsize=1)
+def nodes(tree: ast.Module) -> list[ast.AST]:
+    """Return the nodes that the rules examine. One walk serves all rules."""
+    kinds = ast.Import, ast.ImportFrom, ast.Call, ast.ClassDef, ast.Attribute
+    return [one for one in ast.walk(tree) if isinstance(one, kinds)]
+
+
 def imports(tree: ast.Module) -> Iterator[tuple[int, str]]:
     """Yield (line, dotted name) of all imports, also those in functions and under TYPE_CHECKING."""
-    for node in ast.walk(tree):
+    for node in nodes(tree):
         if isinstance(node, ast.Import):
             yield from ((node.lineno, alias.name) for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -89,7 +101,7 @@ def purity_faults(module: str, tree: ast.Module) -> Iterator[str]:
             yield f"{module}:{line} is pure and imports {name}"
         if pure and within(name, ("folkmoot",)) and not (is_pure(name) or within(name, FOUNDATION)):
             yield f"{module}:{line} is pure and imports {name}, which does not say that it is"
-    for node in ast.walk(tree):
+    for node in nodes(tree):
         match node:
             case ast.Call(func=ast.Name(id=called)) if called in IMPURE_CALLS:
                 yield f"{module}:{node.lineno} is pure and calls {called}()"
@@ -97,7 +109,7 @@ def purity_faults(module: str, tree: ast.Module) -> Iterator[str]:
 
 def has_machine(tree: ast.Module) -> bool:
     """Whether a class of a module is a replicated machine."""
-    classes = (node for node in ast.walk(tree) if isinstance(node, ast.ClassDef))
+    classes = (node for node in nodes(tree) if isinstance(node, ast.ClassDef))
     bases = {ast.unparse(base).rpartition(".")[2] for found in classes for base in found.bases}
     return any(base.endswith("Machine") for base in bases)
 
@@ -109,9 +121,17 @@ def clock_faults(module: str, tree: ast.Module) -> Iterator[str]:
         for line, name in imports(tree):
             if name in wall:
                 yield f"{module}:{line} imports {name}"
-        for node in ast.walk(tree):
-            if isinstance(node, ast.Attribute) and ast.unparse(node) in wall:
-                yield f"{module}:{node.lineno} reads {ast.unparse(node)}"
+        for node in nodes(tree):
+            match node:
+                case ast.Attribute(ast.Name(owner), name) if f"{owner}.{name}" in wall:
+                    yield f"{module}:{node.lineno} reads {ast.unparse(node)}"
+
+
+def old_path_faults(module: str, tree: ast.Module) -> Iterator[str]:
+    """Find imports through old paths, which import-linter and mypy cannot follow."""
+    for line, name in imports(tree):
+        if name in NEW_PATHS or name.rpartition(".")[0] in NEW_PATHS:
+            yield f"{module}:{line} imports {name}, which has moved"
 
 
 def faults(module: str, source: str) -> list[str]:
@@ -119,22 +139,12 @@ def faults(module: str, source: str) -> list[str]:
     return [
         *purity_faults(module, tree),
         *clock_faults(module, tree),
+        *old_path_faults(module, tree),
     ]
 
 
-def test_pure_modules_are_pure() -> None:
+def test_every_module_follows_the_rules() -> None:
     assert [fault for module, text in SOURCES.items() for fault in faults(module, text)] == []
-
-
-def test_the_package_imports_no_old_path() -> None:
-    """import-linter and mypy cannot follow an import through an old path."""
-    found = [
-        f"{module}:{line}"
-        for module, source in SOURCES.items()
-        for line, name in imports(ast.parse(source))
-        if name in NEW_PATHS or name.rpartition(".")[0] in NEW_PATHS
-    ]
-    assert found == []
 
 
 def test_no_named_module_is_missing() -> None:
@@ -165,6 +175,7 @@ def test_no_named_module_is_missing() -> None:
         ("folkmoot.primitives.maps.map", "slot = hash(key) % 8"),
         ("folkmoot.core.server.server", "import time\nnow = time.time()"),
         ("folkmoot.core.server.server", "from time import time"),
+        ("folkmoot.cli", f"import {min(NEW_PATHS)}"),
     ],
 )
 def test_a_fault_is_found(module: str, source: str) -> None:

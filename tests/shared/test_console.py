@@ -9,10 +9,8 @@ import stat
 import httpx
 import psutil
 import pytest
-from playwright.sync_api import expect, sync_playwright
 
 from folkmoot.cli.app import run
-from tests.e2e.test_page import CHROMIUM
 from tests.shared.conftest import wait_until
 
 OWN_PAGE = {"X-Folkmoot-Action": "1"}
@@ -71,9 +69,15 @@ def test_a_failed_start_names_the_remedy(shared):
 
 @pytest.mark.slow
 @pytest.mark.timeout(180)
-@pytest.mark.skipif(CHROMIUM is None, reason="apt install chromium")
 @pytest.mark.filterwarnings("ignore:folkmoot.sync blocks the event loop")  # Playwright's loop
 def test_a_browser_edits_data_and_breaks_a_lock(shared, tmp_path):
+    # The quick suite imports this file without Playwright.
+    from playwright.sync_api import expect, sync_playwright
+
+    from tests.e2e.test_page import CHROMIUM
+
+    if CHROMIUM is None:
+        pytest.skip("apt install chromium")
     with shared.open(name="billing") as cluster, sync_playwright() as playwright:
         cluster.map("flags").set("beta", False)
         held = cluster.lock("nightly").acquire()

@@ -16,16 +16,16 @@ pytestmark = pytest.mark.sim
 HERE = Path(__file__).parent
 
 
-def test_old_logs_do_what_they_did() -> None:
-    for path in sorted(HERE.glob("*.logs.xz")):
-        for number, log in enumerate(old_logs.load(path)):
-            batch = log.first_difference()
-            assert batch is None, (
-                f"{path.name}, log {number}: the entries {batch.first_index} to {batch.last_index} "
-                "do something else than in that release, so members would differ in an upgrade. "
-                'See "Changing replicated behaviour" in docs/internals/adding.md.\n'
-                f"{[(Kind(one.kind).name, one.payload) for one in batch.groups]}"
-            )
+@pytest.mark.parametrize("path", sorted(HERE.glob("*.logs.xz")), ids=lambda path: path.name)
+def test_old_logs_do_what_they_did(path: Path) -> None:
+    for number, log in enumerate(old_logs.load(path)):
+        batch = log.first_difference()
+        assert batch is None, (
+            f"{path.name}, log {number}: the entries {batch.first_index} to {batch.last_index} "
+            "do something else than in that release, so members would differ in an upgrade. "
+            'See "Changing replicated behaviour" in docs/internals/adding.md.\n'
+            f"{[(Kind(one.kind).name, one.payload) for one in batch.groups]}"
+        )
 
 
 @pytest.mark.parametrize("ending", ["logs.xz", "tar.xz"])
