@@ -1,6 +1,7 @@
 # `make` alone lists the targets. All but `test-lowest` share one virtual environment, .venv, which the
-# stamp files below keep in step with pyproject.toml: `demo` needs the package alone, all others the
-# tools for development as well. Only `test-windows` installs anything outside this directory.
+# stamp files below keep in step with pyproject.toml and constraints.txt: `demo` needs the package
+# alone, `test` the dependency group of that name, and all others the `dev` extra. Only `test-windows`
+# installs anything outside this directory.
 # Options: PYTHON=python3.12, ARGS="-k lock" (for tests and bench), SEED=n (for sim and fuzz),
 # THOROUGH=1 (for tests: all seeds and examples, not a sample),
 # SEEDS=m and WITH=members (for sim), SECONDS=n (for fuzz), SIZES="1000 1000000" and
@@ -19,6 +20,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.stamp
 RUN := $(VENV)/.run
+TEST := $(VENV)/.test
 SITE := $(VENV)/.site
 TSC := clients/typescript/node_modules/.package-lock.json
 LOWEST := build/lowest
@@ -30,14 +32,16 @@ LONG := -n 3 --timeout 120 --durations 25 --suite long
 # Only the packages that need one particular system are left out (see tests/platforms/lint.py).
 MYPY_ON = mypy --platform $1 --cache-dir .mypy_cache/$1 --follow-imports silent \
 	--exclude sync/direct/ $(if $(filter win32,$1),--exclude cli/jobs/)
-PIP := $(BIN)/python -m pip --disable-pip-version-check --quiet
+REQUIREMENTS := pyproject.toml constraints.txt
+INSTALL := $(BIN)/python -m tests.install
+RESOLVE := $(BIN)/uv pip compile --quiet --no-header --no-annotate
 
 # Many container images set this. Each process that a test starts would compile the package anew.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo test test-long test-sim test-lowest verify fix bench soak sim fuzz docs notes clean
-.PHONY: bugs seeds programs inputs mutants load evidence dist-check
+.PHONY: bugs seeds programs inputs mutants load evidence dist-check constraints
 
 help: ## list these targets
 	@awk -F ': .*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' Makefile
@@ -45,7 +49,7 @@ help: ## list these targets
 demo: $(RUN) ## three local servers at work; the leader is killed and the cluster recovers
 	@$(BIN)/folkmoot demo
 
-test: $(STAMP) ## run the quick suite: about 2.5 minutes on two cores
+test: $(TEST) ## run the quick suite: about 3 minutes on two cores
 	$(BIN)/$(PYTEST) $(QUICK) $(ARGS)
 
 test-long: $(STAMP) $(BIN)/uwsgi $(TSC) ## run all other tests: real processes, faults, simulated clusters
@@ -124,7 +128,7 @@ seeds: $(STAMP) ## replace the stored seeds that no longer show their planted bu
 	$(BIN)/python -m tests.sim.hunt $(BUG)
 
 inputs: $(STAMP) ## fuzz all decoders, guided by coverage: SECONDS=3600 in all, ARGS=cron only this
-	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(PIP) install -e '.[fuzz]'
+	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(INSTALL) -e '.[fuzz]'
 	$(BIN)/python -m tests.inputs $(if $(SECONDS),--seconds $(SECONDS)) $(ARGS)
 
 mutants: $(STAMP) ## do the tests notice small mistakes? SECONDS=600 at most, ARGS=consensus only this
@@ -142,12 +146,14 @@ dist-check: $(STAMP) ## try the wheel, the sdist and a git URL on each Python; P
 
 setup: $(STAMP) ## make or refresh the virtual environment
 
+constraints: | $(BIN)/uv ## pin new dependencies in constraints.txt; ARGS=--upgrade refreshes all
+	$(RESOLVE) --universal --python-version 3.11 --all-extras pyproject.toml -o constraints.txt $(ARGS)
+
 clean: ## remove the virtual environment and all caches
 	rm -rf $(VENV) build dist .hypothesis .mypy_cache .pytest_cache .ruff_cache
 	rm -rf clients/typescript/node_modules clients/typescript/dist
 
-# An environment that is already there is adopted. uvloop (the extra `fast`) is compiled where there
-# is no wheel for the platform: without it everything still works, only slower.
+# An environment that is already there is adopted.
 $(BIN)/python:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { \
 	  echo "folkmoot needs Python 3.11 or newer: '$(PYTHON)' is missing or older."; \
@@ -157,37 +163,48 @@ $(BIN)/python:
 	  exit 1; }
 	@echo "Making the virtual environment $(VENV) ..."; $(PYTHON) -m venv $(VENV)
 
-$(RUN): pyproject.toml | $(BIN)/python
+$(BIN)/uv: | $(BIN)/python
+	@$(INSTALL) uv
+
+# uvloop (the extra `fast`) is compiled where there is no wheel for the platform, which can fail.
+WITHOUT_UVLOOP := echo "Trying again without uvloop, which is optional ..."; $(INSTALL)
+
+$(RUN): $(REQUIREMENTS) | $(BIN)/python
 	@echo "Installing folkmoot into $(VENV) ..."
-	@$(PIP) install -e '.[fast]' || { \
-	  echo "Trying again without uvloop, which is optional ..."; $(PIP) install -e .; }
+	@$(INSTALL) -e '.[fast]' || { $(WITHOUT_UVLOOP) -e .; }
 	@touch $@
 
-$(STAMP): pyproject.toml | $(BIN)/python
-	@echo "Installing folkmoot and the tools for its development into $(VENV) ..."
-	@$(PIP) install -e '.[dev,fast]' || { \
-	  echo "Trying again without uvloop, which is optional ..."; $(PIP) install -e '.[dev]'; }
+$(TEST): $(REQUIREMENTS) | $(BIN)/python
+	@echo "Installing folkmoot and the tools for the quick suite into $(VENV) ..."
+	@$(INSTALL) -e '.[fast]' --group test || { $(WITHOUT_UVLOOP) -e . --group test; }
 	@touch $(RUN) $@
 
+$(STAMP): $(REQUIREMENTS) | $(BIN)/python
+	@echo "Installing folkmoot and the tools for its development into $(VENV) ..."
+	@$(INSTALL) -e '.[dev,fast]' || { $(WITHOUT_UVLOOP) -e '.[dev]'; }
+	@touch $(RUN) $(TEST) $@
+
 # Compiled from source, and needed only by the long suite. It links to one build of Python, so a
-# wheel from pip's cache may not run here.
+# cached wheel may not run here. Optimization would only slow the build.
 $(BIN)/uwsgi: | $(STAMP)
-	@$(PIP) install --no-cache-dir -e '.[uwsgi]' >/dev/null 2>&1 || \
+	@CFLAGS=-O0 $(INSTALL) --no-cache-dir uwsgi >/dev/null 2>&1 || \
 	  echo "uWSGI cannot be built here: its test will be skipped."
 
 $(TSC): clients/typescript/package.json
 	@cd $(<D) && npm install --silent --no-audit --no-fund && touch $(CURDIR)/$@ || \
 	  echo "npm could not install TypeScript: the TypeScript library's tests will be skipped."
 
-$(LOWEST)/.stamp: pyproject.toml tests/lowest_versions.py | $(STAMP)
+# uv keeps the versions that it finds in its output file, unless they conflict with the lower bounds.
+$(LOWEST)/.stamp: $(REQUIREMENTS) tests/lowest_versions.py | $(TEST)
 	@echo "Installing the lowest supported versions into $(LOWEST) ..."
-	@$(BIN)/python -m venv $(LOWEST)
-	$(BIN)/python -m tests.lowest_versions > $(LOWEST)/requirements.txt
-	$(LOWEST)/bin/python -m pip --disable-pip-version-check --quiet install --no-compile \
-		-r $(LOWEST)/requirements.txt -e .
+	@$(BIN)/python -m venv --clear --without-pip $(LOWEST)
+	@cp constraints.txt $(LOWEST)/requirements.txt
+	$(BIN)/python -m tests.lowest_versions > $(LOWEST)/bounds.txt
+	$(RESOLVE) -p $(LOWEST) --group test $(LOWEST)/bounds.txt -o $(LOWEST)/requirements.txt
+	$(BIN)/uv pip install --quiet -p $(LOWEST) -r $(LOWEST)/requirements.txt -e .
 	@touch $@
 
-$(SITE): pyproject.toml | $(BIN)/python
+$(SITE): $(REQUIREMENTS) | $(BIN)/python
 	@echo "Installing the tools for the website into $(VENV) ..."
-	@$(PIP) install -e '.[docs]'
+	@$(INSTALL) -e '.[docs]'
 	@touch $@

@@ -1,6 +1,6 @@
 """Print pip requirements that pin the runtime dependencies to their declared lower bounds.
 
-`make test-lowest` installs with these. Development tools are left for pip to resolve.
+`make test-lowest` installs these, and the dependency group `test`.
 """
 
 import tomllib
@@ -10,19 +10,12 @@ from packaging.requirements import Requirement
 
 EVENT_LOOPS = ("trio", "uvloop")
 """Optional packages that the library itself runs on."""
-OMITTED_TOOLS = ("import-linter", "schemathesis")
-"""They need a newer click or rich, and the quick suite does not run them."""
 
 
 def read_project() -> dict:
     return tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8"))[
         "project"
     ]
-
-
-def tools() -> list[str]:
-    lines = read_project()["optional-dependencies"]["dev"]
-    return [line for line in lines if Requirement(line).name not in OMITTED_TOOLS]
 
 
 def constraints() -> list[str]:
@@ -44,4 +37,4 @@ def pin(requirement: Requirement) -> str:
 
 
 if __name__ == "__main__":
-    print("\n".join(constraints() + tools()))
+    print("\n".join(constraints()))

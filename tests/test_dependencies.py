@@ -1,11 +1,18 @@
 """What a plain installation provides, and what it imports."""
 
+import re
 import subprocess
 import sys
 import tomllib
-from pathlib import Path
 
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+from tests.install import CONSTRAINTS
 from tests.lowest_versions import constraints
+
+PYPROJECT = tomllib.loads(CONSTRAINTS.with_name("pyproject.toml").read_text("utf-8"))
+EXTRAS = PYPROJECT["project"]["optional-dependencies"]
 
 
 def test_certificates_and_cron_need_no_extra():
@@ -13,9 +20,24 @@ def test_certificates_and_cron_need_no_extra():
 
 
 def test_released_extras_still_exist():
-    text = (Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8")
-    extras = tomllib.loads(text)["project"]["optional-dependencies"]
-    assert {"certs", "cron", "encryption", "fast"} <= extras.keys()
+    assert {"certs", "cron", "encryption", "fast"} <= EXTRAS.keys()
+
+
+def test_every_requirement_is_pinned_to_a_plain_version():
+    pins = {}
+    for line in CONSTRAINTS.read_text("utf-8").splitlines():
+        pin = re.fullmatch(r"([\w-]+)==([\w.]+)( ; [^/]+)?", line)
+        assert pin, line
+        pins[pin[1]] = pin[2]
+    for lines in PYPROJECT["project"]["dependencies"], *EXTRAS.values():
+        for wanted in map(Requirement, lines):
+            version = pins.get(canonicalize_name(wanted.name), "0")
+            assert version in wanted.specifier, f"{wanted} is not pinned: run `make constraints`"
+
+
+def test_the_dev_extra_includes_the_test_group():
+    group = {Requirement(line).name for line in PYPROJECT["dependency-groups"]["test"]}
+    assert group <= {Requirement(line).name for line in EXTRAS["dev"]}
 
 
 def test_cryptography_and_cronsim_are_imported_lazily():

@@ -37,7 +37,7 @@ jobs:
       - if: runner.os != 'Linux'
         shell: bash
         run: |
-          python -m pip install '.[gateway,formats]' -r tests/platforms/requirements.txt
+          python -m pip install -c constraints.txt '.[gateway,formats]' -r tests/platforms/requirements.txt
           python -m tests.platforms native
 
   clients:

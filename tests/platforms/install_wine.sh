@@ -24,7 +24,7 @@ if [[ ! -x $wine ]] && ((EUID == 0)) && command -v apt-get >/dev/null; then
 fi
 [[ -x $wine ]] || unavailable "$wine is missing (on Debian: sudo apt install wine64 wine)"
 
-stamp=$(cat "$script" pyproject.toml tests/platforms/requirements.txt | sha256sum)
+stamp=$(cat "$script" pyproject.toml constraints.txt tests/platforms/requirements.txt | sha256sum)
 [[ $(cat "$dir/stamp" 2>/dev/null) == "$stamp" ]] && exit 0
 echo "Installing Python $version for Windows into $dir ..."
 
@@ -34,13 +34,14 @@ if [[ ! -x $dir/tools/bin/uv ]]; then
   rm -rf "$dir/env/lib"            # Wine ignores case, and would take it for Lib
   rm -rf "$dir/env/share/zoneinfo" # Python from python.org has no time zone database
   python3 -m venv "$dir/tools"
-  "$dir/tools/bin/pip" install -q --disable-pip-version-check uv
+  "$dir/tools/bin/pip" install -q --disable-pip-version-check -c constraints.txt uv
 fi
 
+grep -v '^numpy==' constraints.txt >"$dir/constraints.txt"
 # uv, unlike pip, evaluates environment markers for the target platform.
 "$dir/tools/bin/uv" pip install -q --python "$dir/tools/bin/python" \
   --target "$dir/env/Lib/site-packages" --python-platform windows --python-version $version \
-  -r pyproject.toml --extra gateway --extra formats \
+  -r pyproject.toml --extra gateway --extra formats -c "$dir/constraints.txt" \
   -r tests/platforms/requirements.txt numpy==1.26.4
 
 # Extensions written in Rust import ProcessPrng, which Wine 8 lacks. Forward it to RtlGenRandom.
