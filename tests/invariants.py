@@ -906,14 +906,15 @@ def _(it: ListMachine) -> None:
 
 @holds(QueueOrder)
 def _(it: QueueOrder) -> None:
-    assert it._oldest.keys() == it._youngest.keys()
+    assert it._oldest.keys() == it._youngest.keys() >= it._behind.keys()
     for key, oldest in it._oldest.items():
         assert oldest.older is None
-        last = oldest
+        last, behind = oldest, 0
         while last.younger is not None:
             assert last.order <= last.younger.order
             assert last.younger.older is last
-            last = last.younger
+            last, behind = last.younger, behind + 1
+        assert it._behind.get(key) == (behind or None)
         assert last is it._youngest[key]
 
 
@@ -924,6 +925,10 @@ def _(it: QueueMachine) -> None:
         one.rank() for one in it._items.values() if one.is_free and (not one.key or one.id in first)
     }
     assert sorted(ready) == _keys(it._order._ready)
+    assert len(ready) == it._order.ready_count
+    free = [(one.due, one.id) for one in it._items.values() if one.is_free]
+    assert sorted(free) == _keys(it._order._by_age)
+    assert it._started.keys() <= it._delivered.keys()
     assert not (ready and it._waits) or len(it._delivered) >= queue_machine.DELIVERED_MAX
     taken = {
         token: (session, request)

@@ -41,6 +41,7 @@ def test_what_operations_do_is_known() -> None:
             "semaphore.evict",
             "semaphore.resize",
             "queue.limit",
+            "queue.revoke",
             "schedule.forget",
         ),
     }

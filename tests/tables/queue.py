@@ -9,13 +9,14 @@ import anyio
 import pytest
 
 import folkmoot
+from folkmoot.primitives.messaging.queue_machine import FATES
 from tests.tables import Operation, Table
 
 
 def operations(random: Random, number: int) -> list[Operation]:
     request, value = random.randrange(1, 9), random.choice([b"x", b"y", b"long" * 20])
     delay, key = random.choice([0, 0, 3, 9]), random.choice(["", "", "k", "l"])
-    settings = {random.choice(["size", "attempts"]): random.choice([2, 6])}
+    settings = {random.choice(["size", "attempts", "dead_letters"]): random.choice([2, 6])}
     return [
         *[("put", [value, random.randrange(-1, 2), delay, key])] * 4,
         *[("take", [request])] * 4,
@@ -23,6 +24,7 @@ def operations(random: Random, number: int) -> list[Operation]:
         *[("ack", [number])] * 2,
         *[("nack", [number, delay, random.random() < 0.5, "why"])] * 4,
         ("withdraw", [request]),
+        *[("revoke", [number, random.choice(FATES), "why", delay])] * 2,
         ("retry", [number]),
         ("discard_dead", [number]),
         ("discard", random.choice([[], [number], [number]])),
@@ -82,12 +84,13 @@ async def wait(cluster: Any) -> None:
 
 TABLE = Table(
     operations=operations,
-    frees={"take", "ack", "nack", "withdraw", "discard", "discard_dead"},
+    frees={"take", "ack", "nack", "withdraw", "discard", "discard_dead", "revoke"},
     filling=[("put", [b"x"])],
     idle=[
         ("folkmoot_configure", [{}]),
         *(("ack", [1]), ("nack", [1]), ("withdraw", [1]), ("retry", [1]), ("discard", [1])),
         ("discard_dead", [1]),
+        ("revoke", [1, "fail"]),
         ("take", [0]),
     ],
     acts={"put", "limit"},

@@ -42,7 +42,7 @@ RELEASES = {
     6: Release(
         "0.7.0",
         ("the ages of running jobs", "revoking a running job", "the dead_letters setting"),
-        (("queue", 2), ("semaphore", 2)),
+        (("queue", 3), ("semaphore", 2)),
     ),
 }
 

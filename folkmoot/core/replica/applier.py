@@ -6,6 +6,7 @@ Pure: no I/O and no randomness.
 from __future__ import annotations
 
 from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.replica.dropped_letters import DropLog
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.maintenance.scheduler import Maintenance
 from folkmoot.core.replica.maintenance.state_comparison import StateComparison
@@ -54,6 +55,7 @@ class Applier:
         self._compacting = compacting
         self._comparison = comparison
         self._maintenance = maintenance
+        self._drop_log = DropLog()
 
     def apply(self, commit_index: int, now: float) -> None:
         """Apply entries up to `commit_index`, which must be durable here, or up to the limits."""
@@ -90,7 +92,19 @@ class Applier:
                 is_due = compacting.applied(size_bytes)
                 if is_due or state.is_pressing or self._maintenance.awaits_deadline:
                     self._timer.look()
+            if state.journal.dropped or self._drop_log.unreported:
+                self._report_drops(now)
             local.raft.applied(state.index)
+
+    def _report_drops(self, now: float) -> None:
+        """Count and log deleted dead letters, under the same conditions as other losses."""
+        dropped = self._local.multiplexer.journal.dropped
+        if self._local.raft.is_leader_ready:
+            self._counts.dead_letters_dropped += dropped.total()
+            self._drop_log.unreported.update(dropped)
+        dropped.clear()
+        for event in self._drop_log.due(now):
+            self._local.trace(event)
 
     def _prepare_compaction(self, batch: Batch, ends_at: float) -> bool:
         """Freeze the state if that is due, and save the records that `batch` will change.

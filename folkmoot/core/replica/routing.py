@@ -54,6 +54,7 @@ class Counts:
     sessions_lost: int = 0
     leases_expired: int = 0
     resyncs: int = 0
+    dead_letters_dropped: int = attrs.field(default=0, kw_only=True)
     access_denied: int = 0
     """By access control. Not what is denied when applied: all servers do that, and replay it."""
     longest_turn_s: float = 0.0

@@ -26,7 +26,7 @@ LOSS_REPORT both go through the log, to be known to all.
 from __future__ import annotations
 
 import math
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -45,6 +45,8 @@ ROUTINE = frozenset({"granted", "released"})
 """What a busy lock does a hundred times a second: it is forgotten before anything else."""
 LOSSES = frozenset({"lost", "taken", "unclaimed"})
 """How a grant ends against the will of its holder."""
+DROPPED = "folkmoot.dropped"
+"""The note of a queue that has deleted a dead letter. It is counted instead of being kept."""
 NAME_MAX = 100
 """Happenings that are told of one resource, with what is no routine of those before; up to twice as
 many are kept.
@@ -181,9 +183,14 @@ class Journal:
         """A session for each item that was added to its `untold`, oldest first."""
         self.lately_lost: deque[str] = deque(maxlen=NAME_MAX)
         """The names of the resources with the last losses."""
+        self.dropped = Counter[str]()
+        """DROPPED notes by resource name, until the server takes them after the batch."""
 
     def note(self, name: str, happening: Happening) -> None:
         """Take down what has happened to the resource of that name."""
+        if happening[2] == DROPPED:
+            self.dropped[name] += 1
+            return
         found = self._by_name.get(name)
         if found is None:
             found = self._by_name[name] = []

@@ -33,7 +33,7 @@ COMMANDS = {
     "multi_map": _KEYS,
     "queue": {
         *("put", "take", "withdraw", "ack", "nack", "retry", "discard", "discard_dead"),
-        *("limit", "folkmoot_configure"),
+        *("revoke", "limit", "folkmoot_configure"),
     },
     "rate_limiter": {"acquire", "refund", "folkmoot_configure"},
     "read_write_lock": _GRANT | {"acquire", "downgrade", "evict"},

@@ -86,7 +86,16 @@ def queue(resource: Resource) -> Iterator[Part]:
             # If the request was reused, this may have withdrawn another delivery, or only a wait.
             is_reused = call.session.is_lease or one.call.is_provisional
             items[one.item].add(perhaps(call) if is_reused else call, _move, one.token, READY)
+    for call in resource.effective("revoke"):
+        if call.output and call.args[0] in items:
+            items[call.args[0]].add(call, _revoke, call.arg(4, 0))
     yield from items.values()
+
+
+def _revoke(state: object, token: int) -> Iterator[object]:
+    """A job that seems ready may have had a delivery whose answer was lost."""
+    if state == READY or (type(state) is int and token in (0, state)):
+        yield READY
 
 
 def _describe(state: object) -> str:

@@ -37,7 +37,7 @@ class Item:
     younger: Item | None = None
     """Those next to it with the same key."""
     due: int = 0
-    """The log time at which its delay ends, while it is delayed."""
+    """The log time from which it is ready: that of its last put or failure, plus the delay."""
 
     def rank(self) -> Rank:
         """Return its place among those that are ready, the least first."""
@@ -49,12 +49,27 @@ class QueueOrder:
 
     - `_ready` has the ranks of those that are free, and the first with their key.
     - `_oldest` and `_youngest` are the ends of the chain of each key.
+    - `_by_age` has the due time and ID of each free item. `_behind` has the length of each chain
+      less one, unless that is 0.
     """
 
     def __init__(self) -> None:
         self._ready: SortedKeys[Rank] = SortedKeys()
         self._oldest: dict[str, Item] = {}
         self._youngest: dict[str, Item] = {}
+        self._by_age: SortedKeys[tuple[int, int]] = SortedKeys()
+        self._behind: dict[str, int] = {}
+        self.ready_count = 0
+        """The size of `_ready`."""
+
+    def free_since(self) -> int | None:
+        """Return the earliest due time of a free item."""
+        first = self._by_age.first()
+        return None if first is None else first[0]
+
+    def behind(self, item: Item) -> int:
+        """Return how many items wait for this one, if it is the first with its key."""
+        return 0 if item.older is not None else self._behind.get(item.key, 0)
 
     def first(self) -> int | None:
         """Return the id of the item that is next; None: none is ready."""
@@ -71,13 +86,17 @@ class QueueOrder:
     def free(self, item: Item) -> None:
         """Let an item be free, and ready if it is the first with its key."""
         item.is_free = True
+        self._by_age.add((item.due, item.id))
         if self._is_first(item):
             self._ready.add(item.rank())
+            self.ready_count += 1
 
     def take(self, item: Item) -> None:
         """Let an item that was free not be so any more. It keeps its place in front of its key."""
         if self._is_first(item):
             self._ready.remove(item.rank())
+            self.ready_count -= 1
+        self._by_age.remove((item.due, item.id))
         item.is_free = False
 
     def enter(self, item: Item) -> None:
@@ -86,6 +105,8 @@ class QueueOrder:
         if not key:
             return
         older, younger = self._youngest.get(key), None
+        if older is not None:
+            self._behind[key] = self._behind.get(key, 0) + 1
         while older is not None and older.order > item.order:  # only in a restore
             older, younger = older.older, older
         item.older, item.younger = older, younger
@@ -97,6 +118,7 @@ class QueueOrder:
             self._oldest[key] = item
             if younger is not None and younger.is_free:
                 self._ready.remove(younger.rank())
+                self.ready_count -= 1
         else:
             older.younger = item
 
@@ -108,12 +130,15 @@ class QueueOrder:
         if not key:
             return
         item.older = item.younger = None
+        if (behind := self._behind.pop(key, 0)) > 1:
+            self._behind[key] = behind - 1
         if older is not None:
             older.younger = younger
         elif younger is not None:
             self._oldest[key] = younger
             if younger.is_free:
                 self._ready.add(younger.rank())
+                self.ready_count += 1
         else:
             del self._oldest[key]
         if younger is not None:

@@ -1,53 +1,59 @@
-"""The queue's replicated half: items that wait, that are being worked on, and that have failed.
+"""The queue's state machine: jobs that are ready, delayed, running or dead.
 
-Pure: no I/O, no clock, no randomness. `queue.py` is the other half.
+Pure: no I/O, no clock, no randomness. `queue.py` is the client side. The code and the replicated
+messages call a job an item.
 
-An item is DELIVERED to one session at a time, under a fencing token, and gone once that has
-acknowledged it. It comes again when it is given back, or with the end of that session; after
-`attempts` deliveries it is DEAD, and kept apart. A delivery to a session that was overdue, and ends
-with it, does not count: of workers that die together, one after the other gets the item. Of items
-with the same key, only the oldest is ready.
+A job is delivered to one session at a time, under a fencing token, and removed when it is
+acknowledged. It is delivered again after a failure or the end of that session, and becomes a dead
+letter after `attempts` deliveries. A delivery does not count if its session was already overdue and
+then ends, because workers that die together would each get the job in turn. Of the jobs with one
+key, only the oldest can be delivered.
 
     commands   put(value, priority, delay_ms, key) -> id
                take(request, waits) -> DELIVERY, or one with token 0 where there is none
                ack(token)    nack(token, delay_ms, is_hopeless, reason)      withdraw(request)
                retry(id) -> bool     discard(id or nil) -> count     discard_dead(id) -> count
-               limit(size, attempts)
+               limit(size, attempts)    revoke(id, fate, reason, delay_ms, token) -> bool
     queries    describe()    next(count) -> [[id, value, attempts, ""], ...]
                dead(after, limit) -> [[id, value, attempts, reason], ...]
                delayed(due, after, limit) -> [log time, [[due, [id, value, attempts, ""]], ...]]
+               status() and running(after, limit): see `queue_reports.py`
     events     to who waited, as `base/grant_queue.py` has it: grant [request, token, DELIVERY]
                DELIVERY: [token, id, attempt, value]; in an event, nil for a large value, which is
                then asked for by value(token): many of them at once would end the session
 
-An item is owed to the entry that put it: it is that entry's ordinal 0, and its delay the ordinal 1
-(see `Context.retain`). The entry that gave it back last likewise owns its attempts and its place,
-and a new delay; not its value, or a few bytes of log would have a compaction write it again. What
-became of it since is in the remainder: who has it, that it was delivered again, whether it is dead.
+The entry that put a job owns it as ordinal 0, and its delay as ordinal 1 (see `Context.retain`).
+The entry that last returned it owns its attempts, its position and any new delay. It does not own
+the value, or a few bytes of log would make compaction copy that again. The remainder has everything
+later: the job's worker, further deliveries, and whether it is dead.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import islice
+from heapq import nlargest
+from itertools import chain, islice
 from operator import attrgetter
 from typing import Annotated, Any, ClassVar, Self, TypedDict
 
-from folkmoot.core.errors import BadCommand, LimitExceeded, NotHeld
+from folkmoot.core.errors import BadCommand, ConfigError, LimitExceeded, NotHeld
 from folkmoot.core.protocol.confirmation import ABSENT
+from folkmoot.core.state.journal import DROPPED
 from folkmoot.core.state.machine import (
     ITEM_BYTES,
     Context,
+    LevelRule,
     QueryContext,
     RestoreContext,
     Retention,
     command,
     frees,
     needs,
+    needs_level,
     operates,
     query,
 )
-from folkmoot.core.state.signature import Between, Key, Milliseconds, Request, Size, Value
+from folkmoot.core.state.signature import Between, Count, Key, Milliseconds, Request, Size, Value
 from folkmoot.core.util.sorted_keys import SortedKeys
 from folkmoot.primitives.base.grant_queue import (
     Tokens,
@@ -57,14 +63,22 @@ from folkmoot.primitives.base.grant_queue import (
     tell_of_ejection,
     tell_of_grant,
 )
-from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
+from folkmoot.primitives.base.settings_machine import CHANGES_MAX, Changes, ConfigurableMachine
 from folkmoot.primitives.base.waiting_machine import WaitList
 from folkmoot.primitives.messaging._queue_order import Item, QueueOrder
+from folkmoot.primitives.messaging.queue_reports import BlockerRow, QueueFigures, RunningRow
 
 SIZE_DEFAULT, SIZE_MAX = 100_000, 1_000_000
 ATTEMPTS_DEFAULT = 10
 DEAD_MAX = 10_000
-"""Dead items that are kept; then the one that has been dead for longest goes."""
+"""The default of the `dead_letters` setting."""
+DEAD_SETTING_MAX = 100_000
+"""Its limit, because each compaction copies the reasons of all dead letters."""
+OPERATOR_LEVEL = 6
+"""The feature level that brings version 3."""
+FATES = ("fail", "requeue", "bury")
+"""What `revoke` can do with a job."""
+BLOCKERS_LISTED_MAX = 10
 DELIVERED_MAX = 10_000
 """Items that are worked on at once."""
 PRIORITY_MAX = 1 << 31
@@ -101,6 +115,29 @@ class QueueState(TypedDict):
     attempts_max: int
 
 
+def _sets_dead_letters(settings: Changes) -> bool:
+    return settings.get("dead_letters") not in (None, DEAD_MAX)
+
+
+def _older_configure(machine: QueueMachine, changes: Changes) -> tuple[str, list[Any]] | None:
+    others = {name: value for name, value in changes.items() if name != "dead_letters"}
+    return None if _sets_dead_letters(changes) else ("folkmoot_configure", [others])
+
+
+def _older_revoke(machine: QueueMachine, job: int, *rest: Any) -> tuple[str, list[Any]] | None:
+    """Replace a revocation that finds no job with a command that does nothing and returns 0."""
+    return None if machine.token_of(job, *rest[3:]) else ("discard_dead", [0])
+
+
+def _before_version_3(config: Changes) -> QueueMachine:
+    if "dead_letters" in config:
+        raise ConfigError("dead_letters needs version 3 of the queue")
+    return QueueMachine(config)
+
+
+_DEAD_LETTERS = LevelRule(OPERATOR_LEVEL, "the dead_letters setting", is_used_by=_sets_dead_letters)
+
+
 class QueueMachine(ConfigurableMachine):
     """Items by their ids, and what has become of each.
 
@@ -110,21 +147,24 @@ class QueueMachine(ConfigurableMachine):
     """
 
     type_name = "queue"
-    type_version = 2
-    """From version 2, `limit` keeps an idle queue even if it sets the initial values."""
+    type_version = 3
+    """From version 2, `limit` keeps an idle queue even if it sets the initial values. Version 3
+    adds `dead_letters`, and stores the start of each delivery and the count of dropped letters."""
     can_be_tried = True
     retention = Retention.ENTRIES
     is_proven = True
     configuration: ClassVar[Mapping[str, Any]] = {
         "size": Items,
         "attempts": Attempts,
+        "dead_letters": Annotated[int, Between(1, DEAD_SETTING_MAX)],
     }
+    folkmoot_setting_rules: ClassVar[Mapping[str, LevelRule]] = {"dead_letters": _DEAD_LETTERS}
 
     def __init__(self, config: Mapping[str, Any]) -> None:
-        """Take `size`, so many items at most, and `attempts`, after which one is dead; 0: never."""
         super().__init__(config)
         self._size: int = config.get("size", SIZE_DEFAULT)
         self._attempts: int = config.get("attempts", ATTEMPTS_DEFAULT)
+        self._dead_max: int = config.get("dead_letters", DEAD_MAX)
         self._limits = self._size, self._attempts
         self._is_pinned = False
         """Whether `limit` has set a value, which would be lost if the queue were removed."""
@@ -138,6 +178,11 @@ class QueueMachine(ConfigurableMachine):
         """How often an item was delivered, where that is not what its entry says."""
         self._dead: dict[int, str] = {}
         """Why they are, by id, in the order in which they died."""
+        self._dropped = 0
+        self._dropped_unstored = 0
+        """Drops below version 3. They are not replicated state, so only queries may use them."""
+        self._started: dict[int, int] = {}
+        """The log time of each delivery since version 3, by token."""
         self._delivered: dict[int, tuple[int, int, int]] = {}
         self._takers: dict[int, dict[int, int]] = {}
         self._unheard: set[int] = set()
@@ -219,12 +264,43 @@ class QueueMachine(ConfigurableMachine):
     ) -> None:
         """The item is to be delivered again, in its old place, after a delay; or it is dead."""
         item = self._returned(context, token)
-        if is_hopeless or self._is_spent(item):
-            self._bury(context, item, reason, context.session)
+        self._fail(context, item, delay_ms, is_hopeless, reason)
+
+    @command
+    @frees
+    @operates
+    @needs_level(OPERATOR_LEVEL, "revoking a running job", instead=_older_revoke)
+    def revoke(
+        self,
+        context: Context,
+        job: int,
+        fate: Annotated[str, Size(16)],
+        reason: Reason = "",
+        delay_ms: Milliseconds = 0,
+        token: int = 0,
+    ) -> bool:
+        """Take a job from its worker. Return whether it was running, under `token` if given."""
+        if fate not in FATES:
+            raise BadCommand(f"cannot {fate!r} a job: use 'fail', 'requeue' or 'bury'")
+        context.worked(len(self._delivered) >> 5)
+        token = self.token_of(job, token)
+        if not token:
+            return False
+        context.accept()
+        worker, request, _ = self._delivered[token]
+        tell_of_ejection(context, worker, request, token, "evicted")
+        item = self._take_back(context, token)
+        if fate == "requeue":
+            self._put_back(context, item)
         else:
-            _note_failure(context, "returned", context.session, item, reason)
-            self._give_back(context, item, delay_ms)
-        self._serve(context)
+            reason = reason or "revoked by an operator"
+            self._fail(context, item, delay_ms, fate == "bury", reason)
+        return True
+
+    def token_of(self, job: int, expected: int = 0) -> int:
+        """Return the token under which a job runs, or 0 if it has none or an unexpected one."""
+        token = next((token for token, found in self._delivered.items() if found[2] == job), 0)
+        return token if expected in (0, token) else 0
 
     @command
     @frees
@@ -292,6 +368,69 @@ class QueueMachine(ConfigurableMachine):
         if context.version >= 2 and (size, attempts) != (None, None):
             self._is_pinned = True
 
+    @command
+    @operates
+    @needs_level(
+        lambda changes: OPERATOR_LEVEL if "dead_letters" in changes else 1,
+        _DEAD_LETTERS.feature,
+        instead=_older_configure,
+    )
+    def folkmoot_configure(
+        self, context: Context, changes: Annotated[dict[str, int | None], Count(CHANGES_MAX)]
+    ) -> dict[str, int]:
+        """Change settings. This override only adds the level rule."""
+        return super().folkmoot_configure(context, changes)
+
+    def figures(self, now_ms: int) -> QueueFigures:
+        """Return the counts, and the ages at a log time, without going through the jobs."""
+        ready = len(self._items) - len(self._dead) - len(self._delivered) - self._delayed
+        return {
+            "ready": ready,
+            "blocked": ready - self._order.ready_count,
+            "running": len(self._delivered),
+            "delayed": self._delayed,
+            "dead": len(self._dead),
+            "dead_max": self._dead_max,
+            "dropped": self._dropped + self._dropped_unstored,
+            "waiting": len(self._waits),
+            "oldest_ready_ms": _age(now_ms, self._order.free_since()),
+            "oldest_running_ms": _age(now_ms, self._started.get(next(iter(self._delivered), 0))),
+        }
+
+    @query
+    def status(self, context: QueryContext) -> tuple[QueueFigures, list[BlockerRow]]:
+        """Return the figures, and the running or delayed jobs that block the most others."""
+        tokens = {job: token for token, (_, _, job) in self._delivered.items()}
+        delayed = (job for _, job in islice(self._due.walk((0, 0)), DELIVERED_MAX))
+        candidates = (self._items[job] for job in chain(tokens, delayed))
+        rows: list[BlockerRow] = []
+        for item in nlargest(BLOCKERS_LISTED_MAX, candidates, key=self._order.behind):
+            if item.younger is not None and (behind := self._order.behind(item)):
+                age_ms = _age(context.time, self._started.get(tokens.get(item.id, 0)))
+                blocked_ms = max(0, context.time - item.younger.due)
+                rows.append((item.id, item.key, behind, item.id in tokens, age_ms, blocked_ms))
+        return self.figures(context.time), rows
+
+    @query
+    def running(
+        self, context: QueryContext, after: int, limit: int
+    ) -> tuple[int, list[RunningRow]]:
+        """Return the newest running job's token, and a page of those with tokens above `after`."""
+        rows: list[RunningRow] = []
+        size_bytes = 0
+        for token, (session, _, job) in self._delivered.items():
+            if token <= after:
+                continue
+            item, client = self._items[job], context.client_name(session)
+            size_bytes += len(item.value) + len(item.key) + len(client) + ITEM_BYTES
+            if len(rows) >= limit or (rows and size_bytes > PAGE_BYTES_MAX):
+                break
+            age_ms, behind = _age(context.time, self._started.get(token)), self._order.behind(item)
+            rows.append(
+                (token, job, item.value, item.tries, item.key, session, client, age_ms, behind)
+            )
+        return next(reversed(self._delivered), 0), rows
+
     @query
     def describe(self, context: QueryContext) -> QueueState:
         """Return how many items there are of each kind, and who works on which."""
@@ -349,16 +488,20 @@ class QueueMachine(ConfigurableMachine):
         return found
 
     def folkmoot_config(self) -> dict[str, int]:
-        """Return the settings in effect."""
-        return {"size": self._size, "attempts": self._attempts}
+        """Return the settings in effect. A default `dead_letters` is left out, as in version 2."""
+        config = {"size": self._size, "attempts": self._attempts}
+        return config if self._dead_max == DEAD_MAX else {**config, "dead_letters": self._dead_max}
 
     def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
         """Adopt settings."""
         self._size, self._attempts = config["size"], config["attempts"]
+        self._dead_max = config.get("dead_letters", DEAD_MAX)
 
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
         """Set the limits for future puts and failures. Existing items stay."""
-        config = self.folkmoot_validate(QueueMachine, changes)
+        # A member of an earlier release admits any name, and rejects this one when it applies it.
+        is_early = context.version < 3 and "dead_letters" in changes
+        config = self.folkmoot_validate(_before_version_3 if is_early else QueueMachine, changes)
         context.accept()
         self.folkmoot_load_config(config)
 
@@ -460,6 +603,8 @@ class QueueMachine(ConfigurableMachine):
             [self._size, self._attempts, True] if self._is_pinned else [self._size, self._attempts],
             *sorted(self._unheard),
         ]
+        if self._started or self._dropped:  # never below version 3
+            state.append([self._dropped, *map(self._started.get, self._delivered)])
         return self.folkmoot_wrap(state)
 
     def restore_remainder(self, data: Any) -> None:
@@ -467,6 +612,10 @@ class QueueMachine(ConfigurableMachine):
         self._tokens.last, delivered, tried, dead, waits, limits, *unheard = self.folkmoot_unwrap(
             data
         )
+        if unheard and type(unheard[-1]) is list:
+            self._dropped, *times = unheard.pop()
+            starts = zip(delivered, times, strict=True)
+            self._started = {row[0]: time for row, time in starts if time is not None}
         self._unheard = set(unheard)
         self._size, self._attempts, *pinned = limits
         self._is_pinned = bool(pinned)
@@ -497,12 +646,12 @@ class QueueMachine(ConfigurableMachine):
             item = Item(number or index, index, value, priority, key, order or index)
             self._items[item.id] = item
             self._size_bytes += len(key) + len(value)
-        item.tries = self._tried.get(item.id, tries)
+        item.tries, item.due = self._tried.get(item.id, tries), context.time + delay_ms
         if item.id in self._dead:
             return
         self._order.enter(item)
         if 1 in ordinals:
-            self._start_delay(context, item, delay_ms)
+            self._start_delay(context, item)
         elif item.id not in self._absent:
             self._order.free(item)
 
@@ -510,15 +659,16 @@ class QueueMachine(ConfigurableMachine):
 
     def _add(self, context: Context, item: Item, delay_ms: int) -> None:
         """Let this entry own an item or its return, and offer it at once or later."""
+        item.due = context.time + delay_ms
         if delay_ms:
             context.retain(2)
-            self._start_delay(context, item, delay_ms)
+            self._start_delay(context, item)
         else:
             context.retain()
             self._order.free(item)
 
-    def _start_delay(self, context: Context | RestoreContext, item: Item, delay_ms: int) -> None:
-        item.is_delayed, item.due = True, context.time + delay_ms
+    def _start_delay(self, context: Context | RestoreContext, item: Item) -> None:
+        item.is_delayed = True
         self._delayed += 1
         self._due.add((item.due, item.id))
         context.set_deadline(str(item.id), item.due)
@@ -526,7 +676,18 @@ class QueueMachine(ConfigurableMachine):
     def _end_delay(self, item: Item) -> None:
         self._due.remove((item.due, item.id))
         self._delayed -= 1
-        item.is_delayed, item.due = False, 0
+        item.is_delayed = False
+
+    def _fail(
+        self, context: Context, item: Item, delay_ms: int, is_hopeless: bool, reason: str
+    ) -> None:
+        """Retry a job that was taken back, or make it a dead letter."""
+        if is_hopeless or self._is_spent(item):
+            self._bury(context, item, reason, context.session)
+        else:
+            _note_failure(context, "returned", context.session, item, reason)
+            self._give_back(context, item, delay_ms)
+        self._serve(context)
 
     def _give_back(self, context: Context, item: Item, delay_ms: int) -> None:
         """Let this entry own that an item was taken back, in the place of the one before."""
@@ -559,6 +720,8 @@ class QueueMachine(ConfigurableMachine):
         token = self._tokens.draw(context.index)
         self._delivered[token] = session, request, item.id
         self._takers.setdefault(session, {})[request] = token
+        if context.version >= 3:
+            self._started[token] = context.time
         self._count(item, 1)
         return token, item.id, item.tries, item.value
 
@@ -610,6 +773,7 @@ class QueueMachine(ConfigurableMachine):
         session, request, item = self._delivered.pop(token)
         note_end(context, session, request)
         self._unheard.discard(token)
+        self._started.pop(token, None)
         tokens = self._takers[session]
         del tokens[request]
         if not tokens:
@@ -661,12 +825,23 @@ class QueueMachine(ConfigurableMachine):
         _note_failure(context, "dead-lettered", worker, item, reason)
         self._dead[item.id] = reason
         self._order.leave(item)
-        if len(self._dead) > DEAD_MAX:
-            oldest = self._items[next(iter(self._dead))]
-            context.note(
-                "discarded", 0, why=f"item {oldest.id}, the oldest of {DEAD_MAX} dead letters"
-            )
-            self._forget(context, oldest)
+        if len(self._dead) > self._dead_max:  # only one, so a lowered limit deletes no others
+            self._drop_oldest_dead(context)
+
+    def _drop_oldest_dead(self, context: Context) -> None:
+        oldest = self._items[next(iter(self._dead))]
+        self._forget(context, oldest)
+        why = f"item {oldest.id}, the oldest of {len(self._dead)} dead letters"
+        context.note("discarded", 0, why=why)
+        context.note(DROPPED, 0)
+        if context.version >= 3:
+            self._dropped += 1
+        else:
+            self._dropped_unstored += 1
+
+
+def _age(now_ms: int, since_ms: int | None) -> int | None:
+    return None if since_ms is None else max(0, now_ms - since_ms)
 
 
 def _note_failure(context: Context, what: str, worker: int, item: Item, reason: str) -> None:

@@ -1,0 +1,49 @@
+"""Logs the dead letters that queues delete, without flooding the log.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from typing import ClassVar
+
+from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.trace import TraceEvent
+
+INTERVAL_S = 10.0
+
+
+@lazy_attrs.frozen
+class DeadLettersDropped(TraceEvent):
+    """A queue has deleted its oldest dead letters."""
+
+    severity: ClassVar[str] = "warning"
+    queue: str
+    count: int
+
+    def __str__(self) -> str:
+        return (
+            f"queue {self.queue!r} deleted {self.count} of its oldest dead letters to stay within "
+            "its limit: retry or discard the others with `folkmoot queue dead`, or raise the "
+            "dead_letters setting with `folkmoot configure`"
+        )
+
+
+class DropLog:
+    """Reports the first drop at once, and then at most one sum per queue and interval."""
+
+    def __init__(self) -> None:
+        self.unreported = Counter[str]()
+        """By the name of the queue."""
+        self._quiet_until = -math.inf
+
+    def due(self, now: float) -> list[DeadLettersDropped]:
+        """Return the events to log now."""
+        if not self.unreported or now < self._quiet_until:
+            return []
+        events = [DeadLettersDropped(*item) for item in self.unreported.items()]
+        self.unreported.clear()
+        self._quiet_until = now + INTERVAL_S
+        return events

@@ -1,0 +1,102 @@
+"""The methods of `Queue` with which an operator finds and removes running jobs."""
+
+from __future__ import annotations
+
+from typing import Generic, Literal, TypeVar, Unpack
+
+from folkmoot.core.errors import UsageError
+from folkmoot.core.types import check_text, integer
+from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.base.proxy import Proxy
+from folkmoot.primitives.base.settings import requires_upgrade
+from folkmoot.primitives.messaging.queue_machine import DELIVERED_MAX, FATES, QueueMachine
+from folkmoot.primitives.messaging.queue_reports import (
+    QueueStatus,
+    RunningJob,
+    in_seconds,
+    status_of,
+)
+from folkmoot.primitives.values.encoding import Values
+
+V = TypeVar("V")
+
+
+class QueueOperator(Proxy, Generic[V]):
+    """The base class of `Queue`."""
+
+    _values: Values[V]
+    _retry_delay_s: float
+
+    async def status(self, **options: Unpack[ReadOptions]) -> QueueStatus:
+        """Return the size and age of the backlog, and why ready jobs are not being delivered.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        with requires_upgrade("status()"):
+            answer, _ = await self._read(QueueMachine.status, **options)
+        return status_of(answer)
+
+    async def running(
+        self, count: int | None = None, **options: Unpack[ReadOptions]
+    ) -> list[RunningJob[V]]:
+        """Return the jobs that workers are processing, longest running first.
+
+        A long list is read in pages, so it is not an atomic snapshot.
+
+        Args:
+            count: Maximum number of jobs. `None` means all.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        wanted = DELIVERED_MAX if count is None else integer(count, "count", 1)
+        found: dict[int, RunningJob[V]] = {}
+        token, last = 0, None
+        while len(found) < wanted and (last is None or token < last):
+            with requires_upgrade("running()"):
+                (newest, page), _ = await self._read(
+                    QueueMachine.running, token, wanted - len(found), **options
+                )
+            if not page:
+                break
+            last = last or newest  # a busy queue always has newer jobs
+            for token, job, data, attempt, key, session, client, age_ms, blocks in page:
+                value, age = self._values.decode_among("", data), in_seconds(age_ms)
+                found.pop(job, None)  # it may have been delivered again since an earlier page
+                found[job] = RunningJob(
+                    job, value, attempt, key, session, client, token, age, blocks
+                )
+        return list(found.values())
+
+    async def revoke(
+        self,
+        job: RunningJob[V] | int,
+        then: Literal["fail", "requeue", "bury"] = "fail",
+        *,
+        reason: str = "",
+        **options: Unpack[WriteOptions],
+    ) -> bool:
+        """Take a running job from its worker, which gets `TaskLost`.
+
+        The job, or the next one with its key, can start before that worker has stopped. Only
+        `fence=task` then protects shared data.
+
+        This needs the `admin` permission and feature level 6. If an upgrade is unfinished, revoking
+        a job ends the rollback to releases before 0.7.0.
+
+        Args:
+            job: A result of `running()`, to revoke only that attempt, or a job's ID.
+            then: `"fail"` uses an attempt, and retries the job after `retry_delay` if any remain.
+                `"requeue"` offers it again at once, and uses none. `"bury"` makes it a dead letter.
+            reason: Text stored with a dead letter, of at most 256 bytes.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the job was running.
+        """
+        if then not in FATES:
+            raise UsageError(f"revoke(then={then!r}): use 'fail', 'requeue' or 'bury'")
+        check_text(reason, "reason")
+        number, token = (job.id, job.token) if isinstance(job, RunningJob) else (job, 0)
+        args = integer(number, "job"), then, reason, round(self._retry_delay_s * 1000), token
+        with requires_upgrade("revoke()"):
+            return bool(await self._write(QueueMachine.revoke, *args, **options))
