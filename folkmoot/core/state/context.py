@@ -16,7 +16,7 @@ from this entry on, and the entry leaves nothing of it behind (core/state/machin
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import NoReturn, TypeVar, cast
 
 from folkmoot.core.config import LimitsConfig
@@ -234,7 +234,7 @@ class EntryContext(ReadContext):
         """Faults of entries that are to be applied yet, by entry and resource, in that order."""
         self.settled = 0
         """Up to this entry a machine failed only where that was told; else it has changed since."""
-        self.told_faults: Collection[tuple[int, int]] = ()
+        self.told_faults: Container[tuple[int, int]] = ()
         """Where it was, by entry and resource."""
         self.told = 0
         """What this batch has done: see TOLD_MAX."""
