@@ -146,6 +146,7 @@ if TYPE_CHECKING:
     from folkmoot.primitives.messaging.queue import Queue, QueueItem, Task
     from folkmoot.primitives.messaging.schedule import Firing, Schedule
     from folkmoot.primitives.messaging.topic import Delivery, Message, Topic
+    from folkmoot.primitives.messaging.worker import Worker
     from folkmoot.primitives.values.encoding import Codec, DecodeError, Undecodable
     from folkmoot.primitives.watching.callbacks import Callback
     from folkmoot.primitives.watching.subscription import Gap
@@ -293,6 +294,7 @@ __all__ = [
     "Value",
     "ValueView",
     "ViewSnapshot",
+    "Worker",
     "WouldBlock",
     "command",
     "frees",
@@ -441,6 +443,7 @@ _HOMES = {
     "Value": "folkmoot.primitives.data.value",
     "ValueView": "folkmoot.primitives.maps.views",
     "ViewSnapshot": "folkmoot.primitives.maps.view_contents",
+    "Worker": "folkmoot.primitives.messaging.worker",
     "WouldBlock": "folkmoot.core.errors",
     "command": "folkmoot.core.state.machine",
     "frees": "folkmoot.core.state.machine",

@@ -4,7 +4,8 @@
     2. the remaining blocks are told to stop, and nothing new is granted, as during a hand-over
 
 Both steps together take at most CLEANUP_TIMEOUT_S. The session works normally until then, so a
-final fenced write succeeds, and no successor starts early.
+final fenced write succeeds, and no successor starts early. Before these steps, the jobs of queue
+workers get their own grace period.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from folkmoot.core.session.requests import Request
 from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.drain import CLOSE, Pause, claims_among, drain, wait_while
+from folkmoot.primitives.messaging.worker_pool import finish_jobs, pools_of
 from folkmoot.transport import shelter
 from folkmoot.transport.backend import caller, is_running
 
@@ -61,6 +63,9 @@ class Closing:
     async def holders_ended(self) -> AsyncIterator[None]:
         """End the code under the grants, and keep waiters asleep while the block closes clients."""
         try:
+            if pools := pools_of(*self._clients):
+                with real_time.move_on_after(None, shield=True):
+                    await finish_jobs(pools, self._excluded)
             if self._held():
                 with real_time.move_on_after(shelter.CLEANUP_TIMEOUT_S, shield=True) as waiting:
                     await self._stop_holders()

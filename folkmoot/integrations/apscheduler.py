@@ -122,6 +122,8 @@ class _Candidate(Background[_Candidacy]):
     executor raises. Jobs are therefore claimed as they leave the store: an unclaimed job stays due.
     """
 
+    _cluster: folkmoot.sync.Cluster
+
     def __init__(
         self, scheduler: Any, runs: _Runs, cluster: folkmoot.sync.Cluster, name: str
     ) -> None:

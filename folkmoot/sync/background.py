@@ -59,6 +59,7 @@ class Policy(NamedTuple):
 
 
 CAMPAIGN = Policy(in_master=False, in_reloader=False, after_fork=AfterFork.NOTHING)
+WORKER = Policy(in_master=False, in_reloader=False, after_fork=AfterFork.NOTHING)
 CALLBACK = Policy(in_master=True, in_reloader=True, after_fork=AfterFork.WARN)
 SCHEDULER = Policy(in_master=True, in_reloader=False, after_fork=AfterFork.NOTHING)
 
@@ -129,6 +130,8 @@ class Background(Generic[L]):
 
     def _suspend(self) -> tuple[Run[L] | None, Callable[[], None]]:
         """Stop it, and also return a function that restores it in its cluster's next session."""
+        if self._run is not None:
+            self._run.loop.grace_s = 0.0
         was_closed, run = self._is_closed, self._stop()
 
         def restore() -> None:

@@ -28,6 +28,7 @@ from folkmoot.core.errors import ClosedError, UsageError
 from folkmoot.core.session.requests import Request
 from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.messaging.worker_pool import Pool, finish_jobs, pools_of, unfinished_pools
 from folkmoot.sync import thread
 from folkmoot.sync.direct.lender import Lane
 
@@ -197,6 +198,11 @@ def embedded_clusters() -> list[Any]:
     return [cluster for cluster in _CLUSTERS.copy() if cluster.session().cluster.is_embedded]
 
 
+def worker_pools() -> list[Pool]:
+    """Return the queue workers of all blocking clusters in this process."""
+    return [pool for pool in unfinished_pools() if isinstance(pool.owner, ClusterBase)]
+
+
 def _refuse_in_simulation() -> None:
     if SURROUNDINGS.get() is not None:
         raise UsageError(
@@ -332,6 +338,11 @@ class ClusterBase:
         process = thread.this_process()
         if self._session.process is not process and self._session.cluster.is_embedded:
             return  # it is the parent's
+        if (pools := pools_of(self)) and not thread.is_in_loop():
+            closers = self.session().closers
+            closers.add(thread.this_caller())
+            with suppress(ClosedError):  # the program has ended
+                thread.run(partial(finish_jobs, pools, closers), is_interruptible=False)
         with process.lock:
             sessions = self._sessions()
             is_in_use = any(session.is_started for session in sessions)

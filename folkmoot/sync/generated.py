@@ -93,6 +93,7 @@ from folkmoot.sync.lease import Lease, async_lease
 from folkmoot.sync.map_dict import MapDict
 from folkmoot.sync.mutex import ClusterWithMutexes
 from folkmoot.sync.proxy import Proxy, queue_call
+from folkmoot.sync.queue_worker import Worker, call_job
 from folkmoot.sync.reader import Consumer, Messages, StateChanges, Watch
 from folkmoot.sync.resource import ResourceHandle
 from folkmoot.sync.thread import is_in_loop
@@ -3218,17 +3219,49 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         )
 
     def run(self, function: Callable[[Task[V]], object], *, ends_on_error: bool = False) -> None:
-        """Process items one at a time, forever.
+        """Process jobs one at a time, forever. Prefer `worker()`, which can be closed.
 
-        Each item is handled as in `take()`. The loop resumes after session expiry, an outage or a
-        full disk.
+        Each job is handled as in `take()`. The loop resumes after session expiry, an outage or a
+        full disk. An undecodable job is passed to the function, and becomes a dead letter unless
+        that calls `task.release()`.
 
         Args:
             function: Called with each `Task`. An exception fails the item.
             ends_on_error: Propagate the function's exceptions instead of logging them.
         """
-        job = call_under(self._cluster, function, Task)
+        job = call_job(self._cluster, function, if_undecodable=True)
         self._run(lambda: self._async.run(job, ends_on_error=ends_on_error))
+
+    def worker(
+        self,
+        function: Callable[[Task[V]], object],
+        *,
+        concurrency: int = 1,
+        ttl: Duration | None = None,
+        grace: Duration | None = 15,
+    ) -> Worker:
+        """Create a worker that runs jobs in the background until it or the cluster is closed.
+
+        A job is acknowledged if the function returns or calls `sys.exit(0)`. It fails if the
+        function raises or exits with another code. An undecodable job becomes a dead letter without
+        reaching the function.
+
+        After `ttl` or `grace`, the function is told to stop, as under any lost grant. The job is
+        given away when the function ends, or after 10 seconds. A function that still runs then is
+        fenced off, and may overlap the next attempt. Up to 32 such calls do not count against
+        `concurrency`. Further ones do, until they return.
+
+        Args:
+            function: Called with each `Task`.
+            concurrency: Maximum number of jobs that run at once.
+            ttl: Seconds that one attempt may take before it fails. `None` means no limit.
+            grace: Seconds that running jobs get to finish when the worker closes. Unfinished jobs
+                are put back without using an attempt. `None` means no limit.
+
+        Returns:
+            The worker. Enter it as a context manager, or call its `start()`.
+        """
+        return Worker(self, function, (concurrency, ttl, grace))
 
     def obtain(
         self,

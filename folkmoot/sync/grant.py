@@ -240,14 +240,14 @@ class Grant:
             raise NotHeld(str(claim.error(claim.ending)))
 
     async def _body_ended(self, caller: Caller, error: BaseException | None) -> None:
-        await self._before_release(caller)
+        await self._before_release(caller, has_returned=error is None)
         await self._async.body_ended(error)
 
     async def _release(self, caller: Caller) -> None:
-        await self._before_release(caller)
+        await self._before_release(caller, has_returned=True)
         await self._async.release()
 
-    async def _before_release(self, caller: Caller) -> None:
+    async def _before_release(self, caller: Caller, *, has_returned: bool = False) -> None:
         """This thread is about to say that its work has ended."""
 
     def _abandon(self, *, was_received: bool = True) -> None:
@@ -295,10 +295,14 @@ class Term(Grant, Generic[V]):
 
 
 class Task(Grant, Generic[V]):
-    """The grant for a queue item that is being processed.
+    """The grant for a job that is being processed.
 
-    `with task` acknowledges the item if the block succeeds, and fails it if the block raises an
-    `Exception`. Ctrl-C or program exit puts the item back without counting the attempt.
+    `with task` acknowledges the job if the block succeeds. It fails the job if the block raises an
+    `Exception`, or calls `sys.exit()` with a failing code. Ctrl-C, or an exit from a signal
+    handler, puts the job back without counting the attempt.
+
+    While the cluster closes or the program exits, a block that returns is acknowledged only if it
+    has not noticed `lost`. Otherwise it may have stopped halfway, so the job is put back.
     """
 
     _async: queue.Task[V]
@@ -327,7 +331,7 @@ class Task(Grant, Generic[V]):
 
         Args:
             delay: Seconds until the retry. The default is the queue's `retry_delay`, doubled after
-                each attempt, up to one hour.
+                each attempt until it reaches one hour.
             is_hopeless: Dead-letter the item immediately.
             reason: Text stored with a dead-lettered item, truncated to 200 bytes.
 
@@ -342,10 +346,13 @@ class Task(Grant, Generic[V]):
         """Return the item for immediate redelivery without counting the attempt."""
         self._cluster.clean_up(self._async.put_back)
 
-    async def _before_release(self, caller: Caller) -> None:
-        # Asked to leave, it may have stopped halfway: nobody can tell that from a job that is done.
-        if self._async.held and is_left_behind(caller):
-            await _stay_behind([self._async])
+    async def _before_release(self, caller: Caller, *, has_returned: bool = False) -> None:
+        # A job that knew of a request to stop may have returned halfway.
+        task = self._async
+        task._has_returned = has_returned  # noqa: SLF001 - its counterpart
+        task._was_told |= self._body.may_be_aware  # noqa: SLF001
+        if is_left_behind(caller) and self._body.claim.is_held and not task._is_done:  # noqa: SLF001
+            await _stay_behind([task])
 
 
 class Firing(Grant):
@@ -712,11 +719,18 @@ def call_under(
         term, call = kind(cluster, counterpart), present_call()
         if is_left_behind(call.caller):
             await _stay_behind([counterpart])
+        has_returned = False
+
+        def in_thread(grant: Grant) -> R:
+            nonlocal has_returned
+            answer = finished_answer(function, function(grant))
+            has_returned = True
+            return answer
 
         try:
-            return await run_under(term, function)
+            return await run_under(term, in_thread)
         finally:
-            await term._before_release(call.caller)  # noqa: SLF001
+            await term._before_release(call.caller, has_returned=has_returned)  # noqa: SLF001
 
     return lead
 

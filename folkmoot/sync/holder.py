@@ -30,6 +30,8 @@ class Holder(Guard):
 
     role = Role.ACQUIRER
     is_thread = True
+    runner: Caller
+    _was_stopped = False
     _block: ref[Block] | None = None
     _calls_when_asked: frozenset[object] | None = None
 
@@ -37,7 +39,7 @@ class Holder(Guard):
         self.process = this_process()
         self.claim = claim_of(grant)
         self.lost = Lost(partial(_is_lost, grant, self.process))
-        self.runner = acquirer
+        self.runner, self._stops_before = acquirer, acquirer.stops
         self._grant = grant
         Guard.__init__(self, self.claim, self.lost.set)
 
@@ -51,6 +53,11 @@ class Holder(Guard):
     def is_aware(self) -> bool:
         """Whether the thread has been told to stop, and has noticed."""
         return self.lost.was_seen
+
+    @property
+    def may_be_aware(self) -> bool:
+        """Whether the thread is aware, or has been told to stop through another of its grants."""
+        return self.is_aware or self.runner.stops - self._stops_before > self._was_stopped
 
     @property
     def deserves_time(self) -> bool:
@@ -75,6 +82,7 @@ class Holder(Guard):
         if self.block is not None:
             raise UsageError(f"{self._grant!r} guards a body already")
         self.runner = self.process.host.local.caller
+        self._stops_before = self.runner.stops
         block = Block(self.runner, self.claim, self._grant.error_of_loss)
         block.cleanup, self._block = self, ref(block)
         self.process.blocks.enter(block)
@@ -122,10 +130,12 @@ class Holder(Guard):
         """Set `lost`, and let calls continue."""
         if self._calls_when_asked is None:
             self._calls_when_asked = self._calls()
+        self._count_stop()
         super().ask_to_stop()
 
     def stop(self) -> None:
         """Set `lost`, and report the loss to the calls inside the block."""
+        self._count_stop()
         super().stop()
         block = self.block
         if block is not None and (error := self._grant.error_of_loss()) is not None:
@@ -134,6 +144,11 @@ class Holder(Guard):
                 logger.warning("%s; its thread was notified, but cannot be stopped", what)
             for on_loss in tuple(block.calls):
                 on_loss(error)
+
+    def _count_stop(self) -> None:
+        if not self._was_stopped:
+            self._was_stopped = True
+            self.runner.stops += 1
 
     def on_final(self) -> None:
         """Detach after a bare release. The reference cycle would keep the resource open."""

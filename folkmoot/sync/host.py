@@ -29,12 +29,14 @@ class Gate(Protocol):
 class Caller:
     """A thread that calls into the event loop."""
 
-    __slots__ = ("__weakref__", "abandoned", "thread")
+    __slots__ = ("__weakref__", "abandoned", "stops", "thread")
 
     def __init__(self) -> None:
         self.thread = threading.current_thread()
         self.abandoned: Any = None
         """The event that its next call awaits, if the last one was interrupted. Loop only."""
+        self.stops = 0
+        """The number of its grants under which it has been told to stop."""
 
     @property
     def is_alive(self) -> bool:

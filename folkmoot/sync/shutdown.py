@@ -24,7 +24,7 @@ from folkmoot.primitives.grants.drain import (
     drain,
     wait_while,
 )
-from folkmoot.sync.cluster import open_sessions
+from folkmoot.sync.cluster import open_sessions, worker_pools
 from folkmoot.sync.log_thread import LOG_WITHIN_S
 from folkmoot.sync.process import ON_START, Process, this_process
 from folkmoot.sync.thread import run
@@ -114,6 +114,7 @@ def _end() -> None:
         return
 
     async def finish() -> None:
+        await wait_while(_stop_workers, None)  # first, so that their jobs can work as usual
         thread.is_ending = True
         # Daemon threads work until the process is gone: closed now, the sessions would hand their
         # locks to others too early. Left open, they expire after that.
@@ -129,6 +130,13 @@ def _end() -> None:
         thread.logs.close(LOG_WITHIN_S)
     else:
         thread.logs.flush(LOG_WITHIN_S)
+
+
+def _stop_workers() -> bool:
+    """Close the queue workers, and return whether any has yet to end."""
+    for pool in (pools := worker_pools()):
+        pool.stop()
+    return bool(pools)
 
 
 async def _stop_holders() -> bool:

@@ -6,6 +6,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable
+from types import FrameType
 
 
 def available_signals(*names: str) -> tuple[signal.Signals, ...]:
@@ -69,3 +70,26 @@ def cancel_alarm(handler: Callable[..., object]) -> None:
 
 LOCK_WAIT_S = 0.2 if sys.platform == "win32" else -1
 """The timeout that lets Ctrl-C interrupt a wait for a lock. Windows handles it between waits."""
+
+
+def is_from_signal(error: BaseException) -> bool:
+    """Return whether this is Ctrl-C, or an exit that a signal handler has raised."""
+    if isinstance(error, BaseExceptionGroup):
+        return any(map(is_from_signal, error.exceptions))
+    if not isinstance(error, SystemExit):
+        return isinstance(error, KeyboardInterrupt)
+    from traceback import walk_tb
+
+    frames = [frame for frame, _ in walk_tb(error.__traceback__)]
+    return any(map(_is_handler, frames[1:], frames))
+
+
+def _is_handler(frame: FrameType, interrupted: FrameType) -> bool:
+    import inspect
+
+    # A handler may have uninstalled itself, but it was passed the frame that it interrupted.
+    names, rest, _, values = inspect.getargvalues(frame)
+    extra = values.get(rest or "")
+    arguments = [*map(values.get, names), *(extra if isinstance(extra, tuple) else ())]
+    installed = (getattr(signal.getsignal(one), "__code__", None) for one in signal.valid_signals())
+    return any(one is interrupted for one in arguments) or frame.f_code in installed

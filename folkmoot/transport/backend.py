@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import math
 import sys
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Literal
 
@@ -78,6 +79,18 @@ def is_stray_cancellation(error: BaseException) -> bool:
         return False  # a scope is cancelled, and a thread has noticed before the task was told
     task: Any = running_task()
     return running_backend() == "trio" or not task.cancelling()
+
+
+def may_have_been_cancelled() -> bool:
+    """Whether the running task may have received a cancellation. Only asyncio can rule that out."""
+    task = running_task()
+    return not isinstance(task, asyncio.Task) or task.cancelling() > 0
+
+
+def call_outside_tasks(function: Callable[[], object]) -> None:
+    """Have asyncio call a function soon, where an exit ends the loop. Does nothing on trio."""
+    if running_backend() == "asyncio":
+        asyncio.get_running_loop().call_soon(function)
 
 
 def caller() -> object:

@@ -172,7 +172,9 @@ class Holder:
             if await self.is_told(grant, probe):
                 self.journal.note("told")
                 return True
-            return is_finished and self.cell.form != "campaign" and self.is_finished()
+            # Ctrl-C reaches the main program, not the functions that run in the background.
+            is_main = self.cell.form != "campaign" and self.cell[:2] != ("pool", "interrupt")
+            return is_finished and is_main and self.is_finished()
 
         self.journal.note("holding")
         try:

@@ -122,6 +122,19 @@ async def run(h):
     await result(h.resource.run(h.runtime.function(function)))
 
 
+async def background_worker(h):
+    async def function(task):
+        if "holding" not in h.journal:
+            await h.work(task)
+
+    async def serve(_):
+        await h.runtime.until(
+            h.is_finished if h.cell.ending == "interrupt" else lambda: "write" in h.journal
+        )
+
+    await h.runtime.within(h.resource.worker(h.runtime.function(function), grace=0.2), serve)
+
+
 async def copied(h):
     pickled = pickle.dumps(h.resource)
     lock, sibling = pickle.loads(pickled), pickle.loads(pickled)
@@ -189,5 +202,6 @@ FORMS = {
         Way("Queue.obtain", "queue", obtained_job),
     ],
     "worker": [Way("Queue.run", "queue", run), Way("Schedule.run", "schedule", run)],
+    "pool": [Way("Queue.worker", "queue", background_worker)],
     "copy": [Way("Lock.__enter__", "lock", copied)],
 }

@@ -69,9 +69,11 @@ BY_FORM = [
     ({"form": "run worker", "ending": _STOP}, {"error": "ClosedError"}),
     ({"form": "run worker", "ending": "expiry eviction"}, {"error": None}),
     ({"form": "run worker", "ending": "deletion"}, {"error": "ResourceDeleted"}),
+    # A background worker has no caller to raise to.
+    ({"form": "pool", "ending": f"{_STOP} {_LOSS}"}, {"error": None}),
     # A job is done once, and is not handed over.
     ({"kind": "queue", "ending": _NORMAL}, {"next": BLOCKED}),
-    ({"form": "job worker", "ending": "hand-over"}, {"next": AFTER}),
+    ({"form": "job worker pool", "ending": "hand-over"}, {"next": AFTER}),
 ]
 
 BY_URL = [
@@ -84,7 +86,7 @@ BY_URL = [
 IMPOSSIBLE = [
     {"form": "mutex mutex.acquire", "runtime": "asyncio trio"},  # the async API has no mutex
     {"form": "copy", "url": _EMBEDDED},  # an embedded cluster cannot be pickled
-    {"form": "job worker", "ending": "eviction"},  # there is no such operation
+    {"form": "job worker pool", "ending": "eviction"},  # there is no such operation
 ]
 
 

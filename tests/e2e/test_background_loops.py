@@ -104,6 +104,17 @@ def on_message(rig):
     return callback(rig, rig.api.topic("x").on_message, lambda: rig.cluster.topic("x").publish(1))
 
 
+def worker(rig):
+    def register(function):
+        async def job(task):
+            function(task)
+
+        is_async = isinstance(rig.api, folkmoot.Cluster)
+        return rig.api.queue("x").worker(job if is_async else function, concurrency=2).start()
+
+    return callback(rig, register, lambda: rig.cluster.queue("x").put(1))
+
+
 def view(rig):
     copy = rig.call(rig.api.map("x").cached)
 
@@ -205,7 +216,7 @@ def celery_beat(rig):
     return called(lambda: getattr(beat._term, "held", False), serve)
 
 
-BOTH = campaign, on_change, on_message, view, group_member, registration
+BOTH = campaign, worker, on_change, on_message, view, group_member, registration
 RUNS = election_run, queue_run, schedule_run
 LOOPS = [
     *((start, "async") for start in (*BOTH, *RUNS, lease_renewal, gateway_renewal)),

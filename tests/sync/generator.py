@@ -38,6 +38,7 @@ CLASSES = {
 }
 HELPERS = (
     "call_here",
+    "call_job",
     "call_under",
     "counterpart_of",
     "exclusive",
@@ -58,6 +59,7 @@ HOMES = {
     **dict.fromkeys(KEPT, "folkmoot.sync.kept"),
     **dict.fromkeys(VIEWS, "folkmoot.sync.views"),
     **dict.fromkeys(["Callback", "Watchable"], "folkmoot.sync.callbacks"),
+    **dict.fromkeys(["Worker", "call_job"], "folkmoot.sync.queue_worker"),
     "Proxy": "folkmoot.sync.proxy",
     "Lease": "folkmoot.sync.lease",
     "Campaign": "folkmoot.sync.campaign",
@@ -120,8 +122,11 @@ BY_HAND = {
         self._run(lambda: self._async.run(job, **how))
     """,
     "Queue.run": """
-        job = call_under(self._cluster, function, Task)
+        job = call_job(self._cluster, function, if_undecodable=True)
         self._run(lambda: self._async.run(job, ends_on_error=ends_on_error))
+    """,
+    "Queue.worker": """
+        return Worker(self, function, (concurrency, ttl, grace))
     """,
     "Topic.on_message": """
         messages = self.subscribe(since=since, buffer=buffer, follow=follow)
@@ -383,7 +388,9 @@ class Writer:
             given = [one.arg for one in (*node.args.args[1:], *node.args.kwonlyargs)]
             ignored = [one for one in given if not re.search(rf"\b{one}\b", body)]
             assert not ignored, f"BY_HAND of {owner}.{node.name} does not pass on {ignored}"
-            self.imports.update({name: "folkmoot.sync.grant" for name in HELPERS if name in body})
+            self.imports.update(
+                {name: HOMES.get(name, "folkmoot.sync.grant") for name in HELPERS if name in body}
+            )
             lines += [f"    {line.strip()}" for line in body.strip().splitlines()]
         return "\n".join(lines)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -13,7 +12,7 @@ import click
 
 from folkmoot.cli.common.argument_types import NAME, SECONDS, Number, Whole
 from folkmoot.cli.common.data_options import codec_option, type_option, value_of
-from folkmoot.cli.common.exits import Absent, ExitCode, NotExecutable, TooLong
+from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.options import CliCommand, CliGroup, DataCommand, GuardCommand, Options
 from folkmoot.cli.common.value_forms import input_type, reader, shown, tagged_option
 from folkmoot.cli.contents.resources import tell_if_absent
@@ -29,11 +28,8 @@ from folkmoot.cli.jobs.lock_and_elect import (
     timeout_option,
 )
 from folkmoot.core.errors import (
-    FolkmootError,
     OperationTimeout,
     PermissionDenied,
-    TaskLost,
-    TaskTimeout,
     UsageError,
 )
 
@@ -41,7 +37,7 @@ if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
     from folkmoot.cli.common.running import Signals
     from folkmoot.cli.common.values import Codec, Type, TypedValues
-    from folkmoot.primitives.messaging.queue import Queue, QueueItem, Task
+    from folkmoot.primitives.messaging.queue import Queue, QueueItem
 
 
 @click.group(cls=CliGroup)
@@ -179,39 +175,15 @@ def work(
     if the waiting items appear to use another codec. After --timeout, the exit code is 0 if the
     cluster confirms that no item is available, and 69 if the worker is disconnected.
     """
+    from folkmoot.cli.jobs.command_loop import Choices, CommandLoop
 
     async def guarded(cluster: Cluster, run: Run, signals: Signals) -> int:
         items = cluster.queue(name, codec="bytes", retry_delay=retry_delay)
         if codec is None:
             await _check_is_msgpack(cluster, options, name)
-        code = int(ExitCode.OK)
-        while not signals.told_to_end:
-            try:
-                task = await _next_task(cluster, items, options, wait)
-            except TaskTimeout:
-                if once:
-                    raise
-                return ExitCode.OK
-            try:
-                async with task:
-                    chosen = codec or await _recorded_codec(cluster, name)
-                    code = await _run_for(task, run, options, name, chosen)
-                    if code and signals.told_to_end:
-                        await task.put_back()
-                        options.notice(f"item {task.id} was put back")
-                        return code
-                    if code:
-                        await task.fail(reason=f"exit code {code}")
-            except TaskLost as lost:
-                if once:
-                    raise
-                options.notice(f"{lost}; another worker gets it")
-                continue
-            if once:
-                return code
-            if code:
-                options.notice(f"item {task.id} failed with exit code {code}")
-        return code
+        loop = CommandLoop(cluster, items, options, run, signals, Choices(name, codec, once, wait))
+        await loop.run()
+        return loop.code
 
     times = Times(session_timeout, grace, stop_timeout)
     return run_under(options, command, times, guarded, wait, in_front=False)
@@ -228,66 +200,6 @@ async def _check_is_msgpack(cluster: Cluster, options: Options, name: str) -> No
                 f"the items of queue {name!r} look like {found}: specify the encoding, for "
                 f"example --codec {found}"
             )
-
-
-async def _recorded_codec(cluster: Cluster, name: str) -> Codec:
-    """Look the codec up for each item, because a queue that runs empty can get another."""
-    from folkmoot.cli.common.encoding import typed_values
-
-    return (await typed_values(cluster, "queue", name, (), None, None)).codec
-
-
-async def _next_task(
-    cluster: Cluster, items: Queue[bytes], options: Options, wait: float | None
-) -> Task[bytes]:
-    """Wait for an item. TaskTimeout says that the cluster has none, not that it is out of reach."""
-    from folkmoot.cli.common.retries import ReportingRetry
-    from folkmoot.core.session.retry import is_retried
-
-    retry = ReportingRetry(cluster, options)
-    while True:
-        try:
-            if wait != 0:
-                with suppress(TaskTimeout):
-                    return await items.obtain(timeout=wait)
-            return await items.obtain(timeout=0)  # a question: without an answer, Unavailable
-        except FolkmootError as error:
-            if wait is not None and not is_retried(error, is_established=False):
-                raise  # with --timeout, only a lost session restarts the wait
-            await retry.after(error)
-
-
-async def _run_for(
-    task: Task[bytes], run: Run, options: Options, name: str, codec: Codec | None
-) -> int:
-    """Run the command for one item of the queue `name`; return its exit code."""
-    try:
-        return await run({"FOLKMOOT_QUEUE": name, **_variables(task, codec, options.tagged)})
-    except (TooLong, ValueError) as error:  # or unreadable, or with a 0 byte
-        options.notice(f"item {task.id} cannot be passed to the command: {error}")
-        return ExitCode.NOT_EXECUTABLE
-    except NotExecutable:  # no fault of the item, and all others would fail alike
-        await task.put_back()
-        raise
-
-
-def _variables(task: Task[bytes], codec: Codec | None, is_tagged: bool = False) -> dict[str, str]:
-    from folkmoot.cli.common.output import to_json
-    from folkmoot.cli.common.values import TypedValues
-    from folkmoot.primitives.values.json_form import stored_to_form
-
-    if is_tagged:
-        text = to_json(stored_to_form(task.value, codec or "msgpack"))
-    elif codec == "bytes":
-        text = os.fsdecode(task.value)
-    else:
-        value = TypedValues("", codec or "msgpack").decode(task.value)
-        text = value if isinstance(value, str) else to_json(value)
-    return {
-        "FOLKMOOT_VALUE": text,
-        "FOLKMOOT_ATTEMPT": str(task.attempt),
-        "FOLKMOOT_TOKEN": str(task.token),
-    }
 
 
 @queue.command("next", cls=CliCommand)

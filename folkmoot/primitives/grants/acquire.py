@@ -142,6 +142,8 @@ class Acquisition:
             claim.grant(token)
         elif self.timeout_ms == 0:
             claim.apply(Input.END, Ending("timed out"))
+            if claim.kind.unavailable:
+                raise claim.kind.timeout(claim.kind.unavailable.format(claim.resource.name))
             raise claim.timeout_error(": it is not free")
         elif claim.timed is not None:
             claim.timed.start(lambda: claim.token > 0 or claim.decided.done)

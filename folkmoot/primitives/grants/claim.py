@@ -68,6 +68,8 @@ class ClaimKind:
     """Whether it can be handed over to another client."""
     withdraws_on_close: bool = False
     """Whether the machine would count the end of the session as a failure of the holder."""
+    unavailable: str = ""
+    """Its own message for a refusal with a timeout of 0, with a field for the resource's name."""
 
 
 @lazy_attrs.frozen

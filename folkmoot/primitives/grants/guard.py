@@ -16,7 +16,8 @@ from folkmoot.core.session.requests import CLOSED, Ending
 
 HANDED_OVER = "handed over"
 HAND_OVER_FAILED = "hand-over failed"
-ORDERLY = frozenset({CLOSED, HANDED_OVER, HAND_OVER_FAILED})
+OVERTIME = "job exceeded its ttl"
+ORDERLY = frozenset({CLOSED, HANDED_OVER, HAND_OVER_FAILED, OVERTIME})
 """The causes with which a program stops its own holders, whose grants last until they leave."""
 
 

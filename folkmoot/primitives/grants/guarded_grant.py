@@ -203,6 +203,10 @@ class Grant:
     def __reduce__(self) -> NoReturn:
         raise cannot_be_sent(self)
 
+    @property
+    def _subject(self) -> str:
+        return self._claim.title
+
     def __repr__(self) -> str:
         claim, call = self._claim, self._claim.release_call
         if claim.ending is not None:
@@ -211,7 +215,7 @@ class Grant:
             state = "released with its session" if call and call.error else "released"
         else:
             state = "held"
-        return f"<{type(self).__name__} of {claim.title}, token {self.token}, {state}>"
+        return f"<{type(self).__name__} of {self._subject}, token {self.token}, {state}>"
 
 
 def claim_of(grant: Grant) -> Claim:
@@ -295,7 +299,9 @@ async def call_with(function: Callable[[G], Awaitable[R]], grant: G) -> R:
     """Call and await a function that works under a grant. Raises WrongFunction if it is none."""
     answer = function(grant)
     if not isawaitable(answer):
-        raise WrongFunction(f"{function!r} returned {answer!r}: run() needs `async def`")
+        raise WrongFunction(
+            f"{function!r} returned {answer!r}: run() needs `async def`, as does worker()"
+        )
     try:
         return await answer
     except BaseException as error:

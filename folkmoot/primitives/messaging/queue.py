@@ -1,59 +1,48 @@
-"""Queue: items that wait for workers, each done by one, and done again by another if it dies.
+"""A work queue, which delivers each job until a worker acknowledges it.
 
-WHAT IT PROMISES. An item that was put is delivered until a worker acknowledges it. It has one
-worker at a time, with a fencing token; if the worker's session ends, or its code fails, the item
-comes again. So work is done at least once, and never forgotten. Of items with the same `key` the
-next comes when the one before is done, in the order in which they were put.
-
-GUARDED CODE. The body under a task is cancelled before another worker can have the item, as under a
-lock (see `grants/guarded_grant.py`).
-
-The machine behind it is in `queue_machine.py`.
+A job has one worker at a time, under a grant with a fencing token (`task.py`). It
+is delivered again if that worker fails or its session ends. `queue_machine.py` is the replicated
+half, `job_loop.py` runs one job after another, and `worker_pool.py` runs several such loops.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import nullcontext, suppress
-from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, Unpack
 
-import anyio
 import attrs
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.client.deadline import LAST_ANSWER_S, NO_DEADLINE, Deadline, Retry
+from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline
 from folkmoot.core.client.resource import Call
-from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     ClosedError,
-    FolkmootError,
-    LimitExceeded,
-    OperationTimeout,
-    OutcomeUnknown,
     TaskLost,
     TaskTimeout,
     UsageError,
     WouldBlock,
-    text_of,
 )
 from folkmoot.core.types import Duration, check_text, integer, seconds
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.base.settings import read_settings, requires_upgrade, write_settings
-from folkmoot.primitives.grants.claim import UNUSED, Claim, ClaimKind, Outcome
+from folkmoot.primitives.grants.claim import Claim, ClaimKind
 from folkmoot.primitives.grants.guarded_grant import (
-    Grant,
     Guarded,
-    WrongFunction,
-    call_with,
     check_function,
     claim_of,
 )
 from folkmoot.primitives.grants.lease import Lease, lease_request
 from folkmoot.primitives.grants.lease_claim import obtain_claim
+from folkmoot.primitives.messaging.job_loop import RunLoop
 from folkmoot.primitives.messaging.queue_machine import NEXT_MAX, SIZE_MAX, QueueMachine, Told
+from folkmoot.primitives.messaging.task import REASON_BYTES as REASON_BYTES
+from folkmoot.primitives.messaging.task import RETRY_DELAY_MAX_S as RETRY_DELAY_MAX_S
+from folkmoot.primitives.messaging.task import Task as Task
+from folkmoot.primitives.messaging.task import failure as failure
+from folkmoot.primitives.messaging.worker import Worker
+from folkmoot.primitives.messaging.worker_pool import Limits
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values
 
 if TYPE_CHECKING:
@@ -65,10 +54,6 @@ V = TypeVar("V")
 def _token(answer: Any) -> int:
     token: int = answer[0]
     return token
-
-
-RETRY_DELAY_MAX_S = 3600.0
-REASON_BYTES = 200
 
 
 @lazy_attrs.frozen
@@ -128,109 +113,6 @@ class QueueDescription:
     """The current limit on deliveries per item."""
 
 
-@internal("load")
-class Task(Grant, Generic[V]):
-    """The grant for a queue item that is being processed.
-
-    `async with task` acknowledges the item if the block succeeds, and fails it if the block raises
-    an `Exception`. Any other interruption puts the item back without counting the attempt.
-    """
-
-    def __init__(self, holding: Claim, values: Values[V], retry_delay_s: float) -> None:
-        super().__init__(holding)
-        self._retry_delay_s = retry_delay_s
-        answer = holding.answer if _token(holding.answer) else holding.note
-        self.id: int = answer[1]
-        """The item's ID, as returned by `Queue.put()`."""
-        self.attempt: int = answer[2]
-        """The number of this delivery, starting at 1."""
-        self._values = values
-        self._data: bytes | None = answer[3]
-
-    @cached_property
-    def value(self) -> V:
-        """The item's value, or an `Undecodable` if it cannot be decoded."""
-        return self._values.decode_among("", self._data or b"")
-
-    # In Python 3.11, `cached_property` has one lock for all instances. A thread could hold it while
-    # its converter waits for the event loop, which also reads `value`.
-    vars(value)["lock"] = nullcontext()
-
-    async def load(self, timeout_s: float | None) -> None:
-        """Ask for a value that was too large to come by itself: before the task is handed out.
-
-        Raises TaskTimeout, having given the item back, and TaskLost.
-        """
-        if self._data is not None:
-            return
-        query = self._claim.resource.query
-        try:
-            self._data, _ = await query(QueueMachine.value, self.token, timeout=timeout_s)
-            self.check()
-            if self._data is None:
-                raise TaskLost(f"the item of {self!r} was taken back")
-        except BaseException as error:
-            with anyio.CancelScope(shield=True), suppress(FolkmootError):
-                await self.put_back()
-            if isinstance(error, OperationTimeout | OutcomeUnknown):
-                raise TaskTimeout(
-                    f"timed out fetching the item's value, so it was put back: {error}"
-                ) from error
-            raise
-
-    def _outcome_of(self, error: BaseException | None) -> Outcome | None:
-        if self._claim.ending is not None:
-            return UNUSED
-        if isinstance(error, Exception):
-            return self._failure(None, False, text_of(error, repr))
-        return None if error is None else UNUSED
-
-    async def release(self) -> None:
-        """Acknowledge the item and remove it from the queue.
-
-        Raises:
-            NotHeld: The item was lost before it was acknowledged.
-        """
-        if self._claim.client.transactions and self.held:
-            self._claim.client.transactions.note_write(self._claim.resource.target, "release")
-        await super().release()
-
-    async def fail(
-        self, *, delay: Duration | None = None, is_hopeless: bool = False, reason: str = ""
-    ) -> None:
-        """Schedule the item for a retry, or dead-letter it if no attempts remain.
-
-        Args:
-            delay: Seconds until the retry. The default is the queue's `retry_delay`, doubled after
-                each attempt, up to one hour.
-            is_hopeless: Dead-letter the item immediately.
-            reason: Text stored with a dead-lettered item, truncated to 200 bytes.
-
-        Raises:
-            NotHeld: The item was already lost.
-        """
-        await self._release(self._failure(delay, bool(is_hopeless), reason))
-
-    async def put_back(self) -> None:
-        """Return the item for immediate redelivery without counting the attempt."""
-        await self._release(UNUSED)
-
-    def _failure(self, delay: Duration | None, is_hopeless: bool, reason: str) -> Outcome:
-        return failure(self.attempt, self._retry_delay_s, delay, is_hopeless, reason)
-
-
-def failure(
-    attempt: int, retry_delay_s: float, delay: Duration | None, is_hopeless: bool, reason: str
-) -> Outcome:
-    """Return the command that fails this attempt at an item. See `Task.fail()`."""
-    if delay is None:
-        delay_s = min(retry_delay_s * 2.0 ** min(attempt - 1, 60), RETRY_DELAY_MAX_S)
-    else:
-        delay_s = seconds(delay, "delay")
-    text = reason.encode(errors="replace")[:REASON_BYTES].decode(errors="ignore")
-    return Outcome(QueueMachine.nack, (round(delay_s * 1000), is_hopeless, text))
-
-
 @instead(
     {
         "with": "async with queue.take() as task:",
@@ -260,7 +142,7 @@ class Queue(Proxy, Generic[V]):
     """
 
     _words = ClaimKind(
-        "task of",
+        "job from queue",
         TaskLost,
         TaskTimeout,
         _token,
@@ -268,6 +150,7 @@ class Queue(Proxy, Generic[V]):
         QueueMachine.ack,
         is_exclusive=False,
         withdraws_on_close=True,
+        unavailable="queue {!r} has no job ready: use a timeout above 0 to wait for one",
     )
     _waits_by = ("obtain", "get")
     _ends_with: ClassVar[Mapping[str, tuple[str, str]]] = {"get": ("obtain", "_got")}
@@ -361,30 +244,49 @@ class Queue(Proxy, Generic[V]):
     async def run(
         self, function: Callable[[Task[V]], Awaitable[object]], *, ends_on_error: bool = False
     ) -> None:
-        """Process items one at a time, forever.
+        """Process jobs one at a time, forever. Prefer `worker()`, which can be closed.
 
-        Each item is handled as in `take()`. The loop resumes after session expiry, an outage or a
-        full disk.
+        Each job is handled as in `take()`. The loop resumes after session expiry, an outage or a
+        full disk. An undecodable job is passed to the function, and becomes a dead letter unless
+        that calls `task.release()`.
 
         Args:
             function: Called with each `Task`. An exception fails the item.
             ends_on_error: Propagate the function's exceptions instead of logging them.
         """
         check_function(function)
-        retry = Retry(self._client, NO_DEADLINE, also=(LimitExceeded, TaskLost))
-        while True:
-            task: Task[V] | None = None
-            try:
-                async with self.take() as task:
-                    await call_with(function, task)
-                retry.succeeded()
-            except Exception as error:
-                if task is not None and not task.is_over_by(error):
-                    if ends_on_error or isinstance(error, WrongFunction):
-                        raise
-                    self._client.log_error(f"item {task.id} of {self!r}", error)
-                if task is None or retry.covers(error):
-                    await retry.after(error)
+        await RunLoop(self, function, ends_on_error=ends_on_error).run()
+
+    def worker(
+        self,
+        function: Callable[[Task[V]], Awaitable[object]],
+        *,
+        concurrency: int = 1,
+        ttl: Duration | None = None,
+        grace: Duration | None = 15,
+    ) -> Worker:
+        """Create a worker that runs jobs in the background until it or the cluster is closed.
+
+        A job is acknowledged if the function returns or calls `sys.exit(0)`. It fails if the
+        function raises or exits with another code. An undecodable job becomes a dead letter without
+        reaching the function.
+
+        After `ttl` or `grace`, the function is told to stop, as under any lost grant. The job is
+        given away when the function ends, or after 10 seconds. A function that still runs then is
+        fenced off, and may overlap the next attempt. Up to 32 such calls do not count against
+        `concurrency`. Further ones do, until they return.
+
+        Args:
+            function: Called with each `Task`.
+            concurrency: Maximum number of jobs that run at once.
+            ttl: Seconds that one attempt may take before it fails. `None` means no limit.
+            grace: Seconds that running jobs get to finish when the worker closes. Unfinished jobs
+                are put back without using an attempt. `None` means no limit.
+
+        Returns:
+            The worker. Enter it as a context manager, or call its `start()`.
+        """
+        return Worker(self, function, Limits.of(concurrency, ttl, grace))
 
     async def obtain(
         self,
@@ -414,14 +316,16 @@ class Queue(Proxy, Generic[V]):
         request = lease_request(
             self._client, lease, is_exclusive=False, request_key=request_key, keep_place=keep_place
         )
-        resource, left = self._resource, Deadline(timeout)
-
-        def send(claim: Claim, timeout_ms: int | None) -> Call[Any]:
-            waits = timeout_ms != 0
-            return resource.send(QueueMachine.take, claim.key, waits, fence=claim.opening_scope)
-
+        resource, send, left = self._resource, self._send_take, Deadline(timeout)
         # The machine has no timeouts, so there is no decision of the log to wait for.
         claim = await obtain_claim(resource, self._words, request, send, timeout, grace_s=0.0)
+        return await self._task_of(claim, left)
+
+    def _send_take(self, claim: Claim, timeout_ms: int | None) -> Call[Any]:
+        waits = timeout_ms != 0
+        return self._resource.send(QueueMachine.take, claim.key, waits, fence=claim.opening_scope)
+
+    async def _task_of(self, claim: Claim, left: Deadline) -> Task[V]:
         task = Task(claim, self._values, self._retry_delay_s)
         await task.load(left.seconds(at_least=LAST_ANSWER_S))
         return task

@@ -106,6 +106,9 @@ _CALLS: ContextVar[Calls | None] = ContextVar("folkmoot_callback", default=None)
 class Loop:
     """The state of a background loop in one process. `title` names it in the log."""
 
+    grace_s = 0.0
+    """How long its functions may continue undisturbed after `stop`."""
+
     def __init__(self, title: str) -> None:
         self.title = title
         self.error: Exception | None = None

@@ -1,0 +1,119 @@
+"""The job loop of `folkmoot queue work`, which runs a command for each job."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from typing import NamedTuple
+
+from folkmoot.api.cluster import Cluster
+from folkmoot.cli.common.encoding import typed_values
+from folkmoot.cli.common.exits import ExitCode, NotExecutable, TooLong
+from folkmoot.cli.common.options import Options
+from folkmoot.cli.common.output import to_json
+from folkmoot.cli.common.retries import ReportingRetry
+from folkmoot.cli.common.running import Signals
+from folkmoot.cli.common.values import Codec, TypedValues
+from folkmoot.cli.jobs.lock_and_elect import Run
+from folkmoot.core.errors import FolkmootError, TaskLost, TaskTimeout
+from folkmoot.core.session.retry import is_retried
+from folkmoot.primitives.messaging.job_loop import JobLoop
+from folkmoot.primitives.messaging.queue import Queue, Task
+from folkmoot.primitives.values.json_form import stored_to_form
+
+
+class Choices(NamedTuple):
+    """The queue's name, and the values of `--codec`, `--once` and `--timeout`."""
+
+    name: str
+    codec: Codec | None
+    once: bool
+    wait_s: float | None
+
+
+class CommandLoop(JobLoop[bytes]):
+    """Runs the command until a signal, `--once` or `--timeout` ends it. `code` is the exit code."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        queue: Queue[bytes],
+        options: Options,
+        command: Run,
+        signals: Signals,
+        choices: Choices,
+    ) -> None:
+        super().__init__(queue, ReportingRetry(cluster, options))
+        self.code = int(ExitCode.OK)
+        self._cluster, self._options, self._choices = cluster, options, choices
+        self._command, self._signals = command, signals
+        self._has_run = False
+
+    def continues(self) -> bool:
+        """Return whether to take another job."""
+        return not (self._signals.told_to_end or (self._choices.once and self._has_run))
+
+    async def take(self) -> Task[bytes] | None:
+        """Wait for a job. After `--timeout`, the cluster has to confirm that there is none."""
+        if self._choices.wait_s != 0:
+            with suppress(TaskTimeout):
+                return await self.obtain(self._choices.wait_s)
+        try:
+            return await self.obtain(0)  # raises Unavailable without an answer
+        except TaskTimeout:
+            if self._choices.once:
+                raise
+        self.code = ExitCode.OK
+        return None
+
+    async def perform(self, task: Task[bytes]) -> None:
+        """Run the command, and fail the job or put it back unless it succeeds."""
+        self._has_run = True
+        self.code = await self._run_command(task)
+        if self.code and self._signals.told_to_end:
+            await task.put_back()
+            self._options.notice(f"item {task.id} was put back")
+        elif self.code:
+            await task.fail(reason=f"exit code {self.code}")
+            if not self._choices.once:
+                self._options.notice(f"item {task.id} failed with exit code {self.code}")
+
+    async def recover(self, task: Task[bytes] | None, error: Exception) -> None:
+        """Continue after a lost job. With `--timeout`, only a lost session restarts the wait."""
+        may_wait = self._choices.wait_s is None or is_retried(error, is_established=False)
+        if isinstance(error, TaskLost) and not self._choices.once:
+            self._options.notice(f"{error}; another worker gets it")
+        elif task is None and isinstance(error, FolkmootError) and may_wait:
+            await self.retry.after(error)
+        else:
+            raise error
+
+    async def _run_command(self, task: Task[bytes]) -> int:
+        name, codec = self._choices.name, self._choices.codec
+        if codec is None:  # for each job, because a queue that runs empty can get another
+            codec = (await typed_values(self._cluster, "queue", name, (), None, None)).codec
+        try:
+            variables = _variables(task, codec, self._options.tagged)
+            return await self._command({"FOLKMOOT_QUEUE": name, **variables})
+        except (TooLong, ValueError) as error:  # or unreadable, or with a 0 byte
+            self._options.notice(f"item {task.id} cannot be passed to the command: {error}")
+            return ExitCode.NOT_EXECUTABLE
+        except NotExecutable:  # no fault of the job, and all others would fail alike
+            await task.put_back()
+            raise
+
+
+def _variables(task: Task[bytes], codec: Codec | None, is_tagged: bool = False) -> dict[str, str]:
+
+    if is_tagged:
+        text = to_json(stored_to_form(task.value, codec or "msgpack"))
+    elif codec == "bytes":
+        text = os.fsdecode(task.value)
+    else:
+        value = TypedValues("", codec or "msgpack").decode(task.value)
+        text = value if isinstance(value, str) else to_json(value)
+    return {
+        "FOLKMOOT_VALUE": text,
+        "FOLKMOOT_ATTEMPT": str(task.attempt),
+        "FOLKMOOT_TOKEN": str(task.token),
+    }

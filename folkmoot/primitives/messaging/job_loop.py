@@ -1,0 +1,161 @@
+"""The loop that takes and runs jobs for `Queue.run()`, `Queue.worker()` and `folkmoot queue work`.
+
+If another job will follow, an acknowledgement is not awaited before the next `take` is issued. Both
+leave in one frame, and session order applies the acknowledgement first.
+"""
+
+# ruff: noqa: SLF001 - the loop is a part of `Queue` and `Task`
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Generic, Protocol, TypeVar
+
+from anyio.lowlevel import checkpoint_if_cancelled
+
+from folkmoot.core.client.deadline import NO_DEADLINE, Deadline, Retry
+from folkmoot.core.client.resource import Call, ResourceHandle
+from folkmoot.core.errors import LimitExceeded, TaskLost
+from folkmoot.core.session.claim_states import Input
+from folkmoot.primitives.grants.acquire import Acquisition, Send
+from folkmoot.primitives.grants.claim import Claim, ClaimKind
+from folkmoot.primitives.grants.guarded_grant import WrongFunction, call_with, claim_of
+from folkmoot.primitives.messaging.task import Task
+
+V = TypeVar("V")
+
+RETRIED = (LimitExceeded, TaskLost)
+"""The queue's own errors after which a loop takes the next job."""
+
+
+class JobSource(Protocol[V]):
+    """The part of `Queue` that its loops use."""
+
+    _resource: ResourceHandle
+    _words: ClaimKind
+
+    async def obtain(self, *, timeout: float | None) -> Task[V]:
+        """Wait for a job."""
+
+    def _send_take(self, claim: Claim, timeout_ms: int | None) -> Call[Any]: ...
+
+    async def _task_of(self, claim: Claim, left: Deadline) -> Task[V]: ...
+
+
+class JobLoop(Generic[V]):
+    """Runs one job at a time. Subclasses supply the work and the handling of errors."""
+
+    def __init__(self, queue: JobSource[V], retry: Retry) -> None:
+        self.queue, self.client, self.retry = queue, queue._resource.client, retry
+        self._acknowledged: Claim | None = None
+        """The previous job, until the answer to its acknowledgement has been read."""
+
+    def continues(self) -> bool:
+        """Return whether to take another job."""
+        return True
+
+    async def take(self) -> Task[V] | None:
+        """Wait for the next job with `obtain`. Returning None ends the loop."""
+        return await self.obtain(None)
+
+    async def perform(self, task: Task[V]) -> None:
+        """Do the job, inside its block."""
+        raise NotImplementedError
+
+    async def recover(self, task: Task[V] | None, error: Exception) -> None:
+        """Handle the error of a job or, without one, of the wait. Raising ends the loop."""
+        raise NotImplementedError
+
+    async def run(self) -> None:
+        """Run jobs until the loop ends, and wait for the last acknowledgement."""
+        try:
+            while self.continues():
+                task = None
+                try:
+                    if (task := await self.take()) is None:
+                        return
+                    async with task:
+                        await self.perform(task)
+                        await self._conclude(task)
+                except Exception as error:  # noqa: BLE001 - `recover` raises what it cannot handle
+                    await self.recover(task, error)
+        finally:
+            with suppress(TaskLost):
+                await self.confirm()
+
+    async def obtain(self, timeout_s: float | None) -> Task[V]:
+        """Like `Queue.obtain()`, but also raises TaskLost if the previous job was not accepted."""
+        if self._acknowledged is None:
+            return await self.queue.obtain(timeout=timeout_s)
+        await checkpoint_if_cancelled()
+        queue, left = self.queue, Deadline(timeout_s)
+        claim = Claim(queue._resource, queue._words)
+        await _NextJob(claim, timeout_s, self.confirm).obtain(partial(queue._send_take, claim))
+        return await queue._task_of(claim, left)
+
+    async def confirm(self) -> None:
+        """Wait, shielded, for an acknowledgement in flight. Raises TaskLost if it was refused."""
+        claim, self._acknowledged = self._acknowledged, None
+        if claim is not None:
+            await claim._settle()
+            if claim.ending is not None:
+                raise claim.error(claim.ending)
+            self.retry.succeeded()
+
+    async def _conclude(self, task: Task[V]) -> None:
+        claim = claim_of(task)
+        if claim.ending is None and not claim.is_granted:  # the function has settled the job
+            self.retry.succeeded()
+        elif claim.is_held and self.client.leaving is None:
+            if (problem := task._decoding_error) is not None:
+                self.client.warn(f"job {task.id} becomes a dead letter: {problem}")
+                await task.fail(is_hopeless=True, reason=problem)
+            elif self.continues():
+                claim.apply(Input.RELEASE)
+                self._acknowledged = claim
+
+
+class _NextJob(Acquisition):
+    """A wait for a job that, once its request is issued, first reads an earlier answer."""
+
+    __slots__ = ("_confirm",)
+
+    def __init__(
+        self, claim: Claim, timeout_s: float | None, confirm: Callable[[], Awaitable[None]]
+    ) -> None:
+        super().__init__(claim, timeout_s, grace_s=0.0)
+        self._confirm = confirm
+
+    async def finish(self, resend: Send | None = None) -> None:
+        await self._confirm()
+        await checkpoint_if_cancelled()  # both answers may have arrived behind the shield
+        await super().finish(resend)
+
+
+class RunLoop(JobLoop[V]):
+    """The loop of `Queue.run()`, whose caller gets the errors that cannot be retried."""
+
+    def __init__(
+        self,
+        queue: JobSource[V],
+        function: Callable[[Task[V]], Awaitable[object]],
+        *,
+        ends_on_error: bool,
+    ) -> None:
+        super().__init__(queue, Retry(queue._resource.client, NO_DEADLINE, also=RETRIED))
+        self._function, self._ends_on_error = function, ends_on_error
+
+    async def perform(self, task: Task[V]) -> None:
+        """Call the function."""
+        await call_with(self._function, task)
+
+    async def recover(self, task: Task[V] | None, error: Exception) -> None:
+        """Log or raise a job's error, and back off after one that may affect the next job."""
+        if task is not None and not task.is_over_by(error):
+            if self._ends_on_error or isinstance(error, WrongFunction):
+                raise error
+            self.client.log_error(f"item {task.id} of {self.queue!r}", error)
+        if task is None or self.retry.covers(error):
+            await self.retry.after(error)

@@ -1,0 +1,230 @@
+"""The grant for one job, and how the end of its block decides the job's outcome."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext, suppress
+from functools import cached_property
+from traceback import walk_tb
+from types import TracebackType
+from typing import Generic, TypeVar
+
+import anyio
+
+from folkmoot.core.diagnostics.internal_members import internal
+from folkmoot.core.errors import (
+    FolkmootError,
+    OperationTimeout,
+    OutcomeUnknown,
+    TaskLost,
+    TaskTimeout,
+    text_of,
+)
+from folkmoot.core.session.claim_states import State
+from folkmoot.core.session.requests import CLOSED
+from folkmoot.core.types import Duration, seconds
+from folkmoot.primitives.grants.claim import UNUSED, Claim, Outcome
+from folkmoot.primitives.grants.guard import OVERTIME
+from folkmoot.primitives.grants.guarded_grant import (
+    Grant,
+    WrongFunction,
+)
+from folkmoot.primitives.messaging.queue_machine import QueueMachine
+from folkmoot.primitives.values.encoding import Undecodable, Values
+from folkmoot.system.interrupts import is_from_signal
+from folkmoot.transport.backend import may_have_been_cancelled
+
+V = TypeVar("V")
+
+
+RETRY_DELAY_MAX_S = 3600.0
+REASON_BYTES = 200
+
+
+@internal("load")
+class Task(Grant, Generic[V]):
+    """The grant for a job that is being processed.
+
+    `async with task` acknowledges the job if the block succeeds. It fails the job if the block
+    raises an `Exception`, or calls `sys.exit()` with a failing code. Any other interruption puts
+    the job back without counting the attempt.
+
+    Closing the cluster cancels the block. On asyncio, a block that reaches its end before that
+    cancellation is delivered is still acknowledged.
+    """
+
+    _was_told = False
+    """Whether the block may know that it has to stop, so that its return proves nothing."""
+    _has_returned = False
+    """Whether the block is known to have reached its end."""
+
+    def __init__(self, holding: Claim, values: Values[V], retry_delay_s: float) -> None:
+        super().__init__(holding)
+        self._retry_delay_s = retry_delay_s
+        answer = holding.answer if holding.kind.token(holding.answer) else holding.note
+        self.id: int = answer[1]
+        """The item's ID, as returned by `Queue.put()`."""
+        self.attempt: int = answer[2]
+        """The number of this delivery, starting at 1."""
+        self._values = values
+        self._data: bytes | None = answer[3]
+
+    @cached_property
+    def value(self) -> V:
+        """The item's value, or an `Undecodable` if it cannot be decoded."""
+        return self._values.decode_among("", self._data or b"")
+
+    # In Python 3.11, `cached_property` has one lock for all instances. A thread could hold it while
+    # its converter waits for the event loop, which also reads `value`.
+    vars(value)["lock"] = nullcontext()
+
+    async def load(self, timeout_s: float | None) -> None:
+        """Ask for a value that was too large to come by itself: before the task is handed out.
+
+        Raises TaskTimeout, having given the item back, and TaskLost.
+        """
+        if self._data is not None:
+            return
+        query = self._claim.resource.query
+        try:
+            self._data, _ = await query(QueueMachine.value, self.token, timeout=timeout_s)
+            self.check()
+            if self._data is None:
+                raise TaskLost(f"the item of {self!r} was taken back")
+        except BaseException as error:
+            with anyio.CancelScope(shield=True), suppress(FolkmootError):
+                await self.put_back()
+            if isinstance(error, OperationTimeout | OutcomeUnknown):
+                raise TaskTimeout(
+                    f"timed out fetching the item's value, so it was put back: {error}"
+                ) from error
+            raise
+
+    @property
+    def held(self) -> bool:
+        """Whether the job is still held. The non-raising form of `check()`."""
+        if not (is_held := self._claim.is_held):
+            self._was_told = True
+        return is_held
+
+    def check(self) -> None:
+        """Verify that the job is still held. Does no I/O and is safe in any thread.
+
+        Raises:
+            TaskLost: The job was lost.
+            NotHeld: The job was acknowledged, failed or put back.
+        """
+        if not self.held:
+            self._claim.check()
+
+    @property
+    def _decoding_error(self) -> str | None:
+        return self.value.error if isinstance(self.value, Undecodable) else None
+
+    @property
+    def _is_done(self) -> bool:
+        """Whether the job may be acknowledged although its program is stopping."""
+        return self._has_returned and not self._was_told and self._decoding_error is None
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> bool | None:
+        if error is None and not may_have_been_cancelled():  # it may have swallowed that
+            self._has_returned = True
+        return await super().__aexit__(kind, error, trace)
+
+    async def body_ended(self, error: BaseException | None) -> None:
+        """Acknowledge, fail or put back the job. Raises TaskLost if it was lost before."""
+        claim = self._claim
+        is_closing = claim.state is State.REVOKED and claim.ending and claim.ending.cause == CLOSED
+        if is_closing and self._is_done:
+            await claim.leave()
+            if claim.release_call and claim.release_call.answered and not claim.release_call.error:
+                return
+        elif error is None and claim.is_held and (problem := self._decoding_error) is not None:
+            claim.client.warn(
+                f"job {self.id} is acknowledged although it is undecodable ({problem}): to keep "
+                "such a job, use worker() or call task.fail(is_hopeless=True)"
+            )
+        await super().body_ended(error)
+
+    def _outcome_of(self, error: BaseException | None) -> Outcome | None:
+        if (ending := self._claim.ending) is not None:
+            is_late = ending.cause == OVERTIME
+            return self._failure(None, False, str(ending.detail)) if is_late else UNUSED
+        if error is None:
+            return None
+        return self._failure(None, False, text_of(error, repr)) if is_failure(error) else UNUSED
+
+    async def _release(self, outcome: Outcome | None) -> None:
+        self._was_told = True  # the end of the block must not overrule this decision
+        await super()._release(outcome)
+
+    @property
+    def _subject(self) -> str:
+        return f"job {self.id} in queue {self._claim.resource.name!r}, attempt {self.attempt}"
+
+    async def release(self) -> None:
+        """Acknowledge the item and remove it from the queue.
+
+        Raises:
+            NotHeld: The item was lost before it was acknowledged.
+        """
+        if self._claim.client.transactions and self.held:
+            self._claim.client.transactions.note_write(self._claim.resource.target, "release")
+        await super().release()
+
+    async def fail(
+        self, *, delay: Duration | None = None, is_hopeless: bool = False, reason: str = ""
+    ) -> None:
+        """Schedule the item for a retry, or dead-letter it if no attempts remain.
+
+        Args:
+            delay: Seconds until the retry. The default is the queue's `retry_delay`, doubled after
+                each attempt until it reaches one hour.
+            is_hopeless: Dead-letter the item immediately.
+            reason: Text stored with a dead-lettered item, truncated to 200 bytes.
+
+        Raises:
+            NotHeld: The item was already lost.
+        """
+        await self._release(self._failure(delay, bool(is_hopeless), reason))
+
+    async def put_back(self) -> None:
+        """Return the item for immediate redelivery without counting the attempt."""
+        await self._release(UNUSED)
+
+    def _failure(self, delay: Duration | None, is_hopeless: bool, reason: str) -> Outcome:
+        return failure(self.attempt, self._retry_delay_s, delay, is_hopeless, reason)
+
+
+def failure(
+    attempt: int, retry_delay_s: float, delay: Duration | None, is_hopeless: bool, reason: str
+) -> Outcome:
+    """Return the command that fails this attempt at an item. See `Task.fail()`."""
+    if delay is None:
+        doubled_s = retry_delay_s * 2.0 ** min(attempt - 1, 60)
+        delay_s = max(retry_delay_s, min(doubled_s, RETRY_DELAY_MAX_S))
+    else:
+        delay_s = seconds(delay, "delay")
+    text = reason.encode(errors="replace")[:REASON_BYTES].decode(errors="ignore")
+    return Outcome(QueueMachine.nack, (round(delay_s * 1000), is_hopeless, text))
+
+
+def is_failure(error: BaseException) -> bool:
+    """Return whether the error that ended a job's block is the fault of that job."""
+    if isinstance(error, SystemExit):
+        return error.code not in (None, 0) and not is_from_signal(error)
+    if isinstance(error, BaseExceptionGroup):
+        return all(map(is_failure, error.exceptions))
+    return isinstance(error, Exception) and not is_wrong_function(error)
+
+
+def is_wrong_function(error: BaseException) -> bool:
+    """Return whether a loop has rejected its function, rather than one that the job passed on."""
+    return isinstance(error, WrongFunction) and all(
+        frame.f_globals.get("__name__", "").startswith("folkmoot.")
+        for frame, _ in walk_tb(error.__traceback__)
+    )

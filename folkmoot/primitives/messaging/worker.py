@@ -1,0 +1,145 @@
+"""The handle that `Queue.worker()` returns in the async API. `worker_pool.py` does the work."""
+
+from __future__ import annotations
+
+import warnings
+from typing import Any, Self
+
+import anyio
+
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.runtime import real_time
+from folkmoot.core.types import Duration, seconds
+from folkmoot.primitives.grants.guarded_grant import call_with
+from folkmoot.primitives.messaging.job_loop import JobSource
+from folkmoot.primitives.messaging.task import Task
+from folkmoot.primitives.messaging.worker_pool import Function, Limits, Pool
+from folkmoot.primitives.watching.callbacks import check_callback
+from folkmoot.transport.backend import IN_CALLBACK, call_outside_tasks
+
+
+def warn_unstarted(worker: object) -> None:
+    """Warn of a worker that was dropped without ever being used."""
+    text = f"{worker!r} was never started, so it ran no job: call start() on it"
+    warnings.warn(text, RuntimeWarning, stacklevel=3)
+
+
+@instead({"with": "async with queue.worker(function):", "await": "await worker.start()"})
+class Worker:
+    """Runs a queue's jobs in background tasks. Returned by `Queue.worker()`.
+
+    `async with worker` starts it and closes it. Closing the cluster closes it too.
+
+    Temporary errors are retried. Others, such as `ResourceDeleted`, end the worker, and are logged
+    and stored in `error`.
+
+    If a signal handler raises `SystemExit` or `KeyboardInterrupt` inside a job, that job is put
+    back and the worker closes. `wait()` or `close()` then raises the exception. On asyncio, the
+    event loop raises it if no such call is in progress.
+    """
+
+    def __init__(self, queue: JobSource[Any], function: Function, limits: Limits) -> None:
+        check_callback(function)
+        self._queue, self._function = queue, function
+        self._client = queue._resource.client  # noqa: SLF001 - of the same package
+        self._ended: anyio.Event | None = None
+        """Exists once it has been started."""
+        self._waiting = 0
+        self._pool = Pool(queue, self._client, limits)
+
+    @property
+    def error(self) -> Exception | None:
+        """The error that ended the worker, such as `ResourceDeleted`."""
+        return self._pool.error
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether it has stopped taking jobs. Some may still be running."""
+        return self._pool.is_closed
+
+    async def start(self) -> Self:
+        """Start taking jobs, without waiting for the cluster. Idempotent.
+
+        Returns:
+            This worker.
+        """
+        if self._is_unused:
+            self._client.start_task(self._supervise)
+            self._ended = anyio.Event()
+        return self
+
+    async def wait(self, *, timeout: Duration | None = None) -> bool:
+        """Start the worker if necessary, and wait until it has ended. Raises `error`, if any.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            Whether it has ended.
+        """
+        with real_time.move_on_after(None if timeout is None else seconds(timeout)):
+            await self.start()
+            await self._join()
+        if self.error is not None:
+            raise self.error
+        return self._ended is None or self._ended.is_set()
+
+    async def close(self) -> None:
+        """Stop taking jobs, and wait for the running ones. Idempotent.
+
+        They get `grace` to finish, and then 10 seconds to clean up. That continues in the
+        background if the caller is cancelled, or is one of the jobs.
+        """
+        self._pool.stop()
+        await self._join()
+
+    async def __aenter__(self) -> Self:
+        return await self.start()
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        await self.close()
+
+    async def _join(self) -> None:
+        with self._pool.calls.waiting() as can_wait:
+            if can_wait and self._ended is not None:
+                self._waiting += 1
+                try:
+                    await self._ended.wait()
+                finally:
+                    self._waiting -= 1
+                self._raise_interruption()
+
+    def _raise_interruption(self) -> None:
+        error, self._pool.interruption = self._pool.interruption, None
+        if error is not None:
+            raise error
+
+    async def _supervise(self) -> None:
+        assert self._ended is not None, f"{self!r} runs without having been started"
+        IN_CALLBACK.set(True)
+        self._pool.calls.begin()
+        try:
+            await self._pool.run(self._queue, lambda: self._client.start_task(self._serve))
+        finally:
+            self._ended.set()
+            if not self._waiting:
+                call_outside_tasks(self._raise_interruption)
+
+    async def _serve(self) -> None:
+        await self._pool.serve(self._call)
+
+    async def _call(self, task: Task[Any]) -> None:
+        if task._decoding_error is None:  # noqa: SLF001 - otherwise the loop dead-letters it
+            await call_with(self._function, task)
+
+    @property
+    def _is_unused(self) -> bool:
+        return self._ended is None and not self._pool.is_closed
+
+    def __del__(self) -> None:
+        if hasattr(self, "_pool") and self._is_unused:
+            warn_unstarted(self)
+
+    def __repr__(self) -> str:
+        state = "not started" if self._is_unused else self._pool.state
+        return f"<Worker of {self._queue!r}, {state}>"

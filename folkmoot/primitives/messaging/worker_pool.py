@@ -1,0 +1,342 @@
+"""The supervisor behind `Queue.worker()`, which the async and blocking APIs share.
+
+A pool has one slot for each concurrent job. A slot is a `JobLoop` in its own task or thread:
+
+    IDLE -> RUNNING -> STOPPING -> ABANDONED
+            a job      after `ttl`, `grace`     the job did not return within CLEANUP_TIMEOUT_S:
+                       or any loss of the job   it is given away, and the slot is replaced
+
+A slot whose job returns becomes IDLE again, unless it was abandoned.
+"""
+
+# ruff: noqa: SLF001 - the pool is a part of `Queue` and `Task`
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable, Container, Iterator
+from contextlib import contextmanager, suppress
+from enum import Enum
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
+
+import anyio
+
+from folkmoot.core.client.background import BackgroundRetry, report_end
+from folkmoot.core.client.deadline import LEAVE_S
+from folkmoot.core.errors import FolkmootError, TaskLost, UsageError
+from folkmoot.core.runtime import real_time, reloader
+from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.core.session.claim_states import GRANTED, Input
+from folkmoot.core.session.requests import CLOSED, Ending
+from folkmoot.core.types import Duration, integer, seconds
+from folkmoot.primitives.grants.drain import wait_while
+from folkmoot.primitives.grants.guard import ORDERLY, OVERTIME, Guard
+from folkmoot.primitives.grants.guarded_grant import call_with, claim_of
+from folkmoot.primitives.messaging.job_loop import RETRIED, JobLoop, JobSource
+from folkmoot.primitives.messaging.queue_machine import QueueMachine
+from folkmoot.primitives.messaging.task import Task, is_failure, is_wrong_function
+from folkmoot.primitives.watching.callbacks import Loop
+from folkmoot.system.interrupts import is_from_signal
+from folkmoot.system.processes import at_fork
+from folkmoot.transport import shelter
+from folkmoot.transport.backend import caller
+
+Function = Callable[[Task[Any]], Awaitable[object]]
+Phase = Enum("Phase", ["IDLE", "RUNNING", "STOPPING", "ABANDONED"])
+
+CONCURRENCY_MAX = 10_000
+REPLACED_MAX = 32
+"""The number of slots that a pool may have beyond its concurrency, to replace abandoned ones."""
+
+_POOLS: WeakKeyDictionary[Pool, None] = WeakKeyDictionary()
+at_fork(after_in_child=_POOLS.clear)
+
+
+class Limits(NamedTuple):
+    """The arguments of `Queue.worker()`. Infinity means no limit."""
+
+    concurrency: int
+    ttl_s: float
+    grace_s: float
+
+    @classmethod
+    def of(cls, concurrency: int, ttl: Duration | None, grace: Duration | None) -> Limits:
+        """Validate the arguments."""
+        if (count := integer(concurrency, "concurrency", 1)) > CONCURRENCY_MAX:
+            raise UsageError(f"concurrency={count}: a queue runs at most {CONCURRENCY_MAX:,} jobs")
+        ttl_s = math.inf if ttl is None else seconds(ttl, "ttl")
+        if not ttl_s:
+            raise UsageError(f"ttl={ttl!r} would fail every job: pass None for no limit")
+        return cls(count, ttl_s, math.inf if grace is None else seconds(grace, "grace"))
+
+
+class JobExited(Exception):
+    """A job has raised something other than an `Exception`, which is the cause of this one."""
+
+    def __repr__(self) -> str:
+        return repr(self.__cause__)
+
+
+class Pool(Loop):
+    """A worker in one process. `owner` is the client or blocking cluster that closes it."""
+
+    def __init__(self, queue: object, owner: object, limits: Limits) -> None:
+        super().__init__(f"the worker of {queue!r}")
+        self.owner = owner
+        self.limits, self.grace_s = limits, limits.grace_s
+        self.is_running = False
+        self.interruption: BaseException | None = None
+        """What a signal handler raised inside a job. The program must still receive it."""
+        self._slots: list[_Slot] = []
+        self._starting = 0
+        """The number of slots whose task or thread has yet to call `serve`."""
+        self._stopped_at = math.inf
+        self._failure: Exception | None = None
+        self._changed = Waiter[None]()
+        _POOLS[self] = None
+
+    @property
+    def state(self) -> str:
+        """Its state in words, once it has been started or closed."""
+        if self.error is not None:
+            return f"ended by {type(self.error).__name__}"
+        return "running" if not self.is_closed else "closing" if self.is_running else "closed"
+
+    @property
+    def grace_ends_at(self) -> float:
+        """When running jobs are told to stop, on the client's clock."""
+        return self._stopped_at + self.grace_s
+
+    async def run(self, queue: JobSource[Any], start_slot: Callable[[], object]) -> None:
+        """Supervise until closed. `start_slot` must have a new task or thread call `serve`."""
+        self.queue, self.client, self.is_running = queue, queue._resource.client, True
+        self.retry = BackgroundRetry(self.client, f"{self.title} cannot take a job", also=RETRIED)
+        try:
+            await self._supervise(start_slot)
+            # This withdraws nothing. Its answer follows those of the slots' last commands.
+            with suppress(FolkmootError):
+                number = next(self.client.numbers)
+                await queue._resource.undo(QueueMachine.withdraw, number).wait(LEAVE_S)
+        except BaseException as error:
+            self.error = report_end(self.client, self.title, error)
+            if not isinstance(error, Exception):
+                raise
+        else:
+            self.error = report_end(self.client, self.title, self._failure)
+        finally:
+            self.stop()
+            self.is_running = False
+
+    async def serve(self, function: Function) -> None:
+        """Run jobs in the current task, or in the thread that waits for it."""
+        self._starting -= 1
+        self._slots.append(slot := _Slot(self, function))
+        try:
+            await slot.run()
+        except Exception as error:  # noqa: BLE001 - `run` reports it
+            self._failure = self._failure or error
+        except BaseException as error:
+            if not is_from_signal(error):
+                text = "one of its tasks was cancelled: call close() to stop a worker"
+                self._failure = self._failure or UsageError(text)
+                raise
+            self.interruption = error
+        finally:
+            self._slots.remove(slot)
+            if slot.phase is not Phase.ABANDONED or self.interruption:
+                self.stop()
+            self.wake()
+
+    def stop(self) -> None:
+        """Stop taking jobs, and begin the grace period. Idempotent."""
+        self.is_closed = True
+        if self.is_running and self._stopped_at == math.inf:
+            self._stopped_at = self.client.now()
+            for slot in self._slots:
+                slot.stop_waiting()
+        self.wake()
+
+    def wake(self) -> None:
+        """Have the supervisor look at the slots."""
+        self._changed.set_result(None)
+
+    def is_finishing(self, excluded: Container[object]) -> bool:
+        """Return whether a job, other than those of these runners, may yet finish untold."""
+        waited = (slot for slot in self._slots if slot.is_awaited and slot.runner not in excluded)
+        return self.is_running and any(slot.phase is not Phase.STOPPING for slot in waited)
+
+    async def _supervise(self, start_slot: Callable[[], object]) -> None:
+        while True:
+            if self.is_closed or self.client.has_ended or reloader.is_reloader_parent():
+                self.stop()
+            self._changed, now = Waiter(), self.client.now()
+            for slot in self._slots:
+                if slot.deadline <= now:
+                    slot.run_out(now)
+            if not self.is_closed:
+                for _ in range(self.capacity - self._usable - self._starting):
+                    self._starting += 1
+                    start_slot()
+            elif not any(slot.is_awaited for slot in self._slots):
+                return
+            # A job that starts meanwhile is not due before `ttl_s`, so it need not wake this task.
+            delays = (slot.deadline - now for slot in self._slots)
+            with real_time.move_on_after(min(reloader.POLL_S, self.limits.ttl_s, *delays)):
+                await self._changed.wait()
+
+    @property
+    def capacity(self) -> int:
+        """The concurrency, less the abandoned slots that cannot be replaced."""
+        return self.limits.concurrency - max(0, len(self._slots) - self._usable - REPLACED_MAX)
+
+    @property
+    def _usable(self) -> int:
+        return sum(slot.phase is not Phase.ABANDONED for slot in self._slots)
+
+
+class _Slot(JobLoop[Any]):
+    """One task or thread of a pool."""
+
+    def __init__(self, pool: Pool, function: Function) -> None:
+        super().__init__(pool.queue, pool.retry)
+        self.runner = caller()
+        self.phase = Phase.IDLE
+        self._pool, self._function = pool, function
+        self._task: Task[Any] | None = None
+        self._due = math.inf
+        """The end of the job's `ttl` or of its cleanup."""
+        self._waiting: anyio.CancelScope | None = None
+
+    @property
+    def deadline(self) -> float:
+        """When `run_out` has to be called."""
+        is_running = self.phase is Phase.RUNNING
+        return min(self._due, self._pool.grace_ends_at) if is_running else self._due
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether a close waits for it. An idle slot may await an answer, or a hand-over's end."""
+        if self.phase is Phase.IDLE:
+            return self.client.leaving is None
+        return self.phase is not Phase.ABANDONED
+
+    def continues(self) -> bool:
+        return not (self._pool.is_closed or self.client.is_ending or self.phase is Phase.ABANDONED)
+
+    def stop_waiting(self) -> None:
+        if self._waiting is not None:
+            self._waiting.cancel()
+
+    async def take(self) -> Task[Any] | None:
+        with self.client.scope_type() as self._waiting:
+            task = await self.obtain(None)
+            if self.continues():
+                return task
+            claim_of(task).apply(Input.GIVE_UP)
+        return None
+
+    async def perform(self, task: Task[Any]) -> None:
+        self._task = task
+        self.phase, self._due = Phase.RUNNING, self.client.now() + self._pool.limits.ttl_s
+        Guard(claim_of(task), self._begin_cleanup)
+        try:
+            with _exits_contained():
+                await call_with(self._function, task)
+        finally:
+            self._task = None
+            if self.phase is not Phase.ABANDONED:
+                self.phase, self._due = Phase.IDLE, math.inf
+
+    async def recover(self, task: Task[Any] | None, error: Exception) -> None:
+        if is_wrong_function(error):
+            raise error
+        if task is None:
+            if self.continues():
+                with self.client.scope_type() as self._waiting:
+                    await self.retry.after(error)
+            return
+        failure: BaseException | None = error
+        if isinstance(error, TaskLost) and task.is_over_by(error):
+            failure = error.__cause__
+            if error.cause not in ORDERLY:
+                self.client.warn(f"{self._name(task)} was not acknowledged: {error}")
+        if failure is not None and not (failure is not error and isinstance(failure, TaskLost)):
+            self.client.log_error(self._name(task), failure)
+
+    def run_out(self, now: float) -> None:
+        """Tell a running job to stop, or abandon one that has not."""
+        task = self._task
+        assert task is not None, f"an idle slot of {self._pool.title} has a deadline"
+        if self.phase is Phase.STOPPING:
+            self._abandon(task)
+        elif self._due <= now:
+            self._stop(task, OVERTIME, f"exceeded ttl={self._pool.limits.ttl_s:g} s")
+        else:
+            self._stop(task, CLOSED, f"did not finish within grace={self._pool.grace_s:g} s")
+
+    def _stop(self, task: Task[Any], cause: str, reason: str) -> None:
+        self.client.warn(f"{self._name(task)} {reason}, and is told to stop")
+        claim = claim_of(task)
+        claim.revoke(Ending(cause, 0, reason))
+        if claim.ending is None:  # the function has settled the job, and still runs
+            for guard in claim.guards:
+                guard.ask_to_stop()
+        self._begin_cleanup()
+
+    def _begin_cleanup(self) -> None:
+        if self.phase is Phase.RUNNING:
+            self.phase, self._due = Phase.STOPPING, self.client.now() + shelter.CLEANUP_TIMEOUT_S
+
+    def _abandon(self, task: Task[Any]) -> None:
+        self.phase, self._due = Phase.ABANDONED, math.inf
+        claim, pool = claim_of(task), self._pool
+        if claim.state in GRANTED:
+            claim.apply(Input.RELEASE, None, task._outcome_of(None))
+            claim.apply(Input.SETTLE)
+        for guard in claim.guards:
+            guard.leave()
+        self.client.warn(
+            f"{self._name(task)} did not stop within {shelter.CLEANUP_TIMEOUT_S:g} s. It was given "
+            "away and may overlap its next attempt: give the job's blocking calls a timeout"
+        )
+        if pool.capacity < pool.limits.concurrency:
+            self.client.warn(
+                f"{pool.title} has more than {REPLACED_MAX} stuck jobs, which reduces its "
+                f"concurrency to {pool.capacity} until they return: restart the process"
+            )
+
+    def _name(self, task: Task[Any]) -> str:
+        return f"job {task.id} of {self.queue!r} (attempt {task.attempt})"
+
+
+@contextmanager
+def _exits_contained() -> Iterator[None]:
+    """Keep a job from ending its worker with `sys.exit()` or another `BaseException`."""
+    try:
+        yield
+    except BaseException as error:
+        passed_on = (anyio.get_cancelled_exc_class(), GeneratorExit)
+        is_cancelled = BaseExceptionGroup("", [error]).subgroup(passed_on) is not None
+        if isinstance(error, Exception) or is_cancelled or is_from_signal(error):
+            raise
+        if is_failure(error) or not isinstance(error, SystemExit):
+            raise JobExited(repr(error)) from error
+
+
+def unfinished_pools() -> list[Pool]:
+    """Return the pools of this process that run, or may yet start. Safe from any thread."""
+    pools = filter(None, (reference() for reference in _POOLS.keyrefs()))
+    return [one for one in pools if one.is_running or not one.is_closed]
+
+
+def pools_of(*owners: object) -> list[Pool]:
+    """Return the unfinished pools of some clients or blocking clusters."""
+    return [one for one in unfinished_pools() if one.owner in owners]
+
+
+async def finish_jobs(pools: list[Pool], excluded: Container[object] = ()) -> None:
+    """Stop pools, and wait until each of their jobs has finished or been told to stop."""
+    for pool in pools:
+        pool.stop()
+    await wait_while(lambda: any(pool.is_finishing(excluded) for pool in pools), None)

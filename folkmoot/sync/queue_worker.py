@@ -1,0 +1,169 @@
+"""Queue workers for threads. Each job runs in a daemon thread, or greenlet under gevent."""
+
+# ruff: noqa: SLF001 - it works with the counterparts of a blocking queue and its jobs
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, NoReturn, Self
+
+from folkmoot.core.client.background import CLOSED
+from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import ClosedError, UsageError
+from folkmoot.core.types import Duration, seconds
+from folkmoot.primitives.messaging.queue import Queue
+from folkmoot.primitives.messaging.worker import warn_unstarted
+from folkmoot.primitives.messaging.worker_pool import Function, Limits, Pool
+from folkmoot.primitives.watching.callbacks import check_callback
+from folkmoot.sync import thread
+from folkmoot.sync.background import WORKER, Background, Run
+from folkmoot.sync.cluster import ClusterBase
+from folkmoot.sync.grant import Task, call_under, finished_answer
+from folkmoot.sync.proxy import Proxy
+from folkmoot.sync.statement import unless_left, watched
+from folkmoot.system.interrupts import LOCK_WAIT_S
+
+
+def call_job(
+    cluster: ClusterBase, function: Callable[[Task[Any]], object], *, if_undecodable: bool
+) -> Function:
+    """Adapt a function to the job loop. Its thread decodes, as a converter may use the cluster."""
+
+    def job(task: Task[Any]) -> None:
+        if task._async._decoding_error is None or if_undecodable:
+            finished_answer(function, function(task))
+
+    return call_under(cluster, job, Task)
+
+
+@instead({"async with": "with queue.worker(function):", "await": "worker.start()"})
+class Worker(Background[Pool]):
+    """Runs a queue's jobs in background threads. Returned by `Queue.worker()`.
+
+    `with worker` starts it and closes it. Closing the cluster or a normal exit closes it too.
+
+    It is safe to start at import time. It runs no jobs in the master of gunicorn or uWSGI, nor in
+    the parent process of Flask's or Django's reloader. Any other forked child runs jobs only if it
+    calls `start()`.
+
+    Temporary errors are retried. Others, such as `ResourceDeleted`, end the worker, and are logged
+    and stored in `error`.
+    """
+
+    _policy, _thread_name = WORKER, "folkmoot.sync worker"
+
+    def __init__(
+        self,
+        proxy: Proxy[Queue[Any]],
+        function: Callable[[Task[Any]], object],
+        limits: tuple[int, Duration | None, Duration | None],
+    ) -> None:
+        check_callback(function)
+        if inspect.iscoroutinefunction(function):
+            raise UsageError(f"{function!r} is async: folkmoot.sync needs a regular function")
+        self._proxy, self._limits = proxy, Limits.of(*limits)
+        self._function = call_job(proxy._cluster, function, if_undecodable=False)
+        super().__init__(proxy._cluster)
+        self._needs_start = WORKER.allows_this_process()
+        """Whether to warn if it is dropped now."""
+
+    @property
+    def error(self) -> Exception | None:
+        """The error that ended the worker, such as `ResourceDeleted`."""
+        return run.loop.error if (run := self._run) else None
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether it has stopped taking jobs. Some may still be running."""
+        return run.loop.is_closed if (run := self._run) else self._is_closed
+
+    def start(self) -> Self:
+        """Start taking jobs, without waiting for the cluster. Idempotent.
+
+        In the master of gunicorn or uWSGI, it starts in each of the server's workers instead.
+
+        Returns:
+            This worker.
+        """
+        self._start()
+        return self
+
+    def wait(self, *, timeout: Duration | None = None) -> bool:
+        """Start the worker if necessary, and wait until it has ended. Raises `error`, if any.
+
+        Args:
+            timeout: Seconds to wait. `None` means no limit.
+
+        Returns:
+            Whether it has ended.
+
+        Raises:
+            UsageError: This is the master of a web server, or a reloader's parent.
+        """
+        timeout_s = None if timeout is None else seconds(timeout)
+        if self._here() is None and not self._is_closed:
+            raise UsageError(
+                f"{self!r} runs no jobs in a web server's master or a reloader's parent: "
+                "call start() instead of wait()"
+            )
+        has_ended = (run := self._run) is None or _join(run, timeout_s)
+        if self.error is not None:
+            raise self.error
+        return has_ended
+
+    def close(self) -> None:
+        """Stop taking jobs, and wait for the running ones. Idempotent.
+
+        They get `grace` to finish, and then 10 seconds to clean up. That continues in the
+        background if the caller is interrupted, or is one of the jobs.
+        """
+        if (run := self._stop()) and not thread.is_in_loop():
+            _join(run, None)
+
+    def __enter__(self) -> Self:
+        unless_left(self).append(self._stop)
+        return self.start()
+
+    @watched
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        self.close()
+
+    def _new_loop(self) -> Pool:
+        self._needs_start = False
+        if self._cluster.session().is_closed:  # which raises in a fork of an embedded cluster
+            raise ClosedError(f"{self!r} cannot start, because its cluster is closed: open another")
+        return Pool(self._proxy, self._cluster, self._limits)
+
+    def _work(self, loop: Pool) -> None:
+        start = thread.this_process().host.starter(partial(self._serve, loop), "folkmoot.sync job")
+        self._cluster.run(lambda: loop.run(self._proxy._async, start))
+        if loop.interruption is not None:
+            raise loop.interruption  # gevent passes it on to the main greenlet
+
+    def _serve(self, pool: Pool) -> None:
+        pool.calls.begin()
+        with suppress(*CLOSED):
+            self._cluster.run(partial(pool.serve, self._function))
+
+    def __reduce__(self) -> NoReturn:
+        raise UsageError(f"{self!r} cannot be pickled: call worker() in each process")
+
+    def __del__(self) -> None:
+        if getattr(self, "_needs_start", False) and not self._is_closed:
+            warn_unstarted(self)
+
+    def __repr__(self) -> str:
+        idle = "closed" if self._is_closed else "not started"
+        return f"<Worker of {self._proxy!r}, {self._run.loop.state if self._run else idle}>"
+
+
+def _join(run: Run[Pool], timeout_s: float | None) -> bool:
+    with run.loop.calls.waiting() as can_wait:
+        if can_wait and timeout_s is not None:
+            return run.finished.wait(timeout_s)
+        while can_wait and not run.finished.wait(LOCK_WAIT_S if LOCK_WAIT_S > 0 else None):
+            pass  # on Windows, Ctrl-C is noticed only between waits
+    return run.finished.is_set()

@@ -1,0 +1,190 @@
+"""What `Queue.worker()` and the other job loops do in threads and processes."""
+
+import pickle  # noqa: TID251 - as a process pool copies a cluster
+import subprocess
+import sys
+import threading
+import types
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import folkmoot
+import folkmoot.sync
+from folkmoot.transport import shelter
+from tests.polling import wait_until
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory):
+    url = f"shared://{tmp_path_factory.mktemp('jobs')}"
+    with folkmoot.sync.open(url):
+        yield url
+
+
+@pytest.fixture
+def jobs(url):
+    with folkmoot.sync.open(url) as cluster:
+        yield (queue := cluster.queue("jobs", attempts=1))
+        cluster.delete(queue.name)
+
+
+def left_in(jobs):
+    assert not jobs.describe().delivered
+    return [(one.value, one.attempts) for one in jobs.next(100) + jobs.dead()]
+
+
+def test_jobs_run_side_by_side_and_bad_ones_become_dead_letters(jobs):
+    together = threading.Barrier(4)
+
+    def job(task):
+        together.wait(20)
+        sys.exit(task.value)
+
+    for value in "text", 0, 0, 3:
+        jobs.put(value)
+    with jobs.cluster.queue("jobs", int).worker(job, concurrency=3):
+        together.wait(20)
+    assert left_in(jobs) == [("text", 1), (3, 1)]
+
+
+def test_a_thread_cleans_up_after_its_ttl(jobs):
+    def job(task):
+        task.lost.wait()
+        jobs.cluster.map("results").set("cleaned", True, fence=task)
+
+    jobs.put(1)
+    with jobs.worker(job, ttl=0.05):
+        assert wait_until(jobs.dead)[0].reason == "exceeded ttl=0.05 s"
+    assert jobs.cluster.map("results").get("cleaned")
+
+
+def test_a_stuck_thread_is_fenced_off_and_replaced(jobs, monkeypatch):
+    monkeypatch.setattr(shelter, "CLEANUP_TIMEOUT_S", 0.1)
+    unstuck, tasks = threading.Event(), []
+
+    def job(task):
+        tasks.append(task)
+        unstuck.wait(20)
+
+    jobs.put(1)
+    jobs.put(2)
+    with jobs.worker(job, ttl=0.05):
+        wait_until(lambda: len(tasks) == 2)
+    with pytest.raises(folkmoot.FolkmootError, match="token"):
+        jobs.put(3, fence=tasks[0].fence)
+    unstuck.set()
+    assert left_in(jobs) == [(1, 1), (2, 1)]
+
+
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_a_job_can_use_a_closing_cluster_during_its_grace(url, jobs, is_copy):
+    cluster, sibling = (pickle.loads(pickle.dumps(jobs.cluster)).start() for _ in range(2))
+    cluster, begun = cluster if is_copy else folkmoot.sync.open(url), threading.Event()
+
+    def job(task):
+        begun.set()
+        wait_until(lambda: worker.is_closed)
+        with cluster.mutex("mutex"), cluster.lock("lock"):
+            task.check()
+
+    worker = cluster.queue("jobs").worker(job).start()
+    jobs.put(1)
+    jobs.put(2)
+    with sibling, sibling.queue("other").worker(print) as other:
+        assert begun.wait(20)
+        cluster.close()
+        assert (worker.wait(timeout=20), other.is_closed) == (True, False)
+    assert left_in(jobs) == [(2, 0)]
+
+
+def take(queue, function):
+    with queue.take() as task:
+        function(task)
+
+
+@pytest.mark.parametrize("form", [take, folkmoot.sync.Queue.run])
+@pytest.mark.parametrize("notices", ["nothing", "lost", "held", "an outer lock"])
+def test_a_job_is_acknowledged_during_a_close_unless_it_noticed(url, jobs, form, notices):
+    cluster, begun = folkmoot.sync.open(url), threading.Event()
+
+    def job(task, outer=None):
+        begun.set()
+        if notices == "nothing":
+            wait_until(lambda: task._body.claim.ending)
+        elif notices == "held":
+            wait_until(lambda: not task.held)
+        else:
+            (outer or task).lost.wait()
+
+    def under_lock(queue, _):
+        with cluster.lock("outer") as held:
+            form(queue, lambda task: job(task, held))
+
+    jobs.put(1)
+    with ThreadPoolExecutor() as pool, cluster:
+        pool.submit(under_lock if notices == "an outer lock" else form, cluster.queue("jobs"), job)
+        assert begun.wait(20)
+    assert left_in(jobs) == ([] if notices == "nothing" else [(1, 0)])
+
+
+def test_a_web_servers_master_leaves_the_jobs_to_its_workers(jobs, monkeypatch):
+    uwsgi, done = types.SimpleNamespace(worker_id=lambda: 0), []
+    monkeypatch.setitem(sys.modules, "uwsgi", uwsgi)
+    jobs.put(1)
+    with jobs.worker(done.append) as worker:
+        with pytest.raises(folkmoot.UsageError, match="master"):
+            worker.wait()
+        uwsgi.worker_id = lambda: 1
+        uwsgi.post_fork_hook()
+        wait_until(lambda: done)
+
+
+def test_isolation_stops_a_job_without_its_grace(jobs):
+    tasks = []
+    jobs.put(1)
+    with jobs.worker(lambda task: (tasks.append(task), task.lost.wait()), grace=None) as worker:
+        wait_until(lambda: tasks)
+        run, restore = worker._suspend()
+        assert run.finished.wait(20)
+        restore()
+        wait_until(lambda: len(tasks) == 2)
+        tasks[1].lost.set()
+    assert left_in(jobs) == []
+
+
+PROGRAM = """
+import os, signal, sys, threading, time
+import folkmoot.sync
+folkmoot.transport.shelter.CLEANUP_TIMEOUT_S = 0.5
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+jobs, begun = folkmoot.sync.open(sys.argv[1]).queue("jobs"), []
+
+def job(task):
+    begun.append(task)
+    time.sleep(task.value)
+
+worker = jobs.worker(job, concurrency=2, grace=2).start()
+while len(begun) < 2:
+    time.sleep(0.01)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("", ""),
+        ("", "with worker: signal.raise_signal(signal.SIGTERM)"),
+        ("", "jobs.cluster.close()"),
+        ("import warnings; warnings.simplefilter('ignore')", "os.fork()"),
+        ("import gevent.monkey; gevent.monkey.patch_all()", ""),
+    ],
+)
+def test_an_exit_finishes_one_job_and_puts_a_stuck_one_back(url, jobs, before, after):
+    for seconds in 1, 999, 0:
+        jobs.put(seconds)
+    command = [sys.executable, "-c", before + PROGRAM + after, url]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=40, check=True)
+    assert "Traceback" not in ended.stderr
+    assert left_in(jobs) == [(999, 0), (0, 0)]
