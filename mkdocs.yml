@@ -69,6 +69,7 @@ nav:
       - guide/locks.md
       - guide/maps.md
       - guide/leaders.md
+      - guide/jobs.md
       - guide/changes.md
       - guide/web.md
       - guide/testing.md

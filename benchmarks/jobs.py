@@ -1,0 +1,113 @@
+"""Empty jobs with one blocking worker on shared://, beside Redis streams and RQ (Linux only).
+
+Each turn fills a queue, and then times the worker from the start of its first job to that of its
+last. Redis syncs every write. The stream's consumer reads and acknowledges one job at a time,
+without pipelining. RQ uses `SimpleWorker`, which does not fork. TMPDIR selects the disk.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from functools import partial
+from importlib import metadata
+from statistics import median
+from typing import Any
+
+import folkmoot.sync
+from benchmarks.everyday import missing, version
+from benchmarks.systems import wait_for
+from benchmarks.workers import redis_server
+
+Turn = Callable[[int], None]
+"""Adds so many jobs, and runs them."""
+
+_starts: list[float] = []
+
+
+def job(_: object) -> None:
+    _starts.append(time.perf_counter())
+
+
+def with_folkmoot(cluster: folkmoot.sync.Cluster, count: int) -> None:
+    queue = cluster.queue("jobs", int)
+    for number in range(count):
+        queue.put(number)
+    with queue.worker(lambda task: job(task.value)) as worker:
+        while len(_starts) < count:
+            worker.wait(timeout=0.1)
+
+
+def with_stream(store: Any, count: int) -> None:
+    store.delete("jobs")
+    store.xgroup_create("jobs", "workers", mkstream=True)
+    numbers = [store.xadd("jobs", {"value": number}) for number in range(count)]
+    for number in numbers:
+        job(store.xreadgroup("workers", "one", {"jobs": ">"}, count=1))
+        if store.xack("jobs", "workers", number) != 1:
+            raise RuntimeError(f"Redis did not deliver job {number}")
+
+
+def with_rq(store: Any, count: int) -> None:
+    import rq
+
+    queue = rq.Queue(connection=store)
+    for number in range(count):
+        queue.enqueue(f"{__name__}.job", number, result_ttl=0)
+    rq.SimpleWorker([queue], connection=store).work(burst=True, logging_level="WARNING")
+
+
+def rate(turn: Turn, count: int) -> float:
+    _starts.clear()
+    turn(count)
+    if len(_starts) != count:
+        raise RuntimeError(f"{len(_starts)} of {count} jobs were run")
+    return (count - 1) / (_starts[-1] - _starts[0])
+
+
+def compare(turns: dict[str, Turn], count: int, repeats: int) -> None:
+    rates: dict[str, list[float]] = {name: [] for name in turns}
+    for turn in turns.values():
+        rate(turn, count)  # the warm-up
+    for repeat in range(repeats):
+        for name in reversed(turns) if repeat % 2 else turns:
+            rates[name].append(rate(turns[name], count))
+    print("| System | Jobs per second | Folkmoot's ratio (range) |\n|---|--:|--:|")
+    for name, found in rates.items():
+        ratios = [ours / theirs for ours, theirs in zip(rates["Folkmoot"], found, strict=True)]
+        ratio = f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+        print(f"| {name} | {median(found):,.0f} | {ratio} |")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.jobs", description=__doc__)
+    parser.add_argument("--jobs", type=int, default=300, help="jobs in a turn (default: 300)")
+    parser.add_argument("--repeats", type=int, default=9, help="number of rounds (default: 9)")
+    arguments = parser.parse_args()
+    if arguments.jobs < 2 or arguments.repeats < 1:
+        parser.error("--jobs must be at least 2, and --repeats at least 1")
+    if reason := missing("redis"):
+        parser.error(reason)
+    import redis
+
+    with (
+        tempfile.TemporaryDirectory(prefix="folkmoot-bench-") as folder,
+        redis_server(folder),
+        redis.Redis(unix_socket_path=f"{folder}/redis.sock") as store,
+        folkmoot.sync.open(f"shared://{folder}/data") as cluster,
+    ):
+        wait_for(store.ping, "redis-server")
+        turns: dict[str, Turn] = {"Folkmoot": partial(with_folkmoot, cluster)}
+        turns[f"Redis streams, {version('redis')}"] = partial(with_stream, store)
+        if reason := missing("rq"):
+            print(f"skipping RQ: {reason}", file=sys.stderr)
+        else:
+            turns[f"RQ {metadata.version('rq')}"] = partial(with_rq, store)
+        compare(turns, arguments.jobs, arguments.repeats)
+
+
+if __name__ == "__main__":
+    main()
