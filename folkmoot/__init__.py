@@ -144,6 +144,7 @@ if TYPE_CHECKING:
     from folkmoot.primitives.maps.view_contents import ViewSnapshot
     from folkmoot.primitives.maps.views import MapView, SetView, ValueView
     from folkmoot.primitives.messaging.queue import Queue, QueueItem, Task
+    from folkmoot.primitives.messaging.queue_reports import QueueStatus, RunningJob
     from folkmoot.primitives.messaging.schedule import Firing, Schedule
     from folkmoot.primitives.messaging.topic import Delivery, Message, Topic
     from folkmoot.primitives.messaging.worker import Worker
@@ -244,6 +245,7 @@ __all__ = [
     "QueryContext",
     "Queue",
     "QueueItem",
+    "QueueStatus",
     "RaftConfig",
     "RateLimiter",
     "ReadWriteLock",
@@ -261,6 +263,7 @@ __all__ = [
     "RestoreContext",
     "Resync",
     "Retention",
+    "RunningJob",
     "Schedule",
     "Semaphore",
     "SemaphoreLost",
@@ -392,6 +395,8 @@ _HOMES = {
     "QueryContext": "folkmoot.core.state.machine",
     "Queue": "folkmoot.primitives.messaging.queue",
     "QueueItem": "folkmoot.primitives.messaging.queue",
+    "QueueStatus": "folkmoot.primitives.messaging.queue_reports",
+    "RunningJob": "folkmoot.primitives.messaging.queue_reports",
     "RaftConfig": "folkmoot.core.config",
     "RateLimiter": "folkmoot.primitives.locking.rate_limiter",
     "ReadWriteLock": "folkmoot.primitives.locking.read_write_lock",

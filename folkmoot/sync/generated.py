@@ -65,6 +65,7 @@ from folkmoot.primitives.messaging import queue as _queue
 from folkmoot.primitives.messaging import schedule as _schedule
 from folkmoot.primitives.messaging import topic as _topic
 from folkmoot.primitives.messaging.queue import QueueDescription, QueueItem
+from folkmoot.primitives.messaging.queue_reports import QueueStatus, RunningJob
 from folkmoot.primitives.messaging.schedule import ScheduleDescription
 from folkmoot.primitives.messaging.topic import Message, TopicDescription, TopicItem, TopicRetention
 from folkmoot.primitives.values.encoding import Codec, CodecName
@@ -3154,7 +3155,8 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
     the session survived.
 
     A queue holds 100,000 items unless you set `size=`. It allows 10,000 items in progress and
-    10,000 waiting consumers, and keeps the newest 10,000 dead letters.
+    10,000 waiting consumers, and keeps the newest 10,000 dead letters unless you set
+    `dead_letters=`.
     """
 
     def put(
@@ -3401,7 +3403,7 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         attempts: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
-        """Change the limits like `configure()`, including on servers that lack that method.
+        """Change the size and attempt limits. `configure()` can also do this.
 
         Args:
             size: Maximum number of items. `None` keeps the current limit.
@@ -3415,6 +3417,7 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         *,
         size: int | None = None,
         attempts: int | None = None,
+        dead_letters: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
         """Change the limits for all clients, until the queue is deleted.
@@ -3425,12 +3428,20 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         Args:
             size: Maximum number of items.
             attempts: Maximum deliveries per item, or 0 for no limit.
+            dead_letters: Number of dead letters to keep, from 1 to 100,000. At or above that
+                number, each new one deletes the oldest. Needs feature level 6.
             timeout: Seconds to wait for the response. `None` means no limit.
         """
-        self._run(lambda: self._async.configure(size=size, attempts=attempts, timeout=timeout))
+        self._run(
+            lambda: self._async.configure(
+                size=size, attempts=attempts, dead_letters=dead_letters, timeout=timeout
+            )
+        )
 
     def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
         """Return the current `size` and `attempts`, as keyword arguments for `configure()`.
+
+        The result includes `dead_letters` only if that differs from its default.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
@@ -3444,6 +3455,55 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
         return self._run(lambda: self._async.describe(**options))
+
+    def status(self, **options: Unpack[ReadOptions]) -> QueueStatus:
+        """Return the size and age of the backlog, and why ready jobs are not being delivered.
+
+        Args:
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return self._run(lambda: self._async.status(**options))
+
+    def running(
+        self, count: int | None = None, **options: Unpack[ReadOptions]
+    ) -> list[RunningJob[V]]:
+        """Return the jobs that workers are processing, longest running first.
+
+        A long list is read in pages, so it is not an atomic snapshot.
+
+        Args:
+            count: Maximum number of jobs. `None` means all.
+            **options: Read options: `consistency`, `at_least` and `timeout`.
+        """
+        return self._run(lambda: self._async.running(count, **options))
+
+    def revoke(
+        self,
+        job: RunningJob[V] | int,
+        then: Literal["fail", "requeue", "bury"] = "fail",
+        *,
+        reason: str = "",
+        **options: Unpack[WriteOptions],
+    ) -> bool:
+        """Take a running job from its worker, which gets `TaskLost`.
+
+        The job, or the next one with its key, can start before that worker has stopped. Only
+        `fence=task` then protects shared data.
+
+        This needs the `admin` permission and feature level 6. If an upgrade is unfinished, revoking
+        a job ends the rollback to releases before 0.7.0.
+
+        Args:
+            job: A result of `running()`, to revoke only that attempt, or a job's ID.
+            then: `"fail"` uses an attempt, and retries the job after `retry_delay` if any remain.
+                `"requeue"` offers it again at once, and uses none. `"bury"` makes it a dead letter.
+            reason: Text stored with a dead letter, of at most 256 bytes.
+            **options: Write options: `fence` and `timeout`.
+
+        Returns:
+            Whether the job was running.
+        """
+        return self._run(lambda: self._async.revoke(job, then, reason=reason, **options))
 
 
 @instead(

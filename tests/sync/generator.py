@@ -71,6 +71,7 @@ BASES = {
     "Entered": "Entered",
     "Held": "Proxy",
     "Mapped": "Proxy",
+    "QueueOperator": "Proxy",
     "Shared": "Proxy",
     "Waiting": "Proxy",
     "Proxy": "Proxy",

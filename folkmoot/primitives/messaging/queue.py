@@ -25,7 +25,6 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.types import Duration, check_text, integer, seconds
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
-from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.base.settings import read_settings, requires_upgrade, write_settings
 from folkmoot.primitives.grants.claim import Claim, ClaimKind
 from folkmoot.primitives.grants.guarded_grant import (
@@ -37,6 +36,7 @@ from folkmoot.primitives.grants.lease import Lease, lease_request
 from folkmoot.primitives.grants.lease_claim import obtain_claim
 from folkmoot.primitives.messaging.job_loop import RunLoop
 from folkmoot.primitives.messaging.queue_machine import NEXT_MAX, SIZE_MAX, QueueMachine, Told
+from folkmoot.primitives.messaging.queue_operator import QueueOperator
 from folkmoot.primitives.messaging.task import REASON_BYTES as REASON_BYTES
 from folkmoot.primitives.messaging.task import RETRY_DELAY_MAX_S as RETRY_DELAY_MAX_S
 from folkmoot.primitives.messaging.task import Task as Task
@@ -126,7 +126,7 @@ class QueueDescription:
         "task_done": "async with queue.take() as task:",
     }
 )
-class Queue(Proxy, Generic[V]):
+class Queue(QueueOperator[V], Generic[V]):
     """A distributed work queue with at-least-once delivery.
 
     Create one with `cluster.queue(name)`. Each item has one worker at a time, and is delivered
@@ -138,7 +138,8 @@ class Queue(Proxy, Generic[V]):
     the session survived.
 
     A queue holds 100,000 items unless you set `size=`. It allows 10,000 items in progress and
-    10,000 waiting consumers, and keeps the newest 10,000 dead letters.
+    10,000 waiting consumers, and keeps the newest 10,000 dead letters unless you set
+    `dead_letters=`.
     """
 
     _words = ClaimKind(
@@ -173,9 +174,11 @@ class Queue(Proxy, Generic[V]):
         )
 
     @staticmethod
-    def configuration(size: int | None = None, attempts: int | None = None) -> dict[str, int]:
-        """Return what a queue is made with of at most `size` items, each tried so often."""
-        config = {"size": size, "attempts": attempts}
+    def configuration(
+        size: int | None = None, attempts: int | None = None, dead_letters: int | None = None
+    ) -> dict[str, int]:
+        """Validate the settings that are given, and return them by the machine's names."""
+        config = {"size": size, "attempts": attempts, "dead_letters": dead_letters}
         found = {
             name: integer(value, name, 0) for name, value in config.items() if value is not None
         }
@@ -475,7 +478,7 @@ class Queue(Proxy, Generic[V]):
         attempts: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
-        """Change the limits like `configure()`, including on servers that lack that method.
+        """Change the size and attempt limits. `configure()` can also do this.
 
         Args:
             size: Maximum number of items. `None` keeps the current limit.
@@ -492,6 +495,7 @@ class Queue(Proxy, Generic[V]):
         *,
         size: int | None = None,
         attempts: int | None = None,
+        dead_letters: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
         """Change the limits for all clients, until the queue is deleted.
@@ -502,13 +506,17 @@ class Queue(Proxy, Generic[V]):
         Args:
             size: Maximum number of items.
             attempts: Maximum deliveries per item, or 0 for no limit.
+            dead_letters: Number of dead letters to keep, from 1 to 100,000. At or above that
+                number, each new one deletes the oldest. Needs feature level 6.
             timeout: Seconds to wait for the response. `None` means no limit.
         """
-        changes = self.configuration(size, attempts)
+        changes = self.configuration(size, attempts, dead_letters)
         await write_settings(self._resource, changes, timeout)
 
     async def settings(self, **options: Unpack[ReadOptions]) -> dict[str, Any]:
         """Return the current `size` and `attempts`, as keyword arguments for `configure()`.
+
+        The result includes `dead_letters` only if that differs from its default.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
