@@ -198,7 +198,7 @@ class Node:
             return await self._tasks.__aexit__(kind, error, trace)
         except BaseExceptionGroup as group:
             if self.failed is not None:
-                raise self.failed from None
+                raise self.failed from self.failed.__cause__
             if group.exceptions == (error,):
                 return False  # the body's own exception passes through as it is
             raise

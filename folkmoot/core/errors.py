@@ -130,7 +130,8 @@ class ResourceDeleted(CommandError):
 class ResourceBroken(CommandError):
     """The resource's state machine failed on all servers, and the resource is unusable.
 
-    The message gives the log entry and the cause. Delete the resource to reuse its name.
+    The message gives the log entry, the cause, and the command that saves the resource's earlier
+    state. Deleting the resource frees its name and discards that state.
 
     A resource becomes broken if its machine:
 
@@ -147,8 +148,8 @@ class ResourceBroken(CommandError):
 
     * If one member's outcome differs from the majority's, that member stops. Restart it with the
       majority's code.
-    * If a single node fails on an entry that used to succeed, it stops without losing data. Restart
-      it with the old code. An entry from the log's last second breaks the resource instead.
+    * A server whose code fails on an entry that it has applied before refuses to start, and loses
+      no data. Restart it with the previous code.
     * If `snapshot` or `remainder` raises, compaction is postponed. All members retry at one entry,
       and a failure there breaks the resource.
     * If `trim` raises, the entry is kept whole.

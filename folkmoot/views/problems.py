@@ -6,12 +6,14 @@
 from __future__ import annotations
 
 import enum
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple
 
 from folkmoot.core.budget.host import headroom
 from folkmoot.core.config import RaftConfig
+from folkmoot.core.protocol.fault_record import index_in, rescue_command
 from folkmoot.core.types import STALL_S
 from folkmoot.views.members import ClusterView, MemberView
 
@@ -167,12 +169,22 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
             advice = "Its log has the reason. Copy all three files again before it restarts."
             yield State.WARNING, text, advice
     if broken := view.best.get("broken"):
-        yield (
-            State.WARNING,
-            f"broken resources: {broken}",
-            "`folkmoot ls` shows the broken resources and their errors.",
-        )
+        yield State.WARNING, f"broken resources: {broken}", _advice_for_broken(view)
     yield from _differences(up)
+
+
+def _advice_for_broken(view: ClusterView) -> str:
+    advice = "`folkmoot ls` shows the broken resources and their errors."
+    keeper = next((one for one in view.members if one.storage.get("rescue_bytes")), None)
+    if keeper is not None:
+        directory = shlex.quote(keeper.storage.get("directory", "DIR"))
+        for one in view.best.get("broken_resources", ()):
+            if (index := index_in(one["why"])) is not None:
+                advice += (
+                    f" Before you delete {one['name']!r}, save its state on member "
+                    f"{keeper.node_id}: `{rescue_command(index, directory)}`."
+                )
+    return advice
 
 
 def _network_faults(view: ClusterView, member: MemberView) -> Iterator[Problem]:

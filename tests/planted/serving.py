@@ -251,6 +251,11 @@ def mended_machines_called_where_the_old_ones_failed(
     """What the log tells of failures is not heeded."""
 
 
+@plants(Multiplexer, "expect")
+def applied_entries_may_fail(self: Multiplexer, settled: int, told: object) -> None:
+    """A start with changed code breaks a resource at an entry that had succeeded."""
+
+
 @plants(EntryContext, "_take_back")
 def events_of_a_failed_entry_stay(self: EntryContext, resource_id: int) -> None:
     """A machine that failed has published, all the same."""

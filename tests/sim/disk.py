@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.budget.disk import DiskUsage
@@ -96,9 +96,10 @@ class SimDisk:
             self.member.world.trace.count("torn tails cut")
         return bool(whole)
 
-    def close(self) -> None:
+    def close(self, record_stop: Callable[[], None]) -> None:
         """Close, as a graceful stop does; a fault may come in between."""
         with self._faults():
+            record_stop()
             self.store.sync()
             self.is_busy = False
             self.housekeeping.close()

@@ -137,6 +137,11 @@ BY_SCRIPT: dict[str, tuple[Script | None, dict[str, float], str]] = {
         {**UNREACHED, "duration_s": 10.0, "session_timeout_s": 1.5},
         "SilentWhenExpired",
     ),
+    "applied_entries_may_fail": (
+        None,
+        {"replays_first": True, "fault_rate": 5.0, "stop_rate": 1.0, "duration_s": 4.0},
+        "AppliedStays",
+    ),
     "no_stickiness": (scripts.candidate_beside_a_lease, QUIET, "LeaseExcludesCommits"),
     "no_restart_silence": (scripts.restart_beside_a_lease, QUIET, "LeaseExcludesCommits"),
     "lease_from_receipt_time": (
@@ -198,8 +203,8 @@ def run_of(bug: str, seed: int) -> tuple[Options, Script | None]:
 
 
 def _plain(seed: int, changes: str) -> Options:
-    """The stored seeds were found without encryption, which changes the course of a run."""
-    return attrs.evolve(Options.draw(seed, changes=changes), encrypts=False)
+    """The stored seeds were found without these options, which change the course of a run."""
+    return attrs.evolve(Options.draw(seed, changes=changes), encrypts=False, replays_first=False)
 
 
 def is_caught(bug: str, seed: int) -> bool:

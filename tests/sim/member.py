@@ -7,13 +7,14 @@ begin, and a crash can strike between any two of these steps.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, cast
 
 import attrs
 
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import ConfigError, Overloaded
+from folkmoot.core.errors import ConfigError, Overloaded, StorageError
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.raft import Configuration
 from folkmoot.core.raft.membership import MemberInfo
@@ -21,6 +22,7 @@ from folkmoot.core.replica.maintenance.state_comparison import StatesDiffer
 from folkmoot.core.replica.membership.founding import new_identity
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.replica.serving.connection import ClientConnection
+from folkmoot.core.server.applied_log import AppliedLog
 from folkmoot.core.server.member_loop import MemberLoop
 from folkmoot.core.server.startup import Environment, build_replica
 from folkmoot.core.snapshot.compaction_states import Phase
@@ -29,6 +31,7 @@ from folkmoot.core.state.fault_votes import Reports
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import KnownFault, MachineFault, NotSaved, ResourceFailed
 from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.storage.memory import PowerCut
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import Frame, FrameReader
 from tests.core.known import known_by
@@ -38,6 +41,7 @@ from tests.sim.fragile import Fragile, mend, mended
 from tests.sim.links import Connection, ServerLink
 from tests.sim.peer_link import PeerLink
 from tests.sim.scheduler import Clock, Timer, end_of
+from tests.sim.typos import start_with_a_typo
 from tests.sim.watched import WatchedMultiplexer, WatchedRaft
 
 if TYPE_CHECKING:
@@ -258,9 +262,24 @@ class Member:
             trace.count("restarts from a snapshot")
             self._count_restored()
         self.checks.booted(self, list(store.batches(store.start.index + 1)))
-        for link in self.links.values():
-            link.open()
-        self.wake()
+        self._applied_log = AppliedLog(self.replica, store)
+        if self.world.options.replays_first:
+            with self._crashing_on_errors():
+                end_of(self._applied_log.replay())
+        if self.is_up:
+            for link in self.links.values():
+                link.open()
+            self.wake()
+
+    @contextmanager
+    def _crashing_on_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except (PowerCut, StorageError) as error:  # while it records what it has applied
+            self.disk.failed(error)
+        except (ConfigError, MachineFault) as error:
+            self._replace_old_release(error)
+            self.crash(power_cut=False)
 
     def _new_identity(self) -> Identity:
         directory_id = b"directory%7d" % self.node_id
@@ -507,15 +526,11 @@ class Member:
             self._leave()
             return
         self._is_turning = True
-        try:
+        with self._crashing_on_errors():
             self._turn()
             if self.world.options.inline_sync:
                 self._settle_all()
-        except (ConfigError, MachineFault) as error:
-            self._replace_old_release(error)
-            self.crash(power_cut=False)
-        finally:
-            self._is_turning = False
+        self._is_turning = False
         if self.is_up:
             self._timer.set(self._next_turn())
 
@@ -558,7 +573,10 @@ class Member:
         self.world.trace.add("stopped", self.name)
         self.world.trace.count("graceful stops")
         self._die(tells=True)
-        self.disk.close()
+        options = self.world.options
+        self.disk.close(self._applied_log.record_stop if options.replays_first else lambda: None)
+        if options.replays_first and options.fault_rate:
+            start_with_a_typo(self)
         self.world.crashed(self)
 
     @property

@@ -183,6 +183,8 @@ class Options:
     """Commands per client to machines that fail when they are told to."""
     mending: float = 0.0
     """The part of restarts after which they do not fail at old entries."""
+    replays_first: bool = False
+    """Servers apply their log before their first turn, as those with custom machines do."""
 
     primitive_rate: float = 0.0
     """Commands per client to primitives that the application itself does not use."""
@@ -404,6 +406,7 @@ class Options:
             **_draw_answers(random.Random(f"folkmoot answers {seed}")),
             fault_rate=maybe.rate(0.4, 0.5, 3.0),
             mending=maybe.rate(0.7, 0.2, 0.9),
+            replays_first=Maybe(random.Random(f"folkmoot replay {seed}")).happens(0.6),
             primitive_rate=Maybe(random.Random(f"folkmoot primitives {seed}")).rate(0.5, 1.0, 8.0),
             across_rate=Maybe(random.Random(f"folkmoot across {seed}")).rate(0.4, 1.0, 8.0),
             encrypts=Maybe(random.Random(f"folkmoot encryption {seed}")).happens(0.2),

@@ -166,6 +166,8 @@ SOMETIMES = (
     "broken resources deleted",
     "machines not saved",
     "machines mended",
+    "starts with a typo",
+    "starts with a typo refused",
     "known faults heeded",
     "transactions done",
     "transactions refused",

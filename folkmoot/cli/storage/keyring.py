@@ -149,6 +149,11 @@ def unfinished(view: ClusterView, wanted: str, known: Collection[str]) -> str:
     for one in view.members:
         if one.snapshot:
             return f"member {one.node_id} is receiving a snapshot, which may need any key: wait"
+        if one.storage.get("rescue_bytes"):
+            return (
+                f"member {one.node_id} keeps older files for a broken resource, which may need any "
+                "key: rescue the resource, and delete it"
+            )
         if list(one.storage["bytes_by_key"]) != [wanted]:
             return (
                 f"member {one.node_id} has older files to rewrite: wait, or write something if "

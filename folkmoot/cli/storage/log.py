@@ -139,12 +139,15 @@ def verify(options: Options, directory: Path) -> int:
 def check(
     options: Options, directory: Path, machines: tuple[str, ...], singly_from: int | None
 ) -> int:
-    """Find the log entry that crashes a server.
+    """Check that a server can apply its log, with the given machines.
 
-    Replays the log in DIRECTORY without modifying it. Stop the server first, and pass its
-    --config and --machine options. The replay takes as much time and memory as a server start.
+    Use it before deploying a machine, or to find the entry that crashes a server. It replays the
+    log in DIRECTORY without modifying it, and then saves and restores the state of custom machines.
+    The server may be running. Pass its --config and --machine options. The replay needs as much
+    memory as the server, plus a copy of its files.
 
-    If an entry cannot be applied, prints its index, operation and error, and exits with 70.
+    If an entry cannot be applied, or breaks a resource that was not broken before, prints its
+    index, operation and error, and exits with 70.
 
     The fields are directory, index, term, log_time, kind, session, resource, resource_id,
     operation, arguments, fault, and next, which is the `log quarantine` command to run.
@@ -168,10 +171,7 @@ def check(
     heard = log_check.find_fault(options, directory, more)
     if not heard.fault:
         for name, why in heard.broken.items():
-            options.notice(
-                f"with these machines {name!r} is broken: {why}. If it works on the other "
-                "members, a server would stop at this entry"
-            )
+            options.notice(f"{name!r} is already broken: {why}")
         if heard.code == ExitCode.OK:
             options.out.show(
                 {"directory": str(directory), "fault": None, "broken": heard.broken},
@@ -284,14 +284,17 @@ def _show_fault(options: Options, directory: Path, heard: Heard) -> None:
 def _what_to_do(heard: Heard) -> str:
     if heard.mark:
         return (
-            "to continue without this resource, stop all servers, run the `next` command on each "
-            "member's directory, and restart them"
+            "if the machine has changed, correct it, and nothing is lost. Otherwise, to continue "
+            "without this resource, stop all servers, run the `next` command on each member's "
+            "directory, and restart them"
         )
     if heard.entry:
         return (
             "no single resource caused this; `folkmoot snapshot save FILE --data` saves the state "
             "before this entry, for a new cluster"
         )
+    if heard.batch:
+        return "the log was applied, but its state could not be saved and restored"
     return (
         "the replay failed before it reached the log: the state may need more memory than this "
         "host has"

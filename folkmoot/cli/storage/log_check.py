@@ -31,10 +31,11 @@ from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.progress_bar import Bars
 from folkmoot.cli.local.processes import ending
 from folkmoot.cli.storage.log_entries import entry_row
-from folkmoot.cli.storage.offline import StoppedMember, stopped_member
+from folkmoot.cli.storage.offline import StoppedMember, any_member
 from folkmoot.core.replica.admin.status import BROKEN_MAX
 from folkmoot.core.server.progress_report import Progress
 from folkmoot.core.server.replay import EntryFault
+from folkmoot.core.server.trial import Trial
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 from folkmoot.core.storage.memory import MemoryFiles
 
@@ -55,7 +56,7 @@ def replay_aloud(
 
     From the batch with the entry `singly_from` on (0: nowhere) it goes entry by entry.
     """
-    with stopped_member(options, directory, machines, MemoryFiles()) as member:
+    with any_member(options, directory, machines, MemoryFiles()) as member:
         try:
             _replay(member, singly_from)
         except (EntryFault, MachineFault) as error:
@@ -69,7 +70,7 @@ def replay_aloud(
 
 
 def _replay(member: StoppedMember, singly_from: int) -> None:
-    replay, last = member.replay(), member.store.last_index
+    replay, last = Trial(member.store, member.config, member.registry), member.store.last_index
     for _ in replay.restore():
         pass
     try:
@@ -81,7 +82,8 @@ def _replay(member: StoppedMember, singly_from: int) -> None:
         _say_entry(entry_row(error.batch, error.index, replay.state))
         raise
     broken = islice(replay.state.directory.broken.values(), BROKEN_MAX)
-    _say(broken={one.name: str(one.fault) for one in broken})
+    _say(broken={one.name: str(one.fault) for one in broken}, entry=None, mark=None)
+    replay.save_and_restore()
 
 
 def _say_entry(row: dict[str, object]) -> None:

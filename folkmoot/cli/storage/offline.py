@@ -7,7 +7,7 @@ whose machine fails there; or, where no machine is at fault, that entry and all 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -15,14 +15,16 @@ import attrs
 
 from folkmoot.cli.common.progress_bar import progress
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import UsageError
+from folkmoot.core.errors import DirectoryLocked, UsageError
 from folkmoot.core.server.replay import EntryFault, Replay, cut_before
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 from folkmoot.core.storage import manifest
 from folkmoot.core.storage.files import DirectoryFiles, Files
 from folkmoot.core.storage.keyring import Keyring
+from folkmoot.core.storage.live_copy import current_manifest, open_copy
 from folkmoot.core.storage.log_store import LogStore
+from folkmoot.core.storage.rescue_folder import replay_manifest
 from folkmoot.core.storage.scratch_copy import OverlayFiles
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.system.ownership import keep_owner as keep_owner
@@ -132,24 +134,49 @@ def stopped_member(
 
     Raises DirectoryLocked where its server runs, UsageError where there is nothing, StorageCorrupt.
     """
+    config, files = _open(options, directory)
+    with closing(OverlayFiles(files, scratch)) as overlay:
+        overlay.lock()  # not by `LogStore.open`, as MANIFEST is to be changed under the lock first
+        if trimmed:  # damage before the snapshot's end must not stop a rescue
+            manifest.replace_manifest(overlay, replay_manifest(manifest.load_manifest(overlay)))
+        yield _member(directory, LogStore(overlay, config.storage, None), config, machines)
+
+
+@contextmanager
+def any_member(
+    options: Options,
+    directory: Path,
+    machines: Sequence[type[Machine]],
+    scratch: Files,
+    *,
+    entry: int | None = None,
+) -> Iterator[StoppedMember]:
+    """Like `stopped_member`, but use a copy in memory if the server is running.
+
+    If the snapshot already includes `entry`, the copy is made from the rescue folder.
+    """
+    config, files = _open(options, directory)
+    with ExitStack() as stack:
+        member = None
+        if entry is None or entry > current_manifest(files).compaction.index:
+            locked = stopped_member(options, directory, machines, scratch, trimmed=bool(entry))
+            with suppress(DirectoryLocked):
+                member = stack.enter_context(locked)
+        if member is None:
+            member = _member(directory, open_copy(files, config.storage, entry), config, machines)
+        yield member
+
+
+def _open(options: Options, directory: Path) -> tuple[NodeConfig, Files]:
     if not (directory / manifest.NAME).is_file():
         raise UsageError(f"{directory} is not a Folkmoot data directory: it has no {manifest.NAME}")
     config = options.load().node
-    files = DirectoryFiles(directory, Keyring.load(config.storage.keyring))
-    with closing(OverlayFiles(files, scratch)) as overlay:
-        overlay.lock()  # not by `LogStore.open`, as MANIFEST is to be changed under the lock first
-        if trimmed:
-            _trim(overlay)
-        store = LogStore(overlay, config.storage, None)
-        if not store.last_index:
-            raise UsageError(f"{directory} holds nothing yet: its log is empty")
-        registry = Registry.of([*BUILTIN_MACHINES, *machines])
-        yield StoppedMember(store, config, registry)
+    return config, DirectoryFiles(directory, Keyring.load(config.storage.keyring))
 
 
-def _trim(files: Files) -> None:
-    """Let the log begin where the snapshot ends: damage before that must not stop a rescue."""
-    found = manifest.load_manifest(files)
-    kept = [one for one in found.segments if one.first_index > found.compaction.index]
-    trimmed = attrs.evolve(found, start=found.compaction, segments=tuple(kept))
-    manifest.replace_manifest(files, trimmed)
+def _member(
+    directory: Path, store: LogStore, config: NodeConfig, machines: Sequence[type[Machine]]
+) -> StoppedMember:
+    if not store.last_index:
+        raise UsageError(f"{directory} holds nothing yet: its log is empty")
+    return StoppedMember(store, config, Registry.of([*BUILTIN_MACHINES, *machines]))

@@ -101,6 +101,10 @@ def save(
     disk. The command reports anything it has to omit: a resource whose state machine fails or, if
     no single resource is responsible, everything from the failing entry onwards.
 
+    With --before, the server may be running. Use it to rescue a broken resource, with the index
+    from its error: DIR keeps that state through compaction, until the resource is deleted or the
+    disk is low. The working copy is then in memory.
+
     If the command fails, FILE is unchanged. If it is killed, it can leave a FILE.*.partial, which
     you can delete. The leader compacts its log first, which needs free disk space, and then sends
     the data at up to storage.transfer_bytes_per_s. A server can send four backups at once.

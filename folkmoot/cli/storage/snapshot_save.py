@@ -27,7 +27,7 @@ import attrs
 from folkmoot.cli.common.members import find_leader
 from folkmoot.cli.common.progress_bar import progress
 from folkmoot.cli.common.server_questions import Conversation, Expected, conversation
-from folkmoot.cli.storage.offline import replayed, stopped_member
+from folkmoot.cli.storage.offline import any_member, replayed, stopped_member
 from folkmoot.core.budget.host import fits
 from folkmoot.core.errors import (
     ConnectionLost,
@@ -36,6 +36,7 @@ from folkmoot.core.errors import (
     StorageFull,
     UsageError,
 )
+from folkmoot.core.server.replay import restart_after
 from folkmoot.core.snapshot.backups import READ_BYTES_MAX, SILENCE_S
 from folkmoot.core.snapshot.contents import Survey, survey
 from folkmoot.core.storage.archive import Archive
@@ -320,8 +321,16 @@ def saved_offline(
     with (
         target(path, force=force, encrypt_for=encrypt_for) as file,
         file.scratch(work_in or plain_in or file.path.parent) as scratch,
-        stopped_member(options, directory, machines, scratch, trimmed=True) as member,
+        stopped_member(options, directory, machines, scratch, trimmed=True)
+        if before is None
+        else any_member(options, directory, machines, scratch, entry=before) as member,
     ):
+        if before is not None and (restart := restart_after(member.store, before)):
+            options.notice(
+                f"entry {before} failed only after a restart, so entries up to {restart - 1} may "
+                f"have been acknowledged: to include them, repeat this with --before {restart} "
+                "and the corrected machine"
+            )
         left_out = [member.cut_before(before)] if before is not None else []
         entries = member.log_entries
         left_out += replayed(options, member, lost)

@@ -14,7 +14,7 @@ import anyio
 from anyio.abc import TaskGroup
 
 from folkmoot.core.config import ClientConfig, LimitsConfig
-from folkmoot.core.errors import FolkmootError
+from folkmoot.core.errors import FolkmootError, Unavailable
 from folkmoot.core.runtime import real_time
 from folkmoot.core.session.effects import SessionEffects
 from folkmoot.core.session.session import SessionClient
@@ -49,6 +49,7 @@ class Connection:
         "limits",
         "link",
         "number",
+        "refusal",
     )
 
     def __init__(self, number: int, inbox: Inbox, take_inbox: Callable[[], None]) -> None:
@@ -61,6 +62,8 @@ class Connection:
         self.link: Link | None = None
         self.limits: LimitsConfig | None = None
         """Those that the link keeps to."""
+        self.refusal: Unavailable | None = None
+        """Set by a transport that knows that waiting for a server will not help."""
 
     def attempt(self) -> anyio.CancelScope:
         """What the attempt runs in; entered at once. Only a task may make it, a callback cannot."""
@@ -132,6 +135,8 @@ class Connections:
             if frames is None:
                 del self._by_number[number]
                 core.disconnected(number, text, now)
+                if connection.refusal is not None:
+                    core.fail_waiting(connection.refusal)
             elif text:
                 core.connected(number, now)
             elif not frames:
@@ -200,6 +205,7 @@ async def _connect(
     except TimeoutError:
         connection.on_closed(None, f"no connection within {config.connect_timeout_s:g} s")
     except FolkmootError as error:
+        connection.refusal = error if type(error) is Unavailable else None
         connection.on_closed(None, str(error))
     else:
         connection.opened()

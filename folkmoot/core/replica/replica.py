@@ -165,6 +165,8 @@ class Replica:
         self._defers_apply = False
         """Entries that no client waits for are left to `settle`, or to the next turn."""
         self._defer_until = self.due_at
+        self.on_applied: Callable[[], None] | None = None
+        """Called after a turn has applied entries, before their results are sent."""
         self.applicable = 0
         """The last entry that is committed, and durable here."""
         self.storage_tasks = StorageMaintenance(
@@ -439,6 +441,16 @@ class Replica:
         was_due = min(self.due_at, now)
         self.due_at = was_due if self._is_behind else max(self.timer.due_at, was_due)
 
+    def replay_towards(self, committed: int) -> None:
+        """Before the first turn, apply the next entries of a log that is committed this far."""
+        now = self.local.clock()
+        if self.raft.state.commit_index < committed:
+            self.raft.state.commit_to(committed)
+            self._take_effects(self.raft.ready())
+        self.storage_tasks.before_replay(now)
+        self.applier.apply(committed, now)
+        self.due_at = self.local.clock()
+
     # the turn
 
     def turn(self, now: float) -> None:
@@ -486,6 +498,8 @@ class Replica:
         if (is_waited_for or not self._defers_apply) and self._is_behind_log:
             self._defer_until = now + DEFER_S
             self.applier.apply(self.applicable, now)
+            if self.on_applied is not None:
+                self.on_applied()
             if self.maintenance.awaits_office and self.raft.is_leader_ready:
                 self.timer.look()  # what has waited for that can be proposed
         if answers.ready or answers.unflushed or (reads.count and reads.are_near):

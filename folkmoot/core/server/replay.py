@@ -11,6 +11,7 @@ about to migrate its directory, step by step.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
+from contextlib import suppress
 
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import RemoteProtocolError
@@ -26,11 +27,12 @@ from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations, e
 from folkmoot.core.protocol.snapshot_data import RecordKind
 from folkmoot.core.raft import Configuration, Write
 from folkmoot.core.raft.membership import effective
+from folkmoot.core.server.applied_log import expect_success
 from folkmoot.core.server.missing_machines import MissingMachines
 from folkmoot.core.server.startup import quorums_of, restored
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.snapshot.compaction_policy import SLICE_BYTES, encode_members
-from folkmoot.core.state.fault_votes import Reports, encode_findings
+from folkmoot.core.state.fault_votes import Reports, decode_findings, encode_findings
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.resource_directory import TOGETHER
@@ -88,8 +90,12 @@ class Replay:
         faults = reports.faults()
         missing.check([*self._store.known_faults, *faults])
         self.state.foresee(faults)
-        if len(self.members.voters | self.members.outgoing) == 1:
-            self.state.expect(reports.settled, reports.told())
+        self._expect(reports)
+
+    def _expect(self, reports: Reports) -> None:
+        """Say which entries must not fail, as a starting server does."""
+        is_sole = len(self.members.voters | self.members.outgoing) == 1
+        expect_success(self.state, self._store, reports, is_sole=is_sole)
 
     def apply(self, singly_from: int | None = None) -> Generator[Batch, None, None]:
         """Apply the log behind that; yields each batch before it is applied.
@@ -154,6 +160,23 @@ def predates_work_limits(store: LogStore) -> bool:
         for batch in store.batches(store.compaction.index + 1)
         for group in batch.groups
     )
+
+
+def restart_after(store: LogStore, index: int) -> int | None:
+    """Return the start of the term in which a failure at `index` was first reported, if later.
+
+    The entries in between may have succeeded under the code that ran before that term.
+    """
+    restart = None
+    for batch in store.batches(index):
+        for group in batch.groups:
+            if group.kind == Kind.INITIALIZE and batch.first_index > index:
+                restart = batch.first_index
+            elif group.kind == Kind.FINDINGS:
+                with suppress(RemoteProtocolError):
+                    if any(one.index == index for one in decode_findings(group.payload).faults):
+                        return restart
+    return None
 
 
 def cut_before(store: LogStore, index: int) -> None:

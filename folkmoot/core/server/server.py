@@ -16,7 +16,8 @@ from __future__ import annotations
 import logging
 import time
 from collections import deque
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from random import Random, SystemRandom
 from typing import Any, TypeVar
@@ -39,6 +40,7 @@ from folkmoot.core.replica.membership.founding import founded_alone, new_identit
 from folkmoot.core.replica.membership.handshake import Met
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay
 from folkmoot.core.runtime.wakeup import Wakeup
+from folkmoot.core.server.applied_log import AppliedLog
 from folkmoot.core.server.audit_trail import AuditTrail
 from folkmoot.core.server.disk_driver import DiskDriver
 from folkmoot.core.server.downtime import Downtime
@@ -170,6 +172,9 @@ class Server:
         trail = None
         try:
             trail = self._begin_audit()
+            applied = AppliedLog(self.replica, self.disk.store)
+            with self._unmarking():
+                await self._run_steps("applying the log", applied.replay())
             async with anyio.create_task_group() as tasks:
                 self.peers.begin(tasks, self.replica.peer_handshake, self.replica.lifecycle)
                 listeners.extend(await self._listen())
@@ -178,6 +183,7 @@ class Server:
                 task_status.started()
                 if self.config.join.addresses:
                     tasks.start_soon(self._watch_join)
+            applied.record_stop()
         except BaseExceptionGroup as group:
             # Report a single failure by itself.
             raise group.exceptions[0] if len(group.exceptions) == 1 else group from None
@@ -472,7 +478,7 @@ class Server:
         shelter_task()
         loop, replica, disk, clock = self.loop, self.replica, self.disk, self.clock
         writes_at_once = self.transport.can_write_at_once
-        try:
+        with self._unmarking():
             now = clock()
             while True:
                 wait_s = min(max(replica.due_at - now, 0.0), IDLE_S)
@@ -503,12 +509,19 @@ class Server:
                 replica.counts.turn_took(now - begun)
                 if now - begun >= DELAY_MIN_S:
                     replica.timings.delayed(Delay.TURN, begun, now)
-        except Outvoted as error:
-            # An operator's mark, which a majority of the members contradicts. No compaction was
-            # made of it (`Findings.is_open`), so the next start ends in their state.
-            disk.store.unmark(error.fault)
-            raise
         links.cancel()
+
+    @contextmanager
+    def _unmarking(self) -> Iterator[None]:
+        """Remove an operator's quarantine that a majority of the members contradicts.
+
+        No snapshot includes it (`Findings.is_open`), so the next start reaches their state.
+        """
+        try:
+            yield
+        except Outvoted as error:
+            self.disk.store.unmark(error.fault)
+            raise
 
     def _receive(self, now: float) -> None:
         incoming = self.incoming

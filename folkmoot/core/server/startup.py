@@ -1,7 +1,7 @@
 """Builds a replica from a store, for the server and the simulator.
 
-The snapshot becomes the state, and the log goes to Raft. Later turns apply the entries after the
-snapshot. Restoring a large state takes seconds, so it runs in steps that yield their progress.
+The snapshot becomes the state, and the log goes to Raft. The entries after the snapshot are
+applied later. Restoring a large state takes seconds, so it runs in steps that yield progress.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from folkmoot.core.raft.membership import from_batch
 from folkmoot.core.raft.quorum import Quorums
 from folkmoot.core.replica.ports import PeerPort, StoragePort
 from folkmoot.core.replica.replica import Replica
+from folkmoot.core.server.applied_log import expect_success
 from folkmoot.core.server.missing_machines import MissingMachines
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.snapshot.compaction_policy import decode_members
@@ -148,8 +149,7 @@ def _recover_raft(
     )
     missing.check([*store.known_faults, *reports.faults()])
     state.foresee(reports.faults())
-    if raft.configuration.is_alone(config.node_id):  # otherwise old entries may be uncommitted
-        state.expect(reports.settled, reports.told())
+    expect_success(state, store, reports, is_sole=raft.configuration.is_alone(config.node_id))
     return raft
 
 

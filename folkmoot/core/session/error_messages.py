@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 
 from folkmoot.core import errors
+from folkmoot.core.protocol.fault_record import index_in, rescue_command
 
 _NOT_HELD = "the grant with token {1} is not held by session {0}; it was released or lost"
 
@@ -117,8 +118,21 @@ _MESSAGES: dict[type[errors.FolkmootError], dict[str, str]] = {
 """For each error class: patterns of replicated messages, and what the user sees instead."""
 
 
+def with_rescue_advice(message: str) -> str:
+    """Add to the message about a broken resource how its state can be saved."""
+    if (index := index_in(message)) is None:
+        return message
+    advice = (
+        ". Deleting it discards its earlier state. To save that first, run this on a server's "
+        f"data directory: {rescue_command(index)}"
+    )
+    return message.removesuffix(advice) + advice
+
+
 def reword(error: errors.FolkmootError, type_name: str, name: str) -> None:
     """Replace a known replicated message in place. The class, code and data stay the same."""
+    if type(error) is errors.ResourceBroken:
+        error.args = (with_rescue_advice(error.args[0]),)
     for pattern, template in _MESSAGES.get(type(error), {}).items():
         if match := re.fullmatch(pattern, error.args[0]):
             resource = f"{type_name.replace('_', ' ')} {name!r}: " if name else ""

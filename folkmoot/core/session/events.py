@@ -26,6 +26,7 @@ from folkmoot.core.protocol.codec_record import CODEC_KEY
 from folkmoot.core.protocol.event_kinds import UNESCAPED, ServerKinds
 from folkmoot.core.protocol.lease_scope import LEASE_ENDED
 from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
+from folkmoot.core.session.error_messages import with_rescue_advice
 from folkmoot.core.session.resources import Target, Targets
 from folkmoot.transport.codec import unpack
 
@@ -111,7 +112,7 @@ class EventChain:
 def end_of_resource(kind: str, payload: object, index: int, subject: str) -> CommandError:
     """Return the error for the users of a resource about which an event of `LAST_EVENTS` came."""
     if kind == BROKEN:
-        return ResourceBroken(f"{subject}: {payload}", index)
+        return ResourceBroken(with_rescue_advice(f"{subject}: {payload}"), index)
     return ResourceDeleted(f"{subject}: the resource was deleted", index)
 
 

@@ -229,6 +229,16 @@ class SessionClient:
         self._running = False
         self._change(ConnectionState.CLOSED, cause)
 
+    def fail_waiting(self, error: FolkmootError) -> None:
+        """Fail the operations that wait for a new session. A live session's operations stay."""
+        if self.session.owns:
+            return
+        for command in list(self.pipeline.outbox.values()):
+            self.pipeline.withdraw(command)
+            finish(command, error, self._effects)
+        for query in self.reads.end():
+            finish(query, error, self._effects)
+
     def closed(self, text: str) -> FolkmootError:
         """Return what an operation fails with that is not answered, as this has ended."""
         why = self.connector.addresses.why_to_end()

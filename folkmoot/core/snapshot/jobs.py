@@ -9,13 +9,14 @@ The server's loop posts them; `core/server/housekeeper.py` runs them.
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import ClassVar, Protocol
 
 import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.budget.disk import DiskSpace
-from folkmoot.core.errors import StorageFull
+from folkmoot.core.errors import StorageError, StorageFull
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.snapshot_files import ArchiveTable
 
@@ -99,6 +100,10 @@ class StorePort(Protocol):
         """Remove files that are not needed."""
         ...
 
+    def keep_for_rescue(self, fault_indexes: Collection[int], committed: int) -> None:
+        """Preserve the snapshot and log from before these entries."""
+        ...
+
     def archive(self) -> ArchivePort | None:
         """Pin the snapshot."""
         ...
@@ -170,6 +175,27 @@ class Sweep:
     def run(self, store: StorePort) -> None:
         """Do it."""
         store.sweep()
+
+
+@lazy_attrs.frozen
+class KeepForRescue:
+    """Preserve the snapshot and log from before these entries, and release all others.
+
+    An error is returned rather than raised: a file system without hard links must not stop the
+    server.
+    """
+
+    exclusive: ClassVar[bool] = True
+    fault_indexes: Collection[int]
+    committed: int
+
+    def run(self, store: StorePort) -> StorageError | None:
+        """Update the rescue folder."""
+        try:
+            store.keep_for_rescue(self.fault_indexes, self.committed)
+        except StorageError as error:
+            return error
+        return None
 
 
 @lazy_attrs.frozen

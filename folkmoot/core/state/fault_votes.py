@@ -169,10 +169,13 @@ class Reports:
                 batch.release()
             yield batch
 
-    def told(self) -> set[Key]:
-        """Return where some member has found a fault."""
-        cases = self.cases.items()
-        return {key for key, case in cases if any(one.error for one in case.said.values())}
+    def told(self, node_id: int | None = None) -> set[Key]:
+        """Return where that member has found a fault; by default, where any member has."""
+        return {
+            key
+            for key, case in self.cases.items()
+            if any(one.error and node_id in (None, member) for member, one in case.said.items())
+        }
 
     def faults(self) -> list[Fault]:
         """Return the faults that are verdicts."""
@@ -220,6 +223,10 @@ class Findings:
         not to be saved at all.
         """
         return bool(self._open or self._unsaved)
+
+    def found_after(self, index: int) -> tuple[Key, ...]:
+        """Return where this member has found a fault after an entry."""
+        return tuple(key for key in self._own if key[0] > index)
 
     def forbids_freeze(self, *, is_disk_low: bool) -> bool:
         """Whether the state here is not to be frozen for a compaction yet.

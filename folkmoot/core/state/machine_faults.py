@@ -22,15 +22,16 @@ the call that failed, the machine is not called, and fails as it did (`KnownFaul
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import ClassVar
+import math
+from collections.abc import Iterable, Sequence
+from typing import Any, ClassVar
 
 import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import SERVERS_OWN, ConfigError, ResourceBroken, text_of
-from folkmoot.core.protocol.fault_record import TEXT_MAX, Fault
+from folkmoot.core.protocol.fault_record import TEXT_MAX, Fault, rescue_command
 from folkmoot.core.state.machine import Machine
 
 
@@ -82,10 +83,25 @@ class MachineMissing(ConfigError):
         for (type_name, why), (name, *others) in by_type.items():
             more = f" and {len(others)} more" if others else ""
             told.append(f"{type_name[:TEXT_MAX]} {name!r}{more} ({why})")
+        self.problem = f"a machine is missing here for {', '.join(told)}"
         super().__init__(
-            f"a machine is missing here for {', '.join(told)}: give the --machine options that the "
-            "other members have (in a program: open(machines=...), Node(machines=...))"
+            f"{self.problem}: give the --machine options that the other members have (in a "
+            "program: open(machines=...), Node(machines=...))"
         )
+
+
+class EarlierFaults:
+    """The pairs of log index and resource ID at which a machine has never succeeded.
+
+    These are its failure and all later entries, because a broken resource's machine is not called.
+    """
+
+    def __init__(self, faults: Iterable[tuple[int, int]]) -> None:
+        self._first = {resource: index for index, resource in sorted(faults, reverse=True)}
+
+    def __contains__(self, key: Any) -> bool:
+        index, resource = key
+        return bool(index >= self._first.get(resource, math.inf))
 
 
 class KnownFault(Exception):
@@ -123,7 +139,8 @@ class ResourceFailed(TraceEvent):
         text = "" if self.cause is None else f": {text_of(self.cause)}"
         return (
             f"{self.resource} is broken: {self.fault}{text}. All else goes on. Its commands are "
-            "refused until it is deleted"
+            "refused until it is deleted. To save its earlier state first, run "
+            f"`{rescue_command(self.fault.index)}`"
         )
 
 
@@ -160,9 +177,8 @@ def broken(where: str, fault: Fault) -> ResourceBroken:
 def changed(where: str, fault: Fault, error: BaseException) -> MachineFault:
     """Make what stops a server whose machine fails where it did not fail before."""
     return MachineFault(
-        f"{where}: {fault}: {text_of(error)}. It did not when the entry was applied first, so its "
-        "machine has changed. Nothing is lost: start this server with the version that it had, or "
-        "with one that takes its old commands, too",
+        f"{where}: {fault}: {text_of(error)}. This did not fail before, so its machine has "
+        "changed. Nothing is lost: correct the machine, or go back to its previous code",
         fault,
     )
 

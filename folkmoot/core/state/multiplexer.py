@@ -55,7 +55,7 @@ from folkmoot.core.state.fault_votes import decode_findings
 from folkmoot.core.state.journal import Journal, decode_loss_report
 from folkmoot.core.state.leases.table import BOOT_TICK
 from folkmoot.core.state.machine import Registry
-from folkmoot.core.state.machine_faults import MachineFault
+from folkmoot.core.state.machine_faults import EarlierFaults, MachineFault
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_directory import Directory, deleted
 from folkmoot.core.state.restore import Restore, encode_core, lease_clock_data
@@ -95,6 +95,8 @@ class Multiplexer:
         self.sessions = SessionTable(limits.kept_bytes_max, limits.sessions_max)
         self._deadlines = Deadlines()
         self._changes = Changes(self._deadlines)
+        self.queues = self._changes.queues
+        """Cached figures for monitoring. Not replicated."""
         self.directory = Directory(registry, limits, self.sessions, self._deadlines, self._changes)
         self.limits = limits
         """Of the cluster: see core/snapshot/bootstrap.py."""
@@ -267,12 +269,13 @@ class Multiplexer:
         context.known = dict(sorted((context.known | told).items()))
 
     def expect(self, settled: int, told: Collection[tuple[int, int]]) -> None:
-        """Take it that up to the entry `settled` machines failed only where it was `told`.
+        """Raise MachineFault for a new failure up to the entry `settled`, and break nothing.
 
-        So a new version of a machine that fails at old entries stops the server that has it, where
-        it would else break what is sound.
+        `told` has the log index and resource ID of the earlier failures. Those given to `foresee`
+        count too, so call that first.
         """
-        self._frame.context.settled, self._frame.context.told_faults = settled, told
+        context = self._frame.context
+        context.settled, context.told_faults = settled, EarlierFaults([*told, *self.known_faults])
 
     def query(self, session: int, operation: list[Any], identity: str = "") -> Any:
         """Answer a read, `[resource, name, args]`, from the present state. Changes nothing. It has

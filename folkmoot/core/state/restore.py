@@ -92,6 +92,7 @@ class Restore:
         self.broken: list[int] = []
         """Resources that are sound in the snapshot and known to be broken."""
         self._events: dict[bytes, bytes] = {}
+        self._constructor_error: BaseException | None = None
         self._missing: list[Unserved] = []
         """Resources that there is no machine for: told together, before anything else is restored.
         """
@@ -144,7 +145,7 @@ class Restore:
 
     def _check_missing(self) -> None:
         if self._missing:
-            raise MachineMissing(self._missing)
+            raise MachineMissing(self._missing) from self._constructor_error
 
     def _take_core(self, fields: list[Any]) -> None:
         version, *fields = fields
@@ -205,6 +206,7 @@ class Restore:
             machine = types.try_machine(type_name, config)
         except BadCommand as error:
             why = error.here if isinstance(error, UnknownType) else str(error)
+            self._constructor_error = self._constructor_error or error.__cause__
             fault = Fault.unserved(resource_id, resource_id)
             self._missing.append(Unserved(name, type_name, why, fault))
             return None

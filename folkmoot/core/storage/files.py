@@ -96,6 +96,9 @@ class Files(Protocol):
     def rename(self, old: str, new: str) -> None:
         """Rename atomically, replacing `new`. Not durable before `sync_dir`."""
 
+    def link(self, name: str, new: str) -> None:
+        """Give a file a second name, which must not exist. Not durable before `sync_dir`."""
+
     def unlink(self, name: str) -> None:
         """Remove a file. Not durable before `sync_dir`."""
 
@@ -301,6 +304,15 @@ class DirectoryFiles:
             disk.replace(self.root / old, self.root / new)
         except OSError as error:
             raise self._failed(f"cannot rename {self.root / old} to {new}", error) from error
+
+    def link(self, name: str, new: str) -> None:
+        """Create a hard link, and its directory if that is missing."""
+        self._check_lock()
+        try:
+            self._make_directory((self.root / new).parent)
+            os.link(self.root / name, self.root / new)
+        except OSError as error:
+            raise self._failed(f"cannot link {self.root / name} to {new}", error) from error
 
     def unlink(self, name: str) -> None:
         """Remove the file."""

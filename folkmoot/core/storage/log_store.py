@@ -29,7 +29,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from types import TracebackType
 from typing import Any
 
@@ -38,11 +38,14 @@ import attrs
 from folkmoot.core.budget.disk import DiskSpace, DiskUsage
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageError
+from folkmoot.core.protocol.applied_record import AppliedRecord
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState, LogPoint, Write
 from folkmoot.core.protocol.snapshot_data import Frozen
+from folkmoot.core.storage import rescue_folder
+from folkmoot.core.storage.applied_file import AppliedFile
 from folkmoot.core.storage.archive import Archive
 from folkmoot.core.storage.compaction import Compaction, merged
 from folkmoot.core.storage.compaction_plan import to_rewrite
@@ -92,6 +95,10 @@ class LogStore:
         self.recovered = opened.recovered
         self.known_faults = read_known_faults(files)
         """What an operator has marked as broken."""
+        self._applied_file = AppliedFile(files)
+        self.applied = self._applied_file.read(self.identity)
+        """How far the previous server is known to have applied the log."""
+        self._rescue_bytes = rescue_folder.size_bytes(files)
         self.needs_migration = is_outdated(files)
         """Whether the directory has an earlier format. The first write migrates it, so a start that
         fails before then leaves it usable by the release that wrote it.
@@ -138,6 +145,19 @@ class LogStore:
         if left != self.known_faults:
             write_known_faults(self._files, left)
             self.known_faults = left
+
+    def record_applied(self, record: AppliedRecord, *, durably: bool) -> None:
+        """Store the record for the next start. A StorageError here leaves the log usable."""
+        self._applied_file.write(record, self.identity)
+        if durably:
+            self._applied_file.sync()
+
+    def keep_for_rescue(self, fault_indexes: Collection[int], committed: int) -> None:
+        """Update the rescue folder. A StorageError here leaves the log usable."""
+        try:
+            rescue_folder.keep(self._files, self._log.manifest, fault_indexes, committed)
+        finally:
+            self._rescue_bytes = rescue_folder.size_bytes(self._files)
 
     @property
     def identity(self) -> Identity:
@@ -448,6 +468,7 @@ class LogStore:
             "size_bytes": self.size_bytes,
             "compaction_index": self.compaction.index,
             **self.snapshot.status(),
+            "rescue_bytes": self._rescue_bytes,
             "key": self._files.keyring.current_id or None,
             "bytes_by_key": self.bytes_by_key(),
             "failure": str(self._guard.failure or ""),

@@ -248,6 +248,11 @@ class MemoryFiles:
         self._step("rename", old)
         self._rename([(new, self._find(old)), (old, None)])
 
+    def link(self, name: str, new: str) -> None:
+        """Give a file a second name."""
+        self._step("link", name)
+        self._rename([(new, self._find(name))])
+
     def unlink(self, name: str) -> None:
         """Remove the name."""
         self._step("unlink", name)
@@ -346,7 +351,7 @@ class MemoryFiles:
 
     def _used_bytes(self) -> int:
         # A copy at once, as in `list`.
-        return sum(inode.size_bytes for inode in list(self._names.values()))
+        return sum(inode.size_bytes for inode in set(self._names.values()))
 
     def _step(self, operation: str, name: str) -> None:
         """Count a failpoint, and fail where that was asked for."""

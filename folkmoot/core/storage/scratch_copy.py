@@ -82,6 +82,12 @@ class OverlayFiles:
         self._above.rename(old, new)
         self._changed |= {old: False, new: True}
 
+    def link(self, name: str, new: str) -> None:
+        """Give the copy of a file a second name."""
+        self._copy(name)
+        self._above.link(name, new)
+        self._changed[new] = True
+
     def unlink(self, name: str) -> None:
         """Remove a file above, and hide it beneath."""
         if self._changed.get(name):

@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from folkmoot.core.raft import Role
 from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.core.replica.maintenance.rescue import RescueKeeper
 from folkmoot.core.replica.maintenance.version_check import VersionCheck
 from folkmoot.core.replica.ports import StoragePort
 from folkmoot.core.replica.space_monitor import SpaceMonitor
@@ -40,6 +41,7 @@ class StorageMaintenance:
         self._space = space
         self._compacting = compacting
         self._trimmer = LogTrimmer(local.raft, storage, space.disk, compacting)
+        self._rescue = RescueKeeper(local, storage)
         self._snapshots = snapshots
         self._findings = findings
         self._versions = versions
@@ -48,6 +50,18 @@ class StorageMaintenance:
         """A snapshot is replacing the log, so its remaining entries will never be applied."""
         self._is_exchanging = False
         self._seen_refusals = 0
+        self._awaits_leader = False
+        """Entries were replayed, and no other member has yet had a chance to check the result."""
+
+    def before_replay(self, now: float) -> None:
+        """Decide whether a replay before the first turn may freeze the state.
+
+        Nothing that is frozen is written before that turn.
+        """
+        self._awaits_leader = not self._local.raft.configuration.is_alone(self._local.node_id)
+        self.before(now)
+        self._compacting.tick(now)
+        self.hold_compaction()
 
     def before(self, now: float) -> None:
         """Measure free space, if that is due."""
@@ -60,6 +74,7 @@ class StorageMaintenance:
     def after(self, now: float, applicable: int) -> None:
         """Advance snapshots and compaction. `applicable` is the last committed, durable index."""
         snapshots, is_disk_low = self._snapshots, self._space.disk.shortage is not None
+        self._rescue.update(applicable, is_disk_low=is_disk_low)
         refusals, self._seen_refusals = self._seen_refusals, self._space.refusals
         has_refused_log = refusals != self._seen_refusals
         if is_disk_low or has_refused_log:
@@ -106,9 +121,9 @@ class StorageMaintenance:
         entries than the disk can store.
         """
         is_low = self._space.disk.shortage is not None
-        is_forbidden = (
-            self._findings.forbids_freeze(is_disk_low=is_low) or self._versions.is_pending
-        )
+        self._awaits_leader = self._awaits_leader and self._local.raft.leader is None and not is_low
+        is_unchecked = self._awaits_leader or self._versions.is_pending
+        is_forbidden = is_unchecked or self._findings.forbids_freeze(is_disk_low=is_low)
         self._compacting.hold(is_held=is_forbidden and not self._compacting.is_urgent)
 
     def _compact(self, now: float) -> None:

@@ -1,0 +1,88 @@
+"""Keeps a start with changed code from discarding what a member has already applied.
+
+A member records how far it has applied its log, and where machines failed. The next start applies
+that far before it writes or speaks, so before it announces its machine versions. Any other failure
+in that range raises MachineFault, unless an operator has quarantined it.
+
+A clean stop writes the record. A sole voter with custom machines also writes it, without a sync,
+before each reply: no majority could correct it after a kill.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+
+from folkmoot.core.diagnostics.loggers import server as log
+from folkmoot.core.errors import StorageFull
+from folkmoot.core.protocol.applied_record import AppliedRecord
+from folkmoot.core.replica.replica import Replica
+from folkmoot.core.state.fault_votes import Reports
+from folkmoot.core.state.machine import is_built_in
+from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.storage.log_store import LogStore
+
+
+def expect_success(state: Multiplexer, store: LogStore, reports: Reports, *, is_sole: bool) -> None:
+    """Tell a restored state which entries have succeeded before, and so must not fail now."""
+    settled = reports.settled if is_sole else 0  # otherwise old entries may be uncommitted
+    earlier = [*store.applied.faults, *(reports.told() if is_sole else ())]
+    state.expect(max(settled, _recorded_index(store)), earlier)
+
+
+class AppliedLog:
+    """Repeats what the previous server has applied, and writes the record for the next one."""
+
+    def __init__(self, replica: Replica, store: LogStore) -> None:
+        self._replica, self._store = replica, store
+        self._recorded = _recorded_index(store)
+        self._has_warned = False
+
+    def replay(self) -> Generator[tuple[int, int], None, None]:
+        """Apply the entries that are known to be committed, yielding the progress.
+
+        Call this before the first turn. Without custom machines there is no version to announce,
+        so the entries are left to the ordinary turns.
+        """
+        replica, first = self._replica, self._store.compaction.index
+        if all(map(is_built_in, replica.multiplexer.directory.types.machines.values())):
+            return
+        last = replica.raft.last_index if self._is_sole else self._recorded
+        while replica.multiplexer.index < last:
+            replica.replay_towards(last)
+            yield replica.multiplexer.index - first, last - first
+        replica.on_applied = self._record_if_sole
+
+    def record_stop(self) -> None:
+        """Write the record durably, after the last turn."""
+        self._record(durably=True)
+
+    @property
+    def _is_sole(self) -> bool:
+        return self._replica.raft.configuration.is_alone(self._replica.node_id)
+
+    def _record_if_sole(self) -> None:
+        if self._is_sole:
+            self._record(durably=False)
+
+    def _record(self, *, durably: bool) -> None:
+        replica, store = self._replica, self._store
+        index = replica.multiplexer.index
+        if index < self._recorded or index <= replica.raft.log.start_index:
+            return  # the existing record, or the snapshot, covers as much
+        faults = replica.findings.found_after(store.compaction.index)
+        record = AppliedRecord(index, replica.raft.log.term_at(index), faults)
+        try:
+            store.record_applied(record, durably=durably)
+        except StorageFull as error:  # a member with a full disk must still run and stop
+            if not self._has_warned:
+                log.warning("the next start cannot check its machines on recent entries: %s", error)
+            self._has_warned = True
+
+
+def _recorded_index(store: LogStore) -> int:
+    """Return the recorded index if the log has that entry after the snapshot, and otherwise 0."""
+    index, term, _ = store.applied
+    if not store.compaction.index < index <= store.last_index:
+        return 0
+    batch = store.read(index, 1)[0]
+    return index if (batch.last_index, batch.term) == (index, term) else 0
