@@ -68,9 +68,10 @@ def open(
     custom machines, but can connect to a running one.
 
     A process with a newer Folkmoot release, an additional machine or a higher `type_version`
-    replaces the server, once the new one has imported its code. Sessions survive, as after a crash.
-    Other edits to a machine take effect when the server next starts. A process that can neither use
-    nor replace the server raises `ConfigError`.
+    replaces the server, once its machines have replayed a copy of the data. Sessions survive, as
+    after a crash. Other edits to a machine take effect when the server next starts. A process whose
+    machines fail raises `StorageError` with the traceback. One that can neither use nor replace the
+    server raises `ConfigError`.
 
     A running worker keeps working if a deploy deletes its installation. It cannot then start a
     server, or create its first typed proxy or cron schedule, because those load further packages.

@@ -20,9 +20,12 @@ from folkmoot.shared.executable import interpreter
 from folkmoot.shared.launcher import Launcher
 from folkmoot.shared.layout import POLL_S, FileLock, Layout
 from folkmoot.shared.path_claim import PathClaim, check_not_replaced
+from folkmoot.shared.start_failures import StartFailures, failures_of
 
 SPAWN_WAIT_S = 0.5
 """A client gives another one to two times this long to launch the server. It may be paused."""
+TRIAL_WAIT_S = 10.0
+"""A client waits this long for another one's trial, since each needs as much memory as a server."""
 SILENCE_S = 2.0
 """A server that has not replied by then is treated as paused."""
 EXIT_TIMEOUT_S = 10.0
@@ -38,6 +41,8 @@ class Attachment:
         self._claim = PathClaim(root)
         self._own = ServerInfo.of(machines, keyring)
         self._last_server: ServerInfo | None = None
+        self.has_machines = bool(machines)
+        self._failures = failures_of(root, (*machines, keyring)) if machines else StartFailures()
 
     async def ensure_server(self, on_silence: Callable[[], None] = lambda: None) -> None:
         """Wait until a suitable server is listening. Call this before each connection.
@@ -48,12 +53,15 @@ class Attachment:
             await self._prepare()
             await _share(self.layout.users)
             self._last_server = await self._find_server(on_silence)
+            self._failures.clear()
             self._launcher.discard_preloaded()
             await _share(self.layout.sessions)
             check_not_replaced(self.layout.root)
             self._claim.acquire()
         except OSError as error:
             raise StorageError(f"cannot share {self.layout.root}: {error}") from error
+        finally:
+            self.layout.trial.release()
 
     def warn_if_dependent(self) -> None:
         """Warn, once for each reason, if this process could not restart the server that it uses."""
@@ -83,7 +91,7 @@ class Attachment:
         elif not layout.exists():  # fail before creating anything
             interpreter()
             if self._own.machines:
-                await self._launcher.launch("check")
+                await self._run("check")
         directory.create(layout)
         warn_if_doubtful(layout.root)
 
@@ -91,6 +99,9 @@ class Attachment:
         layout, own = self.layout, self._own
         # Only once: the release on disk may be older than the one that this process imported.
         may_upgrade = self._last_server is None
+        needs_trial = self.has_machines
+        now = real_time.deadline_clock()
+        trial_at = now() + TRIAL_WAIT_S
         while True:
             with real_time.move_on_after(SILENCE_S) as asking:
                 server = await query(layout)
@@ -103,8 +114,14 @@ class Attachment:
                 is_outdated = may_upgrade and server.is_older(own) and own.can_replace(server)
                 if not is_outdated and not server.lacks(own):
                     return server
-                if await self._launch("replace", layout.starting.is_held):
-                    may_upgrade = False
+                if not needs_trial:
+                    if await self._launch("replace", layout.starting.is_held):
+                        may_upgrade = False
+                elif layout.trial.try_acquire() or now() >= trial_at:
+                    await self._run("trial")
+                    needs_trial = False
+                else:
+                    await real_time.sleep(10 * POLL_S)
 
     async def _launch(self, mode: Mode, is_under_way: Callable[[], bool]) -> bool:
         """Launch a server, unless another client does. Return whether this one did."""
@@ -117,12 +134,16 @@ class Attachment:
             while not is_under_way():
                 if now() >= deadline or (not defers and spawn.try_acquire()):
                     check_not_replaced(self.layout.root)
-                    return await self._launcher.launch(mode)
+                    return await self._run(mode)
                 await real_time.sleep(POLL_S)
         finally:
             spawn.release()
         await real_time.sleep(2 * POLL_S)
         return False
+
+    async def _run(self, mode: Mode) -> bool:
+        with self._failures.attempt():
+            return await self._launcher.launch(mode)
 
 
 @lru_cache(maxsize=64)

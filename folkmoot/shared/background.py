@@ -16,8 +16,9 @@ from folkmoot.core.config import NodeConfig, StorageConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import UsageError
 from folkmoot.core.server.garbage_collector import collect_rarely, keep_giving_back, set_aside
-from folkmoot.core.state.machine import Machine
+from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.node import Node
+from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.shared.control import ServerInfo
 from folkmoot.shared.host import Host, take_over
 from folkmoot.shared.layout import Layout
@@ -50,6 +51,19 @@ def load_machines(wanted: Mapping[str, tuple[str, int]]) -> list[type[Machine]]:
     return machines
 
 
+def run_trial(layout: Layout, machines: Sequence[type[Machine]], keyring: str) -> None:
+    """Raise unless these machines can replay a copy of the directory's data."""
+    from folkmoot.core.server.trial import try_machines  # would slow down every start
+
+    gc.enable()
+    collect_rarely()
+    try_machines(_config(layout, keyring), Registry.of([*BUILTIN_MACHINES, *machines]))
+
+
+def _config(layout: Layout, keyring: str) -> NodeConfig:
+    return NodeConfig(data_dir=layout.root, storage=StorageConfig(keyring=keyring))
+
+
 def run(
     layout: Layout, machines: Sequence[type[Machine]], keyring: str, ready: Callable[[], None]
 ) -> None:
@@ -67,7 +81,7 @@ def run(
         format="%(asctime)s %(process)d %(levelname)-7s %(message)s",
         force=True,
     )
-    config = NodeConfig(data_dir=layout.root, storage=StorageConfig(keyring=keyring))
+    config = _config(layout, keyring)
     arguments = layout, Node(config, machines=machines), ServerInfo.of(machines, keyring), ready
     try:
         anyio.run(_serve, *arguments, backend_options={"use_uvloop": bool(find_spec("uvloop"))})

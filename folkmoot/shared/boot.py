@@ -9,16 +9,20 @@ from __future__ import annotations
 import gc
 import json
 import os
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Literal, NoReturn
 
 from folkmoot.shared.layout import Layout
 from folkmoot.system import processes
 
-Mode = Literal["start", "replace", "check"]
-"""`replace` takes over from a running server. `check` only imports the machines."""
+Mode = Literal["start", "replace", "check", "trial"]
+"""`replace` takes over from a running server. `check` only imports the machines, and `trial` also
+replays a copy of the data. Those two take no lock, so code that hangs in them blocks nobody else.
+"""
 REQUEST_VARIABLE = "_FOLKMOOT_SHARED_SERVER"
 MARKER = b"\nfolkmoot-report "
+_TRACEBACK_CHARACTERS_MAX = 4000
 
 
 def main(request: dict[str, Any]) -> NoReturn:
@@ -35,17 +39,22 @@ def main(request: dict[str, Any]) -> NoReturn:
         if request["mode"] == "preload":
             request = _preload()
         mode = request["mode"]
-        if mode != "check" and not _may_start(layout, mode):
+        serves = mode in ("start", "replace")
+        if serves and not _may_start(layout, mode):
             report("busy")
             os._exit(0)
         report("starting")
         from folkmoot.shared import background
 
-        machines = background.load_machines(request["machines"])
-        if mode == "check":
-            report("ready")
-        else:
+        if serves:
+            machines = background.load_machines(request["machines"])
             background.run(layout, machines, request["keyring"], lambda: report("ready"))
+        else:
+            with _ending_with(launcher):
+                machines = background.load_machines(request["machines"])
+                if mode == "trial":
+                    background.run_trial(layout, machines, request["keyring"])
+            report("ready")
     except Exception as error:  # noqa: BLE001 - the launcher raises it
         report("failed", *_describe(layout, error))
         os._exit(1)
@@ -74,6 +83,29 @@ def _preload() -> dict[str, Any]:
     return request
 
 
+@contextmanager
+def _ending_with(launcher: int) -> Iterator[None]:
+    """Exit if the launcher stops listening during the block, whose code may never return."""
+    import threading
+
+    done = threading.Event()
+
+    def watch() -> None:
+        while not done.wait(0.5):
+            try:
+                os.write(launcher, b"\n")
+            except OSError:
+                os._exit(1)
+
+    watcher = threading.Thread(target=watch)
+    watcher.start()
+    try:
+        yield
+    finally:
+        done.set()
+        watcher.join()
+
+
 def _may_start(layout: Layout, mode: Mode) -> bool:
     return layout.starting.try_acquire() and (mode == "replace" or layout.serving.try_acquire())
 
@@ -89,10 +121,33 @@ def _detach() -> int:
 
 
 def _describe(layout: Layout, error: Exception) -> tuple[str, str]:
-    from folkmoot.core.errors import FolkmootError, StorageError
+    """Return the code and message of the error that the launcher raises."""
+    import shlex
+
+    from folkmoot.core.errors import FolkmootError, StorageError, UsageError
+    from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]
+    if isinstance(error, MachineMissing) and error.__cause__ is None:
+        return error.code, (
+            f"{error.problem}. In a program, pass it to open(machines=...). To use the command "
+            "line, keep such a program running, or first start `folkmoot server --data-dir "
+            f"{shlex.quote(layout.root)} --machine MODULE:CLASS`"
+        )
+    if isinstance(error, MachineFault):
+        text = f"the machines of this process cannot serve {layout.root}: {error}"
+        return StorageError.code, text + _traceback_of_cause(error)
+    if isinstance(error, UsageError):
+        return error.code, Exception.__str__(error) + _traceback_of_cause(error)
     if isinstance(error, FolkmootError):
         return error.code, Exception.__str__(error)
     return StorageError.code, f"the server for {layout.root} failed: {error!r}; see {layout.log}"
+
+
+def _traceback_of_cause(error: Exception) -> str:
+    from traceback import format_exception
+
+    if error.__cause__ is None:
+        return ""
+    return "\n\n" + "".join(format_exception(error.__cause__))[-_TRACEBACK_CHARACTERS_MAX:].rstrip()

@@ -99,6 +99,8 @@ class Layout:
         """Shared by every client that may have a session."""
         self.spawn = FileLock(f"{path}/SPAWN")
         """Held by the client that launches a server. Others ignore it after a short wait."""
+        self.trial = FileLock(f"{path}/TRIAL")
+        """Held by the client that tries its machines on a copy of the data. Also advisory."""
         self.starting = ServerLock(f"{path}/STARTING")
         """Held by a server until it accepts connections."""
         self.serving = ServerLock(f"{path}/SERVING")

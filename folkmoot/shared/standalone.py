@@ -17,12 +17,13 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, StorageError
 from folkmoot.core.raft import Configuration
 from folkmoot.core.server.server import Server
+from folkmoot.core.server.trial import try_machines
 from folkmoot.core.state.machine import Machine
 from folkmoot.node import Node
 from folkmoot.shared import directory
-from folkmoot.shared.control import ServerInfo
-from folkmoot.shared.host import Host, take_over
-from folkmoot.shared.layout import Layout
+from folkmoot.shared.control import ServerInfo, query
+from folkmoot.shared.host import TAKEOVER_TIMEOUT_S, Host, take_over
+from folkmoot.shared.layout import POLL_S, Layout
 from folkmoot.shared.path_claim import check_not_replaced
 from folkmoot.transport.address import format_address, parse_address
 
@@ -65,6 +66,7 @@ class StandaloneNode(Node):
             for lock in layout.serving, layout.starting, layout.takeover:
                 stack.callback(lock.release)
             if can_share := self._prepare():
+                await self._try_machines()
                 await take_over(layout)
             await super().__aenter__()
             stack.push_async_exit(super().__aexit__)
@@ -82,6 +84,15 @@ class StandaloneNode(Node):
         trace: TracebackType | None,
     ) -> bool | None:
         return await self._stack.__aexit__(kind, error, trace)
+
+    async def _try_machines(self) -> None:
+        """Raise unless this code can serve the custom machines of the server that it replaces."""
+        server = None
+        with anyio.move_on_after(TAKEOVER_TIMEOUT_S):
+            while self._layout.has_server() and (server := await query(self._layout)) is None:  # noqa: ASYNC110
+                await anyio.sleep(POLL_S)
+        if server is not None and server.background and server.machines:
+            try_machines(self.config, self._registry)
 
     def _prepare(self) -> bool:
         try:

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import anyio
 
 from folkmoot.api.url import shared_path
-from folkmoot.core.errors import ConnectionLost, FolkmootError, UsageError
+from folkmoot.core.errors import ConnectionLost, FolkmootError, Unavailable, UsageError
 from folkmoot.core.runtime import real_time
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.state.machine import Machine
@@ -23,7 +23,7 @@ from folkmoot.transport.protocol_link import ProtocolLink
 from folkmoot.transport.stream_link import StreamLink
 
 RETRY_S = 1.0
-"""The pause after a server failed to start."""
+"""The pause after a failed search for a server."""
 
 
 @asynccontextmanager
@@ -73,7 +73,9 @@ class _SharedTransport(BaseTransport):
             tasks.start_soon(self._find_server, search)
         await search.done.wait()
         if search.error is not None:
-            raise ConnectionLost(str(search.error))
+            # A client without machines may be waiting for a process that has them.
+            kind = Unavailable if self._attachment.has_machines else ConnectionLost
+            raise kind(str(search.error))
         try:
             sock = await endpoint.connect(self._attachment.layout.socket)
             with anyio.CancelScope(shield=True):  # until the link owns the socket

@@ -1,0 +1,53 @@
+"""Spaces out the attempts of a process whose server cannot start.
+
+This is kept in memory, so that it never delays another process.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager
+from functools import lru_cache
+
+from folkmoot.core.errors import DirectoryLocked, FolkmootError
+from folkmoot.system.clocks import boot_clock
+
+DELAYS_S = (0, 1, 2, 4, 8, 16)
+"""The delay after each consecutive failure. The last one repeats."""
+
+
+class StartFailures:
+    """The consecutive failures to start one directory's server with the same code."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._error: FolkmootError | None = None
+        self._retry_at = 0.0
+
+    @contextmanager
+    def attempt(self) -> Iterator[None]:
+        """Record the block's failure. If it is too early for an attempt, raise the last one."""
+        if self._error is not None and (delay_s := self._retry_at - boot_clock()) > 0:
+            repeated = copy.copy(self._error)
+            repeated.add_note(f"This process will not start another server for {delay_s:.1f} s.")
+            raise repeated
+        try:
+            yield
+        except DirectoryLocked:
+            raise  # programs poll for that
+        except FolkmootError as error:
+            self._error = copy.copy(error)  # without its traceback
+            self._retry_at = boot_clock() + DELAYS_S[min(self._count, len(DELAYS_S) - 1)]
+            self._count += 1
+            raise
+
+    def clear(self) -> None:
+        """Forget the failures, because a suitable server is running."""
+        self._count, self._error = 0, None
+
+
+@lru_cache(maxsize=64)
+def failures_of(root: str, code: Hashable) -> StartFailures:
+    """Return the record that this process's clients share if they have the same machines."""
+    return StartFailures()
