@@ -17,9 +17,8 @@ from folkmoot.api.cluster import Cluster
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, query
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.types import ConnectionState
-from folkmoot.transport.tcp import TcpTransport
 from tests.core.client.test_timeouts import in_virtual_time, world
-from tests.core.standalone import Standalone
+from tests.core.lone_node import over_tcp
 from tests.faults.wire import three_nodes
 
 
@@ -263,9 +262,8 @@ async def test_a_directory_is_durable(tmp_path: Path) -> None:
 @pytest.mark.anyio
 async def test_a_cluster_is_reached_over_tcp() -> None:
     async with (
-        TcpTransport() as transport,
-        Standalone(transport) as standalone,
-        folkmoot.open("folkmoot://" + ",".join(standalone.addresses)) as cluster,
+        over_tcp() as server,
+        folkmoot.open(server.url) as cluster,
     ):
         await cluster.counter("n").add(1)
         assert await cluster.counter("n").get() == 1

@@ -14,10 +14,9 @@ import folkmoot.sync
 from folkmoot.api.transaction import Transaction
 from folkmoot.core.config import LimitsConfig
 from folkmoot.testing import Simulation, simulate
-from folkmoot.transport.tcp import TcpTransport
-from tests.core.standalone import Standalone
+from tests.core.lone_node import over_tcp
 from tests.core.state.test_transactions import Stock
-from tests.primitives.live import live
+from tests.primitives.rig import rig
 
 pytestmark = pytest.mark.anyio
 
@@ -354,7 +353,7 @@ async def test_what_is_refused_leaves_things_as_they_were() -> None:
 
 
 async def test_more_than_a_frame_takes() -> None:
-    async with live() as it:
+    async with rig(1) as it:
         map_ = it.map()
         with pytest.raises(folkmoot.TooLarge, match="at once"):
             async with Transaction(it.clients[0]) as t:
@@ -368,7 +367,7 @@ async def test_more_than_a_frame_takes() -> None:
 
 
 async def test_more_than_the_servers_take_before_they_have_said_so() -> None:
-    async with live(server_limits=LimitsConfig(session_window=64)) as it:
+    async with rig(1, server_limits=LimitsConfig(session_window=64)) as it:
         with pytest.raises(folkmoot.TooLarge):
             async with Transaction(it.clients[0]) as t:
                 for number in range(80):
@@ -377,8 +376,8 @@ async def test_more_than_the_servers_take_before_they_have_said_so() -> None:
 
 
 async def test_of_threads() -> None:
-    async with TcpTransport() as transport, Standalone(transport) as server:
-        url = "folkmoot://" + ",".join(server.addresses)
+    async with over_tcp() as server:
+        url = server.url
 
         def work() -> None:
             with folkmoot.sync.open(url) as cluster:

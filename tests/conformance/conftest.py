@@ -9,32 +9,34 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.transport.tcp import TcpTransport
 from tests.api.test_cluster import Shop
-from tests.conformance.threads import Threaded
-from tests.core.standalone import Standalone
+from tests.conformance.threads import Threaded, stop_threads
+from tests.core.lone_node import LoneNode, over_tcp
 
 Join = Callable[[], Any]
-MACHINES = [*BUILTIN_MACHINES, Shop]
-
-
-@pytest.fixture
-async def server() -> AsyncIterator[Standalone]:
-    """What all clients of the test are connected to. Log time passes by its `advance`."""
-    async with TcpTransport() as transport, Standalone(transport, machines=MACHINES) as server:
-        yield server
 
 
 @pytest.fixture(params=["tasks", "threads"])
-def join(request: pytest.FixtureRequest, server: Standalone, anyio_backend_name: str) -> Join:
-    """What opens a client, to be entered: one for tasks, or one for threads."""
-    url = "folkmoot://" + ",".join(server.addresses)
-    if request.param == "tasks":
-        return lambda: folkmoot.open(url)
-    if anyio_backend_name == "trio":
-        pytest.skip("threads are the same under both")
-    return lambda: Threaded(folkmoot.sync.open(url))
+def api(request: pytest.FixtureRequest, anyio_backend_name: str):
+    if request.param == "threads" and anyio_backend_name == "trio":
+        pytest.skip("the blocking API does not depend on the test's backend")
+    yield request.param
+    stop_threads()
+
+
+@pytest.fixture
+async def server() -> AsyncIterator[LoneNode]:
+    """What all clients of the test are connected to. Log time passes by its `advance`."""
+    async with over_tcp(machines=[Shop]) as server:
+        yield server
+
+
+@pytest.fixture
+def join(api: str, server: LoneNode) -> Join:
+    """A function that opens a client, which the test then enters."""
+    if api == "tasks":
+        return lambda: folkmoot.open(server.url)
+    return lambda: Threaded(folkmoot.sync.open(server.url))
 
 
 @pytest.fixture

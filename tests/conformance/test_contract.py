@@ -10,7 +10,7 @@ from anyio.lowlevel import checkpoint
 
 import folkmoot
 from tests.conformance.conftest import Join
-from tests.core.standalone import Standalone
+from tests.core.lone_node import LoneNode
 from tests.tables import TABLES, Table
 
 pytestmark = pytest.mark.anyio
@@ -60,7 +60,7 @@ async def test_a_wait_that_is_cancelled_leaves_nothing_behind(
 
 @each_that_waits
 async def test_a_wait_is_there_while_the_connection_is_not(
-    kind: str, cluster: Any, join: Join, server: Standalone
+    kind: str, cluster: Any, join: Join, server: LoneNode
 ) -> None:
     table = TABLES[kind]
     assert table.wait is not None
@@ -76,7 +76,7 @@ async def test_a_wait_is_there_while_the_connection_is_not(
 
 @each_that_waits
 async def test_a_wait_ends_with_its_session(
-    kind: str, cluster: Any, join: Join, server: Standalone
+    kind: str, cluster: Any, join: Join, server: LoneNode
 ) -> None:
     """It raises, or it waits again under the next one: nothing of the old one is left."""
     table = TABLES[kind]

@@ -11,7 +11,7 @@ import pytest
 import folkmoot
 from tests.api.test_cluster import Shop
 from tests.conformance.conftest import Join
-from tests.core.standalone import Standalone
+from tests.core.lone_node import LoneNode
 
 pytestmark = pytest.mark.anyio
 
@@ -71,7 +71,7 @@ async def test_a_maps_watch_misses_nothing(cluster: Any, join: Join) -> None:
             await anext(changes)
 
 
-async def test_time_to_live_is_log_time(cluster: Any, server: Standalone) -> None:
+async def test_time_to_live_is_log_time(cluster: Any, server: LoneNode) -> None:
     await cluster.map("m").set("k", 1, ttl=60)
     assert await cluster.map("m").get("k") == 1
     server.advance(61_000)
@@ -145,7 +145,7 @@ async def test_the_cluster_itself(cluster: Any, join: Join) -> None:
     assert closed.state is folkmoot.ConnectionState.CLOSED
 
 
-async def test_states_are_observed(cluster: Any, server: Standalone) -> None:
+async def test_states_are_observed(cluster: Any, server: LoneNode) -> None:
     await cluster.wait_ready(timeout=30)
     async with cluster.states() as changes:
         server.cut()

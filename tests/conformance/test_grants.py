@@ -11,7 +11,7 @@ from anyio.lowlevel import checkpoint
 
 import folkmoot
 from tests.conformance.conftest import Join
-from tests.core.standalone import Standalone
+from tests.core.lone_node import LoneNode
 
 pytestmark = pytest.mark.anyio
 
@@ -127,7 +127,7 @@ async def test_several_locks_are_given_up_when_one_is_lost(cluster: Any, join: J
     assert (await cluster.lock("b").describe()).waiting == 0
 
 
-async def test_several_locks_for_a_limited_time(cluster: Any, server: Standalone) -> None:
+async def test_several_locks_for_a_limited_time(cluster: Any, server: LoneNode) -> None:
     with pytest.raises(folkmoot.LockLost, match="ttl"):
         async with cluster.locks("a", "b", ttl=5):
             server.advance(6)
@@ -223,7 +223,7 @@ async def test_an_error_of_the_body_releases_and_comes_out(cluster: Any) -> None
 
 @pytest.mark.parametrize("name", ["lock", "election"])
 async def test_a_body_whose_grant_is_lost_is_ended(
-    cluster: Any, join: Join, server: Standalone, name: str
+    cluster: Any, join: Join, server: LoneNode, name: str
 ) -> None:
     """Whatever it waits for; and what it does afterwards raises as well."""
 

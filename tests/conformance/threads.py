@@ -9,11 +9,11 @@ from __future__ import annotations
 import inspect
 import queue
 import threading
+from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from types import TracebackType
 from typing import Any
-from weakref import WeakKeyDictionary
 
 import anyio
 import anyio.from_thread
@@ -62,14 +62,16 @@ class _Thread:
 
     def __init__(self) -> None:
         self._work: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        threading.Thread(target=self._run, daemon=True).start()
+        self._thread = threading.Thread(target=self._run, daemon=True)
+        self._thread.start()
 
     def _run(self) -> None:
         for work in iter(self._work.get, None):
             work()
 
-    def __del__(self) -> None:
+    def stop(self) -> None:
         self._work.put(None)
+        self._thread.join()
 
     async def call(self, function: Callable[[], Any]) -> Any:
         ended = anyio.Event()
@@ -93,11 +95,17 @@ class _Thread:
         return outcome[0]
 
 
-_THREADS: WeakKeyDictionary[Any, _Thread] = WeakKeyDictionary()
+_THREADS: dict[Any, _Thread] = defaultdict(_Thread)
+
+
+def stop_threads() -> None:
+    """End the threads of the test that has finished."""
+    while _THREADS:
+        _THREADS.popitem()[1].stop()
 
 
 async def _call(function: Callable[[], Any]) -> Any:
-    return _faced(await _THREADS.setdefault(running_task(), _Thread()).call(function))
+    return _faced(await _THREADS[running_task()].call(function))
 
 
 def _faced(value: Any) -> Any:

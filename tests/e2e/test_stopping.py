@@ -10,8 +10,7 @@ import pytest
 
 import folkmoot
 from folkmoot.cli.local.processes import free_ports
-from folkmoot.transport.tcp import TcpTransport
-from tests.core.standalone import Standalone
+from tests.core.lone_node import over_tcp
 from tests.docs.test_snippets import pages
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
@@ -19,8 +18,8 @@ pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 
 async def test_a_program_that_is_told_to_stop_releases_its_lock() -> None:
     (recipe,) = [page for page in pages() if "stop_on_sigterm" in page.blocks[0][1]]
-    async with TcpTransport() as transport, Standalone(transport) as standalone:
-        url = "folkmoot://" + ",".join(standalone.addresses)
+    async with over_tcp() as server:
+        url = server.url
         async with folkmoot.open(url) as cluster:
             lock = cluster.lock("nightly")
             async with lock.watch() as changes:

@@ -5,7 +5,7 @@ import socket
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack
 from functools import partial
 
 import anyio
@@ -16,18 +16,11 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.core.session.connector import Connector
 from folkmoot.settings.certificates import issue, make_authority
-from folkmoot.transport.tcp import TcpTransport
-from tests.core.standalone import Standalone
+from tests.core.lone_node import over_tcp
 from tests.network.loopback import black_hole, mock_getaddrinfo
 
 SAFETY_S = 20
 linux = pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses")
-
-
-@asynccontextmanager
-async def serve():
-    async with TcpTransport() as transport, Standalone(transport) as server:
-        yield server
 
 
 class Rig:
@@ -35,9 +28,9 @@ class Rig:
         self.stack, self.backend = stack, backend
         self.answer, self.lookup_s = ["127.0.0.1"], 0
         self.server_loop = stack.enter_context(start_blocking_portal())
-        self.server = stack.enter_context(self.server_loop.wrap_async_context_manager(serve()))
+        node = over_tcp("name.test")
+        self.server = stack.enter_context(self.server_loop.wrap_async_context_manager(node))
         self.port = int(self.server.addresses[0].rpartition(":")[2])
-        self.server.members[0].address = f"name.test:{self.port}"
 
     def look_up(self, name):
         threading.Event().wait(self.lookup_s)
@@ -92,8 +85,8 @@ def test_dns_outage(rig):
 def test_name_moves(rig):
     grant, server = rig.acquire(), rig.server
     listen = partial(server.transport.listen, frame_bytes_max=1 << 20)
-    rig.server_loop.call(listen, f"127.0.0.2:{rig.port}", server.members[0].on_link)
-    rig.server_loop.call(server.stop_listening, 1)
+    rig.server_loop.call(server.stop_listening)
+    rig.server_loop.call(listen, f"127.0.0.2:{rig.port}", server.server.incoming.accept_client)
     rig.answer = ["127.0.0.2"]
     assert rig.survives_reconnect(grant)
 

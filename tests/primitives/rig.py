@@ -1,4 +1,4 @@
-"""Real clients and a standalone server over an in-memory network, for tests of proxies.
+"""Real clients and a real node over an in-memory network, for tests of proxies.
 
     async with rig() as cluster:
         a, b = await cluster.client("a"), await cluster.client("b")
@@ -12,23 +12,23 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import anyio.lowlevel
 
 from folkmoot.core.client.client import Client, ResourceHandle
-from folkmoot.core.config import ClientConfig
+from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.primitives.coordination.election import Election
+from folkmoot.primitives.data.counter import Counter
 from folkmoot.primitives.locking.lock import Lock
+from folkmoot.primitives.maps.map import Map
 from folkmoot.primitives.messaging.topic import Topic
-from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
-from tests.core.standalone import Standalone
+from folkmoot.transport.memory import MemoryTransport
+from tests.core.lone_node import LoneNode, in_memory
 
 TURNS = 80
-"""So many turns of the event loop are more than anything in here needs to come to rest."""
+"""More turns of the event loop than any exchange in these tests needs."""
 
 TIMEOUT_S = 600.0
-"""So long that sessions send no signs of life while a test runs, however slow the machine is: tests
-count entries, and signs of life are entries, too."""
+"""Long enough that no keep-alive is sent during a test. Tests count log entries."""
 
 _KEPT: list[ResourceHandle] = []
-"""A resource that nobody holds is left, and with it whatever was claimed there: that would hide a
-claim that was forgotten. So all resources of a test are held until it ends."""
+"""The resources of the current test. Dropping one would release its claims, and so hide a leak."""
 
 
 def kept(resource: ResourceHandle) -> ResourceHandle:
@@ -37,22 +37,22 @@ def kept(resource: ResourceHandle) -> ResourceHandle:
 
 
 class Cluster:
-    def __init__(self, network: MemoryNetwork, server: Standalone, stack: AsyncExitStack) -> None:
-        self.network = network
+    def __init__(self, server: LoneNode, stack: AsyncExitStack) -> None:
+        self.network = server.transport.network
         self.server = server
         self.stack = stack
+        self.clients: list[Client] = []
 
-    async def client(self, name: str = "a", session_timeout_s: float = TIMEOUT_S) -> Client:
-        """Start a client that ends with the rig; inside of no cancel scope but the rig's."""
-        return await self.stack.enter_async_context(self.transient(name, session_timeout_s))
+    async def client(self, host: str = "a", **config) -> Client:
+        """Start a client that ends with the rig. Call it outside any cancel scope of the test."""
+        self.clients.append(await self.stack.enter_async_context(self.transient(host, **config)))
+        return self.clients[-1]
 
     @asynccontextmanager
-    async def transient(
-        self, name: str = "t", session_timeout_s: float = TIMEOUT_S
-    ) -> AsyncIterator[Client]:
+    async def transient(self, host: str = "t", **config) -> AsyncIterator[Client]:
         """Run a client, and wait until it has a session."""
-        async with MemoryTransport(self.network, name) as transport:
-            settings = ClientConfig(name=name, session_timeout_s=session_timeout_s)
+        async with MemoryTransport(self.network, host) as transport:
+            settings = ClientConfig(**{"name": host, "session_timeout_s": TIMEOUT_S, **config})
             async with Client(self.server.addresses, transport, settings) as client:
                 await client.wait_ready()
                 yield client
@@ -64,6 +64,17 @@ class Cluster:
     def expire(self, client: Client) -> None:
         """The cluster ends a client's session, and tells it."""
         self.server.end_session(client.session_id, "closed")  # no other session hears of it
+
+    def lose_session(self, client=0):
+        """Advance the clock until a client's session expires."""
+        self.server.end_session(self.clients[client].session_id)
+
+    def map(self, client=0, type=None, *, name="m", **options):
+        return Map(self.clients[client].resource(name, "map"), type, **options)
+
+    def counter(self, client=0, bounds=None):
+        config = Counter.configuration(bounds)
+        return Counter(self.clients[client].resource("n", "counter", config=config))
 
 
 async def holder_and_waiters(any_lock: Lock) -> tuple[str | None, list[str]]:
@@ -86,12 +97,12 @@ def topic(client: Client, name: str = "t", **config: int) -> Topic[str]:
 
 
 @asynccontextmanager
-async def rig() -> AsyncIterator[Cluster]:
-    network = MemoryNetwork()
-    async with (
-        MemoryTransport(network, "server") as transport,
-        Standalone(transport, ("server:1",)) as server,
-        AsyncExitStack() as stack,
-    ):
-        yield Cluster(network, server, stack)
+async def rig(count=0, *, server_limits=None, **config) -> AsyncIterator[Cluster]:
+    """Start a node, and `count` clients on the hosts "c0", "c1" and so on."""
+    limits = server_limits or LimitsConfig()
+    async with in_memory(limits=limits) as (server, _), AsyncExitStack() as stack:
+        cluster = Cluster(server, stack)
+        for n in range(count):
+            await cluster.client(f"c{n}", name=f"client-{n}", reconnect_delay_s=0.0, **config)
+        yield cluster
     _KEPT.clear()

@@ -15,7 +15,7 @@ from folkmoot.primitives.locking.lock_machine import LockMachine
 from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.primitives.messaging.topic import Topic
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
-from tests.primitives.live import live
+from tests.primitives.rig import rig
 
 pytestmark = pytest.mark.anyio
 
@@ -42,7 +42,7 @@ async def fail(client: Client, name: str, type_name: str, command: str, *args: A
 
 
 async def test_a_watch_of_a_map_ends_with_the_reason() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         await it.map(0).set("a", 1)
         async with it.map(0).watch() as changes:
             await fail(it.clients[1], "m", "map", "clear")
@@ -53,7 +53,7 @@ async def test_a_watch_of_a_map_ends_with_the_reason() -> None:
 
 
 async def test_who_holds_a_lock_has_lost_it_and_who_waits_hears_why() -> None:
-    async with live(3) as it, anyio.create_task_group() as tasks:
+    async with rig(3) as it, anyio.create_task_group() as tasks:
         one, two = (Lock(it.clients[number].resource("l", "lock")) for number in (0, 1))
 
         async def wait() -> None:
@@ -72,7 +72,7 @@ async def test_who_holds_a_lock_has_lost_it_and_who_waits_hears_why() -> None:
 
 
 async def test_who_waits_for_a_counter_hears_why() -> None:
-    async with live(2) as it, anyio.create_task_group() as tasks:
+    async with rig(2) as it, anyio.create_task_group() as tasks:
 
         async def wait() -> None:
             with pytest.raises(ResourceBroken, match="'subscribe' raised KeyError"):
@@ -85,7 +85,7 @@ async def test_who_waits_for_a_counter_hears_why() -> None:
 
 
 async def test_a_subscription_to_a_topic_ends_with_the_reason() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         topic: Topic[Any] = Topic(it.clients[0].resource("t", "topic"), None)
         async with topic.subscribe() as messages:
             await fail(it.clients[1], "t", "topic", "unsubscribe", "all", "")

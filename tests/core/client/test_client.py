@@ -1,6 +1,6 @@
-"""The client and its resources against a server without consensus, on asyncio and on trio.
+"""The client and its resources against a real node, on asyncio and on trio.
 
-Nothing here waits for time: see test_client_time.py for what does.
+Nothing here waits for time: see test_timeouts.py for what does.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import threading
 import warnings
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from functools import partial
 from typing import Any
 
 import anyio
@@ -34,23 +33,20 @@ from folkmoot.core.errors import (
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
-from tests.core.standalone import Standalone
+from tests.core.lone_node import LoneNode, in_memory
 
 pytestmark = pytest.mark.anyio
-Pair = tuple[Client, Standalone]
+Pair = tuple[Client, LoneNode]
 AT_ONCE = ClientConfig(reconnect_delay_s=0.0, reconnect_delay_max_s=0.0)
 
 
 @asynccontextmanager
-async def pair(config: ClientConfig | None = None, **server: Any) -> AsyncIterator[Pair]:
-    network = MemoryNetwork()
+async def pair(config: ClientConfig | None = None, **settings: Any) -> AsyncIterator[Pair]:
     async with (
-        MemoryTransport(network, "server") as far,
-        MemoryTransport(network, "client") as near,
-        Standalone(far, **server) as standalone,
-        Client(standalone.addresses, near, config) as client,
+        in_memory(**settings) as (server, near),
+        Client(server.addresses, near, config) as client,
     ):
-        yield client, standalone
+        yield client, server
 
 
 async def until(condition: Callable[[], bool]) -> None:
@@ -82,8 +78,8 @@ def counter(client: Client, name: str = "n") -> ResourceHandle:
     return client.resource(name, "counter")
 
 
-def value_of(standalone: Standalone, name: str = "n") -> int:
-    found: int = standalone.multiplexer.query(0, [[name, "counter", 1, {}], "get", []])
+def value_of(server: LoneNode, name: str = "n") -> int:
+    found: int = server.multiplexer.query(0, [[name, "counter", 1, {}], "get", []])
     return found
 
 
@@ -102,15 +98,15 @@ async def test_commands_and_queries() -> None:
 
 
 async def test_what_tasks_issue_in_one_turn_leaves_as_one_frame() -> None:
-    async with pair() as (client, standalone):
+    async with pair() as (client, server):
         resource = counter(client)
         await resource.command("add", 1)
-        standalone.received.clear()
+        server.received.clear()
         async with anyio.create_task_group() as tasks:
             for _ in range(64):
                 tasks.start_soon(resource.command, "add", 1)
-        assert standalone.received.count(FrameType.COMMANDS) == 1
-        assert value_of(standalone) == 65
+        assert server.received.count(FrameType.COMMANDS) == 1
+        assert value_of(server) == 65
 
 
 async def test_send_issues_at_once_and_keeps_the_order() -> None:
@@ -125,10 +121,10 @@ async def test_send_issues_at_once_and_keeps_the_order() -> None:
 
 
 async def test_an_abandoned_call_is_sent_all_the_same() -> None:
-    async with pair() as (client, standalone):
+    async with pair() as (client, server):
         counter(client).send("add", 7).abandon()
         await counter(client).command("add", 1)
-        assert value_of(standalone) == 8
+        assert value_of(server) == 8
 
 
 async def test_a_machines_error_is_raised_where_it_belongs() -> None:
@@ -150,8 +146,8 @@ async def test_another_type_under_the_same_name_is_refused_with_both_named() -> 
 
 async def test_another_configuration_is_a_warning_that_names_the_difference() -> None:
     async with (
-        pair() as (client, standalone),
-        Client(standalone.addresses, client._transport) as other,
+        pair() as (client, server),
+        Client(server.addresses, client._transport) as other,
     ):
         await other.resource("n", "counter", config={"high": 9}).command("add", 1)
         resource = client.resource("n", "counter", config={"high": 8})
@@ -184,7 +180,7 @@ async def test_a_name_that_is_none_is_refused(name: Any) -> None:
 
 
 async def test_what_is_too_large_is_refused_before_it_is_sent() -> None:
-    async with pair() as (client, standalone):
+    async with pair() as (client, server):
         with pytest.raises(TooLarge, match="513 bytes"):
             client.resource("n" * 513, "counter")
         await client.wait_ready()
@@ -192,7 +188,7 @@ async def test_what_is_too_large_is_refused_before_it_is_sent() -> None:
             await counter(client).command("add", bytes(1 << 20))
         with pytest.raises(UsageError, match="set"):
             await counter(client).command("add", {1})
-        assert FrameType.COMMANDS not in standalone.received
+        assert FrameType.COMMANDS not in server.received
 
 
 async def test_arguments_are_taken_as_they_are_when_the_command_is_issued() -> None:
@@ -224,16 +220,14 @@ async def test_a_deleted_resource_is_dead_for_its_holders_and_new_for_others() -
 
 
 async def test_a_resource_that_nobody_holds_is_closed_so_that_it_can_be_collected() -> None:
-    async with pair() as (client, standalone):
+    async with pair() as (client, server):
         resource = client.resource("idle", "lock")
         await resource.command("withdraw", 1)
-        assert len(standalone.multiplexer.directory.resources) == 1
+        assert len(server.multiplexer.directory.resources) == 1
         del resource
         gc.collect()
         await counter(client, "other").command("add", 1)
-        assert [one.name for one in standalone.multiplexer.directory.resources.values()] == [
-            "other"
-        ]
+        assert [one.name for one in server.multiplexer.directory.resources.values()] == ["other"]
 
 
 async def test_dropping_and_naming_again_in_one_turn_leaves_the_resource_usable() -> None:
@@ -252,41 +246,42 @@ async def test_dropping_and_naming_again_in_one_turn_leaves_the_resource_usable(
 
 async def test_admin_asks_the_connected_server() -> None:
     async with pair() as (client, _):
-        answer = await client.admin("status", "all")
-        assert answer == {"node_id": 1, "asked": ["status", ["all"]]}
+        assert (await client.admin("status"))["node_id"] == 1
+        with pytest.raises(BadCommand, match="limit"):
+            await client.admin("sessions", 0)
 
 
 # exactly once
 
 
 async def test_bug_g1_no_reply_is_applied_twice_whatever_connection_it_was_lost_with() -> None:
-    async with pair(AT_ONCE) as (client, standalone):
+    async with pair(AT_ONCE) as (client, server):
         resource = counter(client)
         await resource.command("add", 1)
         for expected in range(2, 22):
-            standalone.mute = True
+            server.hold()
             call = resource.send("add", 1)
-            await until(partial(standalone.has_applied, expected))
-            standalone.cut()
+            await until(lambda expected=expected: value_of(server) == expected)
+            server.cut()
+            server.release()
             await until(lambda: client.state is ConnectionState.SUSPENDED)
-            standalone.mute = False
             assert (await call.wait())[0] == expected
-        assert value_of(standalone) == 21
+        assert value_of(server) == 21
 
 
 async def test_bug_h1_cut_at_every_step_each_event_comes_once() -> None:
-    async with pair(AT_ONCE) as (client, standalone):
+    async with pair(AT_ONCE) as (client, server):
         ear, resource = Ear(), client.resource("l", "lock")
         resource.listen(ear)
         await resource.command("acquire", 1, None)
         for request in range(2, 12):
             await resource.command("acquire", request, None)
-            standalone.mute = True
+            server.hold()
             call = resource.send("withdraw", request - 1)
             for _ in range(request):
                 await anyio.lowlevel.checkpoint()
-            standalone.cut()
-            standalone.mute = False
+            server.cut()
+            server.release()
             assert await call.wait() is True
         grants = [payload[0] for kind, payload in filter(is_event, ear.heard) if kind == "grant"]
         assert grants == list(range(2, 12))
@@ -297,31 +292,31 @@ def is_event(heard: Any) -> bool:
 
 
 async def test_refused_commands_raise_overloaded_and_the_client_goes_on() -> None:
-    async with pair() as (client, standalone):
+    async with pair() as (client, server):
         resource = counter(client)
         await resource.command("add", 1)
-        standalone.refusing = True
+        server.refuse_commands()
         calls = [resource.send("add", 1) for _ in range(3)]
         for call in calls:
-            with pytest.raises(Overloaded, match="refused by the test"):
+            with pytest.raises(Overloaded, match="session_window"):
                 await call.wait()
-        standalone.refusing = False
+        server.accept_commands()
         await resource.command("add", 1)
-        assert value_of(standalone) == 2
+        assert value_of(server) == 2
 
 
 async def test_the_outbox_is_bounded() -> None:
-    async with pair(ClientConfig(outbox_max=3)) as (client, standalone):
+    async with pair(ClientConfig(outbox_max=3)) as (client, server):
         await client.wait_ready()
-        standalone.deaf = True
-        standalone.cut()
+        server.hold_requests()
+        server.cut()
         await until(lambda: client.state is ConnectionState.SUSPENDED)
         resource = counter(client)
         calls = [resource.send("add", 1) for _ in range(3)]
         with pytest.raises(Overloaded, match="outbox_max"):
             await resource.command("add", 1)
         assert not any(call.done for call in calls)
-        standalone.deaf = False
+        server.release()
 
 
 # cancellation
@@ -342,23 +337,23 @@ async def test_bug_k8_cancelled_before_sending_leaves_nothing() -> None:
 
 
 async def test_bug_k8_cancelled_after_sending_keeps_its_place_and_drops_the_answer() -> None:
-    async with pair() as (client, standalone):
+    async with pair() as (client, server):
         resource = counter(client)
         await resource.command("add", 1)
-        standalone.hold()
+        server.hold()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(resource.command, "add", 1)
             tasks.start_soon(resource.query, "get")
-            await until(lambda: standalone.multiplexer.index >= 3)
+            await until(lambda: value_of(server) == 2)
             tasks.cancel_scope.cancel()
-        standalone.release()
+        server.release()
         assert (await resource.command("add", 1))[0] == 3
         assert not client.core.reads.asked
 
 
 async def test_bug_k8_cancelled_at_every_turn_in_between() -> None:
     """However far the command has come, what follows is in order and nothing hangs."""
-    async with pair() as (client, standalone):
+    async with pair() as (client, server):
         resource = counter(client)
         await resource.command("add", 1)
         for turns in range(25):
@@ -368,7 +363,7 @@ async def test_bug_k8_cancelled_at_every_turn_in_between() -> None:
                 for _ in range(turns):
                     await anyio.lowlevel.checkpoint()
                 tasks.cancel_scope.cancel()
-            before = value_of(standalone)
+            before = value_of(server)
             assert (await resource.command("add", 0))[0] >= before
         assert not client.core.pipeline.in_flight
         assert not client.core.reads.queued
@@ -388,20 +383,15 @@ async def test_cancelling_while_waiting_to_be_ready_or_for_states() -> None:
 
 
 async def test_leaving_while_cancelled_still_closes_the_session() -> None:
-    network = MemoryNetwork()
-    async with (
-        MemoryTransport(network, "server") as far,
-        MemoryTransport(network, "client") as near,
-        Standalone(far) as standalone,
-    ):
+    async with in_memory() as (server, near):
         with anyio.CancelScope() as scope:
-            async with Client(standalone.addresses, near) as client:
+            async with Client(server.addresses, near) as client:
                 await client.resource("l", "lock").command("acquire", 1, None)
-                assert len(standalone.multiplexer.sessions) == 1
+                assert len(server.multiplexer.sessions) == 1
                 scope.cancel()
                 await anyio.lowlevel.checkpoint()
         assert scope.cancelled_caught
-        assert len(standalone.multiplexer.sessions) == 0
+        assert len(server.multiplexer.sessions) == 0
 
 
 # states, listeners, guards
@@ -409,13 +399,13 @@ async def test_leaving_while_cancelled_still_closes_the_session() -> None:
 
 async def test_states_are_observed_in_order_and_end_with_the_client() -> None:
     seen: list[StateChange] = []
-    async with pair() as (client, standalone), client.states() as changes:
+    async with pair() as (client, server), client.states() as changes:
         await client.wait_ready()
         first = client.session_id
-        standalone.cut()
+        server.cut()
         await until(lambda: client.state is ConnectionState.SUSPENDED)
         await client.wait_ready()
-        standalone.end_session(first)
+        server.end_session(first)
         await until(lambda: client.state is ConnectionState.EXPIRED)
         await client.wait_ready()
         while len(seen) < 5:
@@ -443,18 +433,18 @@ async def test_states_end_when_the_client_is_closed() -> None:
 
 
 async def test_a_guard_hears_once_that_the_session_was_lost() -> None:
-    async with pair() as (client, standalone):
+    async with pair() as (client, server):
         await client.wait_ready()
         told, removed, late = Ear(), Ear(), Ear()
         client.add_guard(told)
         client.add_guard(removed)
         client.remove_guard(removed)
         session_id = client.session_id
-        standalone.end_session(session_id)
+        server.end_session(session_id)
         await until(lambda: bool(told.heard))
         client.add_guard(late, session_id)
         await client.wait_ready()
-        standalone.end_session(client.session_id)
+        server.end_session(client.session_id)
         await until(lambda: client.state is ConnectionState.EXPIRED)
         assert (told.heard, removed.heard, late.heard) == (
             [("lost", "expired")],
@@ -464,24 +454,24 @@ async def test_a_guard_hears_once_that_the_session_was_lost() -> None:
 
 
 async def test_a_guard_added_before_there_is_a_session_waits_for_its_end() -> None:
-    async with pair() as (client, standalone):
+    async with pair() as (client, server):
         ear = Ear()
         client.add_guard(ear)
         await client.wait_ready()
         assert ear.heard == []
-        standalone.end_session(client.session_id)
+        server.end_session(client.session_id)
         await until(lambda: bool(ear.heard))
 
 
 async def test_listeners_hear_events_and_states_in_order() -> None:
-    async with pair() as (client, standalone):
+    async with pair() as (client, server):
         ear, resource = Ear(), client.resource("l", "lock")
         resource.listen(ear)
         await resource.command("acquire", 1, None)
         await resource.command("acquire", 2, None)
         await resource.command("withdraw", 1)
         await until(lambda: is_event(ear.heard[-1]))
-        standalone.end_session(client.session_id)
+        server.end_session(client.session_id)
         await until(lambda: ear.heard[-1] == "expired")
         await until(lambda: ear.heard[-1] == "connected")
         assert [heard if isinstance(heard, str) else heard[0] for heard in ear.heard] == [
@@ -495,15 +485,15 @@ async def test_listeners_hear_events_and_states_in_order() -> None:
 
 
 async def test_bug_g14_at_the_sessions_end_sent_is_unknown_and_waiting_goes_on_anew() -> None:
-    async with pair() as (client, standalone):
+    async with pair() as (client, server):
         resource = counter(client)
         await resource.command("add", 1)
-        standalone.mute = True
+        server.hold()
         call = resource.send("add", 1)
-        await until(lambda: standalone.multiplexer.index >= 3)
-        standalone.end_session(client.session_id)
-        standalone.cut()
-        standalone.mute = False
+        await until(lambda: value_of(server) == 2)
+        server.end_session(client.session_id)
+        server.cut()
+        server.release()
         with pytest.raises(OutcomeUnknown, match="may have been applied"):
             await call.wait()
         assert (await resource.command("add", 1))[0] == 3, "and it did take effect, once"
@@ -511,15 +501,16 @@ async def test_bug_g14_at_the_sessions_end_sent_is_unknown_and_waiting_goes_on_a
 
 async def test_unsent_commands_are_certainly_not_applied_at_the_sessions_end() -> None:
     limits = LimitsConfig(session_window=1)
-    async with pair(limits=limits) as (client, standalone):
+    async with pair(limits=limits) as (client, server):
         resource = counter(client)
         await resource.command("add", 1)
-        standalone.hold()
+        server.hold()
         sent, unsent = resource.send("add", 1), resource.send("add", 1)
-        await until(lambda: standalone.multiplexer.index >= 3)
-        standalone._held = []
-        standalone.end_session(client.session_id)
-        standalone.release()
+        await until(lambda: value_of(server) == 2)
+        for connection in server.connections:
+            connection.link.lane.lose()
+        server.end_session(client.session_id)
+        server.release()
         with pytest.raises(OutcomeUnknown):
             await sent.wait()
         with pytest.raises(SessionExpired):
@@ -604,19 +595,14 @@ async def test_use_in_a_fork_is_noticed() -> None:
 
 async def test_a_fork_that_leaves_the_client_sends_nothing() -> None:
     """Reproduces a child that ended inside `async with` and closed its parent's session."""
-    network = MemoryNetwork()
-    async with (
-        MemoryTransport(network, "server") as far,
-        MemoryTransport(network, "client") as near,
-        Standalone(far) as standalone,
-    ):
-        async with Client(standalone.addresses, near) as client:
+    async with in_memory() as (server, near):
+        async with Client(server.addresses, near) as client:
             await client.wait_ready()
             client._home.forked()
         for _ in range(20):
             await anyio.lowlevel.checkpoint()
-        assert FrameType.CLOSE_SESSION not in standalone.received
-        assert len(standalone.receivers) == 1, "the connection is the parent's"
+        assert FrameType.CLOSE_SESSION not in server.received
+        assert len(server.connections) == 1, "the connection is the parent's"
 
 
 async def test_a_bug_in_a_listener_comes_out_of_the_client_and_nobody_hangs() -> None:
@@ -632,61 +618,39 @@ async def test_a_bug_in_a_listener_comes_out_of_the_client_and_nobody_hangs() ->
         except (ClosedError, OutcomeUnknown) as error:
             ended.append(error.code)
 
-    network = MemoryNetwork()
-    async with (
-        MemoryTransport(network, "server") as far,
-        MemoryTransport(network, "client") as near,
-        Standalone(far) as standalone,
-        anyio.create_task_group() as tasks,
-    ):
+    async with in_memory() as (server, near), anyio.create_task_group() as tasks:
         with pytest.raises(ZeroDivisionError):  # noqa: PT012 - the body waits for it
-            async with Client(standalone.addresses, near) as client:
+            async with Client(server.addresses, near) as client:
                 resource = client.resource("l", "lock")
                 resource.listen(broken := Broken())
                 await resource.command("acquire", 1, None)
                 await resource.command("acquire", 2, None)
-                standalone.hold()
+                server.hold()
                 resource.send("withdraw", 1)
-                await until(lambda: bool(standalone._held))
-                standalone.deaf = True
+                await until(lambda: any(one.link.unsent_bytes for one in server.connections))
+                server.hold_requests()
                 tasks.start_soon(wait, resource)
                 await until(lambda: client.core.pipeline.last_sequence == 4)
-                standalone.release()
+                server.release()
+                server.hold_requests()
                 await anyio.sleep_forever()
         assert broken.heard == ["connected", "closed"]
     assert ended == ["outcome_unknown"]
 
 
 async def test_an_exception_of_the_body_is_not_wrapped() -> None:
-    network = MemoryNetwork()
-    async with (
-        MemoryTransport(network, "server") as far,
-        MemoryTransport(network, "client") as near,
-        Standalone(far) as standalone,
-    ):
+    async with in_memory() as (server, near):
         with pytest.raises(ZeroDivisionError):  # noqa: PT012 - the statement is the whole body
-            async with Client(standalone.addresses, near) as client:
+            async with Client(server.addresses, near) as client:
                 await counter(client).command("add", 1)
                 raise ZeroDivisionError
 
 
-# several members
-
-
-async def test_a_member_that_is_gone_is_passed_over() -> None:
-    config = ClientConfig(prefer_leader=False, reconnect_delay_s=0.0)
-    async with pair(config, addresses=("server:1", "server:2")) as (client, standalone):
-        resource = counter(client)
-        await resource.command("add", 1)
-        await standalone.stop_listening(client.core.connector.node_id)
-        standalone.cut()
-        assert (await resource.command("add", 1))[0] == 2
-
-
-async def test_another_protocol_version_is_named_when_time_runs_out() -> None:
-    async with pair(protocol_version=9) as (client, _):
+async def test_another_protocol_version_is_named_when_time_runs_out(monkeypatch) -> None:
+    monkeypatch.setattr("folkmoot.core.replica.serving.handshake.PROTOCOL_VERSION", 9)
+    async with pair() as (client, _):
         await until(lambda: bool(client.core.connector.addresses.causes))
-        with pytest.raises(OperationTimeout, match=r"speaks 2, this server 9"):
+        with pytest.raises(OperationTimeout, match=r"speaks protocol version 2, this server 9"):
             await client.wait_ready(timeout=0)
 
 

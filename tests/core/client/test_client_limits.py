@@ -184,12 +184,12 @@ def test_limits_of_a_release_that_allows_more_lock_nobody_out() -> None:
 @pytest.mark.anyio
 async def test_many_additions_under_a_small_window_are_as_many_entries() -> None:
     """Reproduces 540,019 entries for 2,000 additions, where the servers' window was the smaller."""
-    async with pair(limits=LimitsConfig(session_window=10)) as (client, standalone):
+    async with pair(limits=LimitsConfig(session_window=10)) as (client, server):
         resource = counter(client)
         await resource.command("add", 1)
-        before = standalone.multiplexer.index
+        before = server.multiplexer.index
         async with anyio.create_task_group() as tasks:
             for _ in range(200):
                 tasks.start_soon(resource.command, "add", 1)
-        assert standalone.multiplexer.index - before == 200
+        assert server.multiplexer.index - before == 200
         assert client.limits.session_window == 10

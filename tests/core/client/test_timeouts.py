@@ -6,7 +6,7 @@ The session timeout is 3 s: the local deadline lies 2.7 s after the last acknowl
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any
 
 import anyio
@@ -15,27 +15,42 @@ import trio
 import trio.testing
 
 from folkmoot.core.client.client import Client
-from folkmoot.core.config import ClientConfig, LimitsConfig
+from folkmoot.core.config import ClientConfig, LimitsConfig, NodeConfig, RaftConfig
 from folkmoot.core.errors import OperationTimeout, OutcomeUnknown, SessionExpired
 from folkmoot.core.session.timeouts import Timeouts
 from folkmoot.core.types import ConnectionState
+from folkmoot.node import Node
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
-from tests.core.standalone import Standalone
+from tests.core.lone_node import STORAGE, LoneNode, in_memory, member_on
 
 CONFIG = ClientConfig(session_timeout_s=3.0)
-World = tuple[Client, Standalone, MemoryNetwork]
+World = tuple[Client, LoneNode, MemoryNetwork]
 
 
 @asynccontextmanager
-async def world(config: ClientConfig = CONFIG, **server: Any) -> AsyncIterator[World]:
-    network = MemoryNetwork()
+async def world(config: ClientConfig = CONFIG, **settings: Any) -> AsyncIterator[World]:
     async with (
-        MemoryTransport(network, "server") as far,
-        MemoryTransport(network, "client") as near,
-        Standalone(far, **server) as standalone,
-        Client(standalone.addresses, near, config) as client,
+        in_memory(**settings) as (server, near),
+        Client(server.addresses, near, config) as client,
     ):
-        yield client, standalone, network
+        yield client, server, near.network
+
+
+@asynccontextmanager
+async def three_members(config: ClientConfig = CONFIG):
+    """Like `world`, with a dict of nodes. Node 1 is on the host "n1", and so on."""
+    network, nodes = MemoryNetwork(), {}
+    members = tuple(member_on(f"n{n}", n) for n in (1, 2, 3))
+    async with AsyncExitStack() as stack:
+        enter = stack.enter_async_context
+        near = await enter(MemoryTransport(network, "client"))
+        hosts = [await enter(MemoryTransport(network)) for _ in members]
+        for n, host in enumerate(hosts, 1):
+            settings = NodeConfig(node_id=n, members=members, storage=STORAGE)
+            nodes[n] = await enter(Node(settings, transport=host, clock=anyio.current_time))
+        await anyio.sleep(5)  # for the election
+        async with Client([one.client_address for one in members], near, config) as client:
+            yield client, nodes, network
 
 
 def in_virtual_time(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
@@ -56,21 +71,21 @@ class Guard:
 
 @in_virtual_time
 async def test_an_idle_session_lives_by_its_keep_alives() -> None:
-    async with world() as (client, standalone, _):
+    async with world() as (client, server, _):
         await client.wait_ready()
         session_id = client.session_id
         await anyio.sleep(60)
         assert (client.state, client.session_id) == (ConnectionState.CONNECTED, session_id)
-        assert 55 <= len(standalone.received) <= 65, "about one a second"
+        assert 55 <= len(server.received) <= 65, "about one a second"
 
 
 @in_virtual_time
 async def test_a_timeout_before_sending_says_not_applied_and_names_the_address() -> None:
-    async with world() as (client, standalone, network):
+    async with world() as (client, server, network):
         network.cut("client", "server")
         resource = client.resource("n", "counter")
         before = anyio.current_time()
-        with pytest.raises(OperationTimeout, match=r"127\.0\.0\.1:") as caught:
+        with pytest.raises(OperationTimeout, match="server:1") as caught:
             await resource.command("add", 1, timeout=0.5)
         assert anyio.current_time() == pytest.approx(before + 0.5)
         assert caught.value.applied == "no"
@@ -80,20 +95,20 @@ async def test_a_timeout_before_sending_says_not_applied_and_names_the_address()
             await client.admin("status", timeout=0.5)
         network.heal()
         await resource.command("add", 1)
-        assert standalone.multiplexer.query(0, [["n", "counter", 1, {}], "get", []]) == 1
+        assert server.multiplexer.query(0, [["n", "counter", 1, {}], "get", []]) == 1
 
 
 @in_virtual_time
 async def test_bug_k4_retries_leave_no_more_than_one_window_of_stale_work() -> None:
     """A caller retries a hundred times at a server that does not get round to answering."""
-    async with world(limits=LimitsConfig(session_window=8)) as (client, standalone, _):
+    async with world(limits=LimitsConfig(session_window=8)) as (client, server, _):
         resource = client.resource("n", "counter")
         await resource.command("add", 1)
-        standalone.hold()
+        server.hold()
         for _attempt in range(100):
             with suppress(OperationTimeout, OutcomeUnknown):
                 await resource.command("add", 1, timeout=0.002)
-        standalone.release()
+        server.release()
         assert (await resource.command("add", 1, timeout=0.1))[0] == 1 + 8 + 1
 
 
@@ -128,7 +143,8 @@ async def test_a_timeout_of_waiting_counts_from_when_the_waiting_begins() -> Non
 
 @in_virtual_time
 async def test_without_a_timeout_a_command_waits_for_as_long_as_it_takes() -> None:
-    async with world() as (client, _, network):
+    idle = RaftConfig(heartbeat_s=10, election_timeout_s=100)
+    async with world(raft=idle) as (client, _, network):
         network.cut("client", "server")
         async with anyio.create_task_group() as tasks:
 
@@ -142,13 +158,14 @@ async def test_without_a_timeout_a_command_waits_for_as_long_as_it_takes() -> No
 
 @in_virtual_time
 async def test_bug_i3_guards_hear_of_a_partition_before_the_cluster_may_grant_again() -> None:
-    async with world() as (client, standalone, network):
+    async with world() as (client, server, network):
         resource, guard = client.resource("l", "lock"), Guard()
         await resource.command("acquire", 1, None)
+        session_id = client.session_id
         client.add_guard(guard)
         cut_at = anyio.current_time()
         network.cut("client", "server")
-        while standalone.multiplexer.sessions.get(1) is not None:  # noqa: ASYNC110
+        while server.multiplexer.sessions.get(session_id) is not None:  # noqa: ASYNC110
             await anyio.sleep(0.01)  # virtual: whenever the server lets it expire
         ended_at = anyio.current_time()
         assert len(guard.lost_at) == 1
@@ -157,22 +174,23 @@ async def test_bug_i3_guards_hear_of_a_partition_before_the_cluster_may_grant_ag
         assert client.state is ConnectionState.EXPIRED
         network.heal()
         await client.wait_ready(timeout=10)
-        assert client.session_id > 1
+        assert client.session_id > session_id
 
 
 @in_virtual_time
 async def test_a_session_that_outlived_its_local_deadline_is_closed_not_used() -> None:
     config = ClientConfig(session_timeout_s=3.0, drift_margin=0.5)
-    async with world(config) as (client, standalone, network):
+    async with world(config) as (client, server, network):
         resource = client.resource("l", "lock")
         await resource.command("acquire", 1, None)
+        session_id = client.session_id
         network.cut("client", "server")
         await anyio.sleep(1.6)
         assert client.state is ConnectionState.EXPIRED
-        assert standalone.multiplexer.sessions.get(1) is not None
+        assert server.multiplexer.sessions.get(session_id) is not None
         network.heal()
         await client.wait_ready(timeout=10)
-        assert standalone.multiplexer.sessions.get(1) is None
+        assert server.multiplexer.sessions.get(session_id) is None
         assert await resource.command("acquire", 2, None) > 0, "the old holder is gone"
 
 
@@ -193,35 +211,41 @@ async def test_at_the_local_deadline_nothing_is_left_waiting() -> None:
 
 @in_virtual_time
 async def test_a_silent_server_is_left_for_another_before_the_local_deadline() -> None:
-    addresses = ("server:1", "server:2")
     config = ClientConfig(session_timeout_s=3.0, prefer_leader=False)
-    async with world(config, addresses=addresses) as (client, standalone, _):
+    async with three_members(config) as (client, _, network):
         resource = client.resource("n", "counter")
         await resource.command("add", 1)
         session_id = client.session_id
-        for receiver in standalone.receivers:
-            receiver.deaf = True
+        network.cut("client", f"n{client.core.connector.node_id}")
         assert (await resource.command("add", 1))[0] == 2
         assert client.session_id == session_id
 
 
 @in_virtual_time
+async def test_a_member_that_is_gone_is_passed_over() -> None:
+    async with three_members(ClientConfig(prefer_leader=False)) as (client, nodes, _):
+        resource = client.resource("n", "counter")
+        await resource.command("add", 1)
+        await nodes[client.core.connector.node_id].stop()
+        assert (await resource.command("add", 1))[0] == 2
+
+
+@in_virtual_time
 async def test_the_client_goes_to_the_leader_and_follows_it() -> None:
-    async with world(addresses=("server:1", "server:2")) as (client, standalone, _):
+    async with three_members() as (client, nodes, _):
         resource = client.resource("n", "counter")
         await resource.command("add", 1)
         await anyio.sleep(0.1)
-        assert client.core.connector.node_id == 1
-        accepted = standalone.members[1].accepted
-        standalone.lead(2)
+        old, session_id = nodes[1].server.replica.raft.leader, client.session_id
+        assert client.core.connector.node_id == old
+        new, closed = old % 3 + 1, []
+        nodes[new].server.replica.table.on_closed.append(closed.append)
+        nodes[old].server.replica.raft.transfer_leadership(new, anyio.current_time())
         for added in range(2, 102):
             assert (await resource.command("add", 1))[0] == added
             await anyio.sleep(0.02)
-        assert client.core.connector.node_id == 2
-        assert client.core.session.id == 1, "the same session"
-        assert standalone.members[1].accepted == accepted + 1, (
-            "the old link's end does not end the new one"
-        )
+        assert (client.core.connector.node_id, client.session_id) == (new, session_id)
+        assert not closed, "the old link's end does not end the new one"
 
 
 @in_virtual_time
@@ -239,18 +263,12 @@ async def test_leaving_takes_no_longer_than_a_second_without_a_network() -> None
 
 @in_virtual_time
 async def test_a_cancelled_body_is_left_at_once_where_nobody_can_be_told() -> None:
-    network = MemoryNetwork()
-    async with (
-        MemoryTransport(network, "server") as far,
-        MemoryTransport(network, "client") as near,
-        Standalone(far) as standalone,
-    ):
+    async with in_memory() as (server, near):
         with anyio.CancelScope() as scope:
-            async with Client(standalone.addresses, near, CONFIG) as client:
+            async with Client(server.addresses, near, CONFIG) as client:
                 await client.wait_ready()
-                network.cut("client", "server")
-                standalone.cut()
-                network.drop("client", "server")
+                near.network.cut("client", "server")
+                near.network.drop("client", "server")
                 await anyio.sleep(0.5)
                 assert client.state is ConnectionState.SUSPENDED
                 left_at = anyio.current_time()
@@ -287,11 +305,11 @@ def test_that_no_server_is_in_reach_is_logged_with_the_addresses_and_so_is_the_e
     """Reproduces a program that waited for ever for a mistyped address, and said nothing."""
 
     async def main() -> None:
-        async with world() as (client, standalone, network):
+        async with world() as (client, server, network):
             network.cut("client", "server")
             await anyio.sleep(2.0)
             (message,) = caplog.messages
-            assert standalone.addresses[0] in message
+            assert server.addresses[0] in message
             network.heal()
             await client.wait_ready(timeout=10)
 

@@ -199,6 +199,13 @@ def test_a_queue_that_waits_for_a_connection_is_no_overload() -> None:
     assert not client.core.pipeline.is_overloaded
 
 
+async def deliver_after(server, seconds):
+    await anyio.sleep(seconds)
+    server.release()
+    while any(one.link.unsent_bytes for one in server.connections):
+        await anyio.lowlevel.checkpoint()
+
+
 @in_virtual_time
 async def test_what_waits_for_a_connection_is_not_shed_and_keeps_its_timeout() -> None:
     async with world(limits=LimitsConfig(session_window=1)) as (client, server, _):
@@ -208,11 +215,11 @@ async def test_what_waits_for_a_connection_is_not_shed_and_keeps_its_timeout() -
             server.hold()
             for _number in range(5):
                 counter.send("add", 0)
-            await anyio.sleep(0.1)
-            server.release()
+            await deliver_after(server, 0.1)
         server.hold()
-        await server.stop_listening(1)
+        await server.stop_listening()
         server.cut()
+        server.release()
         assert client.core.pipeline.is_overloaded, "it has not heard of that yet"
         with pytest.raises(OperationTimeout):
             await counter.command("add", 1, timeout=2.0)
@@ -243,8 +250,7 @@ async def slow_server(outcomes: Counter[str]) -> AsyncIterator[tuple[Write, Task
         async def serve() -> None:
             while True:
                 server.hold()
-                await anyio.sleep(0.1)
-                server.release()
+                await deliver_after(server, 0.1)
 
         async def write(timeout: float | None) -> None:
             try:

@@ -71,23 +71,23 @@ async def test_who_has_given_up_is_not_kept_until_his_timeout() -> None:
 @in_virtual_time
 async def test_a_timeout_is_one_deadline_for_answer_and_grant() -> None:
     """It began anew once the cluster had answered: `hold(timeout=5)` could take ten seconds."""
-    async with world() as (client, standalone, network):
+    async with world() as (client, server, network):
         mine = lock(client)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(mine.acquire)
         async with anyio.create_task_group() as tasks:
-            standalone.hold()
-            tasks.start_soon(late, standalone, network)
+            server.hold()
+            tasks.start_soon(late, server, network)
             begun = anyio.current_time()
-            with pytest.raises(LockTimeout, match=r"unreachable: addresses: 127\.0"):
+            with pytest.raises(LockTimeout, match=r"unreachable: addresses: server:1"):
                 await mine.hold(timeout=2).__aenter__()
             assert anyio.current_time() - begun == pytest.approx(2.25, abs=0.01)
 
 
-async def late(standalone: Any, network: Any) -> None:
+async def late(server: Any, network: Any) -> None:
     """The answer is that it waits; and then the connection dies."""
     await anyio.sleep(1.9)
-    standalone.release()
+    server.release()
     await anyio.sleep(0.05)
     network.cut("client", "server")
     network.drop("client", "server")
@@ -106,7 +106,7 @@ async def test_not_waiting_is_for_the_cluster_to_answer() -> None:
         await anyio.sleep(60)
         begun = anyio.current_time()
         for attempt in (lock(client).acquire_nowait, election(client).lead(timeout=0).__aenter__):
-            with pytest.raises(Unavailable, match=r"has not said whether .* is free: .*127\.0"):
+            with pytest.raises(Unavailable, match=r"has not said whether .* is free: .*server:1"):
                 await attempt()
         assert anyio.current_time() - begun < 5
 

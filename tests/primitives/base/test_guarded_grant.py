@@ -1,4 +1,4 @@
-"""Claims that are given up, and guarded bodies: real clients, a standalone server."""
+"""Claims that are given up, and guarded bodies: real clients, a real node."""
 
 # ruff: noqa: PT012  # what is raised here is raised by a statement with a body
 
@@ -12,6 +12,7 @@ import anyio.to_thread
 import pytest
 
 from folkmoot.core.errors import (
+    ClosedError,
     LockLost,
     SessionExpired,
 )
@@ -141,10 +142,10 @@ async def test_a_cancelled_holder_in_waiting_passes_the_lock_on_in_its_withdrawa
 
 async def refuse_once(cluster: Cluster) -> None:
     """Refuse the next commands as an overloaded server does, and no more after them."""
-    cluster.server.refusing = True
-    while not any(one.connection.refused_from for one in cluster.server.receivers):
+    cluster.server.refuse_commands()
+    while not any(one.refused_from for one in cluster.server.connections):
         await anyio.lowlevel.checkpoint()
-    cluster.server.refusing = False
+    cluster.server.accept_commands()
 
 
 async def test_a_withdrawal_that_is_refused_is_sent_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -191,11 +192,11 @@ async def test_a_wait_survives_a_new_connection() -> None:
 
             tasks.start_soon(wait)
             await cluster.settle()
-            cluster.server.mute = True  # the grant's event is lost with the connection
+            cluster.server.hold()  # the grant's event is lost with the connection
             grant._claim._send_release()
             await cluster.settle()
-            cluster.server.mute = False
             cluster.server.cut()
+            cluster.server.release()
         assert got[0].held
 
 
@@ -223,7 +224,7 @@ async def test_bug_i3_the_body_is_cancelled_when_the_session_expires() -> None:
             tasks.start_soon(body)
             await cluster.settle()
             cluster.expire(a)
-            index = cluster.server.multiplexer.index
+            index = cluster.server.replica.raft.last_index
         assert (caught[0].cause, caught[0].index) == ("expired", index)
         assert caught[0].applied == "maybe"
         assert (await lock(b).acquire_nowait()).held
@@ -398,8 +399,9 @@ async def test_a_release_that_is_refused_ends_with_the_client(
         left: list[str] = []
 
         async def body(mine: Lock) -> None:
-            async with mine as held:
-                cluster.server.refusing = True
+            with pytest.raises(ClosedError, match="before this was sent"):
+                async with mine as held:
+                    cluster.server.refuse_commands()
             left.append(repr(held))
 
         async with cluster.transient() as client:
@@ -408,6 +410,7 @@ async def test_a_release_that_is_refused_ends_with_the_client(
             assert not left
         await cluster.settle()
         assert "released with its session" in left[0]
+        assert len(cluster.server.multiplexer.sessions) == 0
 
 
 async def test_a_release_that_crosses_the_end_of_the_session_raises_nothing() -> None:
@@ -417,14 +420,14 @@ async def test_a_release_that_crosses_the_end_of_the_session_raises_nothing() ->
 
         async def body() -> None:
             async with lock(a) as held:
-                cluster.server.deaf = True  # the release arrives nowhere
+                cluster.server.hold_requests()  # the release arrives nowhere
             done.append(repr(held))
 
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(body)
             await cluster.settle()
             assert not done
-            cluster.server.deaf = False
+            cluster.server.release()
             cluster.expire(a)
         assert "released with its session" in done[0]
         assert (await lock(b).acquire_nowait()).held

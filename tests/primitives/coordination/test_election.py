@@ -1,4 +1,4 @@
-"""The election's proxy: real clients, a standalone server, no time passing."""
+"""The election's proxy: real clients, a real node, no time passing."""
 
 # ruff: noqa: PT012  # what is raised here is raised by a statement with a body
 
@@ -87,7 +87,7 @@ async def test_a_leader_proclaims_and_resigns() -> None:
 
 async def test_a_candidate_times_out_in_the_log() -> None:
     async with rig() as cluster:
-        a, b = await cluster.client("a", 100), await cluster.client("b", 100)
+        a, b = await cluster.client("a"), await cluster.client("b")
         async with election(a).lead(), anyio.create_task_group() as tasks:
 
             async def impatient() -> None:
@@ -237,11 +237,11 @@ async def test_run_goes_on_when_what_the_function_did_was_lost_with_the_session(
             nonlocal reigns
             reigns += 1
             if reigns == 1:
-                cluster.server.deaf = True
+                cluster.server.hold_requests()
                 async with anyio.create_task_group() as tasks:
                     tasks.start_soon(client.resource("n", "counter").command, "add", 1)
                     await cluster.settle()
-                    cluster.server.deaf = False
+                    cluster.server.release()
                     cluster.expire(client)
             return "done"
 

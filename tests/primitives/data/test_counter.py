@@ -16,13 +16,13 @@ from folkmoot.core.errors import (
 )
 from folkmoot.primitives.data.counter import Counted, Counter, CounterMachine, Reading, Resync
 from tests.primitives.fake_resource import resource_of
-from tests.primitives.live import Live, live
+from tests.primitives.rig import Cluster, rig
 
 pytestmark = pytest.mark.anyio
 
 
 async def test_counting() -> None:
-    async with live() as it:
+    async with rig(1) as it:
         n = it.counter()
         assert await n.get() == 0
         assert await n.add() == 1
@@ -37,7 +37,7 @@ async def test_counting() -> None:
 
 
 async def test_many_clients_count_right_over_lost_connections() -> None:
-    async with live(3) as it:
+    async with rig(3) as it:
 
         async def count(client: int) -> None:
             for number in range(20):
@@ -52,7 +52,7 @@ async def test_many_clients_count_right_over_lost_connections() -> None:
 
 
 async def test_bounds() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         seats = it.counter(0, (0, 2))
         assert [await seats.add(), await seats.add()] == [1, 2]
         with pytest.raises(
@@ -68,7 +68,7 @@ async def test_bounds() -> None:
 
 
 async def test_a_counter_in_use_with_other_bounds_is_said_so() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         await it.counter(0, (0, 2)).add()
         with pytest.warns(UserWarning, match="high is 2, not 3") as warned:
             await it.counter(1, (0, 3)).add()
@@ -94,7 +94,7 @@ async def test_only_int_is_counted() -> None:
 
 
 async def test_waiting_until_the_value_is_there() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         n = it.counter()
         await n.add(3)
         at_once = await n.wait_for(at_least=1, at_most=5)
@@ -108,7 +108,7 @@ async def test_waiting_until_the_value_is_there() -> None:
         async with anyio.create_task_group() as tasks:
             for target in (5, 7, 7):
                 tasks.start_soon(wait, target)
-            await anyio.wait_all_tasks_blocked()
+            await it.settle()
             described = await it.counter(1).describe()
             assert described.waiting == 3
             assert sorted(line[1:4] for line in described.waiters) == [
@@ -124,12 +124,12 @@ async def test_waiting_until_the_value_is_there() -> None:
         assert n._resource.client.requests.all() == []
 
 
-async def waiters(it: Live) -> int:
+async def waiters(it: Cluster) -> int:
     return (await it.counter(1).describe()).waiting
 
 
 async def test_who_stops_waiting_is_withdrawn_from_the_log() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         n = it.counter()
         with pytest.raises(OperationTimeout, match="<Counter 'n'>: timed out waiting for at_least"):
             await n.wait_for(at_most=-1, timeout=0.01)
@@ -144,7 +144,7 @@ async def test_who_stops_waiting_is_withdrawn_from_the_log() -> None:
 
 
 async def test_waiting_goes_on_under_the_next_session() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         found: list[Reading] = []
 
         async def wait() -> None:
@@ -153,19 +153,19 @@ async def test_waiting_goes_on_under_the_next_session() -> None:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(wait)
             while not await waiters(it):
-                await anyio.wait_all_tasks_blocked()
+                await it.settle()
             before = it.clients[0].session_id
             it.lose_session()
             assert await waiters(it) == 0
             while not await waiters(it):
-                await anyio.wait_all_tasks_blocked()
+                await it.settle()
             assert it.clients[0].session_id != before
             await it.counter(1).add(5)
         assert [one.value for one in found] == [5]
 
 
 async def test_the_end_of_the_counter_ends_the_waiting() -> None:
-    async with live(2) as it, anyio.create_task_group() as tasks:
+    async with rig(2) as it, anyio.create_task_group() as tasks:
 
         async def wait() -> None:
             with pytest.raises(ResourceDeleted):
@@ -173,13 +173,13 @@ async def test_the_end_of_the_counter_ends_the_waiting() -> None:
 
         tasks.start_soon(wait)
         while not await waiters(it):
-            await anyio.wait_all_tasks_blocked()
+            await it.settle()
         row, _ = await it.clients[1].directory.query("find", "n")
         await it.clients[1].directory.command("delete", row[1])
 
 
 async def test_a_closed_client_ends_the_waiting() -> None:
-    async with anyio.create_task_group() as tasks, live() as it:
+    async with anyio.create_task_group() as tasks, rig(1) as it:
         n = it.counter()
 
         async def wait() -> None:
@@ -187,7 +187,7 @@ async def test_a_closed_client_ends_the_waiting() -> None:
                 await n.wait_for(at_least=5)
 
         tasks.start_soon(wait)
-        await anyio.wait_all_tasks_blocked()
+        await it.settle()
     assert n._resource.client.requests.all() == []
 
 
@@ -226,7 +226,7 @@ async def test_an_event_that_arrives_before_its_waiter_runs_is_not_lost() -> Non
 
 
 async def test_a_watch_tells_all_changes() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         mine, other = it.counter(0), it.counter(1)
         await mine.set(3)
         async with mine.watch(initial=True) as changes:

@@ -1,4 +1,4 @@
-"""The lock's proxy: real clients, a standalone server, no time passing."""
+"""The lock's proxy: real clients, a real node, no time passing."""
 
 # ruff: noqa: PT012  # what is raised here is raised by a statement with a body
 
@@ -175,7 +175,7 @@ async def test_a_timeout_that_is_none_is_refused(timeout: float) -> None:
 async def test_a_timeout_without_a_connection_names_the_address() -> None:
     async with rig() as cluster:
         client = await cluster.client()
-        await cluster.server.stop_listening(1)
+        await cluster.server.stop_listening()
         cluster.server.cut()
         await cluster.settle()
         with pytest.raises(LockTimeout, match="server:1"):

@@ -1,4 +1,4 @@
-"""The lock for readers and writers: real clients, a standalone server, no time passing."""
+"""The lock for readers and writers: real clients, a real node, no time passing."""
 
 # ruff: noqa: PT012  # what is raised here is raised by a statement with a body
 

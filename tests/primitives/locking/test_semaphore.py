@@ -1,4 +1,4 @@
-"""The semaphore's proxy: real clients, a standalone server, no time passing."""
+"""The semaphore's proxy: real clients, a real node, no time passing."""
 
 # ruff: noqa: PT012  # what is raised here is raised by a statement with a body
 

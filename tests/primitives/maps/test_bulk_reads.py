@@ -5,7 +5,7 @@ import pytest
 from folkmoot import Entry
 from folkmoot.core.client.client import ResourceHandle
 from folkmoot.primitives.maps import map_machine
-from tests.primitives.live import live
+from tests.primitives.rig import rig
 
 pytestmark = pytest.mark.anyio
 
@@ -25,7 +25,7 @@ def write_before_read(monkeypatch, is_due, write):
 @pytest.mark.parametrize("page_keys", [2, 100])
 async def test_entries_of_a_range(monkeypatch, page_keys):
     monkeypatch.setattr(map_machine, "PAGE_KEYS_MAX", page_keys)
-    async with live() as it:
+    async with rig(1) as it:
         m = it.map()
         for key in ("a", "b/1", "b/2", "b/3", "b/4", "c"):
             await m.set(key, key, ttl=600 if key == "b/3" else None)
@@ -42,7 +42,7 @@ async def test_entries_of_a_range(monkeypatch, page_keys):
 
 async def test_entries_include_changes_to_pages_already_read(monkeypatch):
     monkeypatch.setattr(map_machine, "PAGE_KEYS_MAX", 2)
-    async with live(2) as it:
+    async with rig(2) as it:
         other = it.map(1)
         first = await other.set_many(dict.fromkeys("abcde", 0))
 
@@ -60,7 +60,7 @@ async def test_entries_include_changes_to_pages_already_read(monkeypatch):
 
 async def test_get_many_reads_whatever_set_many_stored():
     pages = {f"page/{number}": "x" * 30_000 for number in range(20, 0, -1)}
-    async with live() as it:
+    async with rig(1) as it:
         m = it.map()
         await m.set_many(pages)
         found = await m.get_many([*pages, "absent", "page/1"])
@@ -69,7 +69,7 @@ async def test_get_many_reads_whatever_set_many_stored():
 
 async def test_get_many_includes_changes_to_keys_already_read(monkeypatch):
     monkeypatch.setattr(map_machine, "PAGE_BYTES_MAX", 10)
-    async with live(2) as it:
+    async with rig(2) as it:
         other = it.map(1)
         await other.set_many(dict.fromkeys("abde", "old value"))
 

@@ -31,7 +31,7 @@ from folkmoot.primitives.maps.map import Changed, Deleted, Entry, Map, MapMachin
 from folkmoot.primitives.values.encoding import DecodeError, Undecodable
 from folkmoot.primitives.watching.subscription_table import PREFIX_LENGTH_MAX
 from tests.primitives.fake_resource import resource_of
-from tests.primitives.live import live
+from tests.primitives.rig import rig
 
 pytestmark = pytest.mark.anyio
 
@@ -43,7 +43,7 @@ class User:
 
 
 async def test_set_and_get_and_everything_about_one_key() -> None:
-    async with live() as it:
+    async with rig(1) as it:
         users: Map[User] = it.map(type=User)
         first = await users.set("ann", User("Ann", 7))
         assert await users.get("ann") == User("Ann", 7)
@@ -77,7 +77,7 @@ async def test_set_and_get_and_everything_about_one_key() -> None:
 
 
 async def test_many_keys() -> None:
-    async with live() as it:
+    async with rig(1) as it:
         ages: Map[int] = it.map(type=int)
         revision = await ages.set_many({"b": 2, "a": 1, "ab": 12, "c": 3})
         assert [await ages.get(key) for key in ("a", "b")] == [1, 2]
@@ -97,7 +97,7 @@ async def test_many_keys() -> None:
 
 
 async def test_times_to_live() -> None:
-    async with live() as it:
+    async with rig(1) as it:
         m = it.map()
         await m.set("a", 1, ttl=timedelta(seconds=2))
         await m.set("b", 1, ttl=2)
@@ -123,7 +123,7 @@ async def test_times_to_live() -> None:
 
 
 async def test_modify_counts_right_under_contention_and_keeps_the_time_to_live() -> None:
-    async with live(3) as it:
+    async with rig(3) as it:
         await it.map().set("n", 0, ttl=1000)
 
         async def count(client: int) -> None:
@@ -142,7 +142,7 @@ async def test_modify_counts_right_under_contention_and_keeps_the_time_to_live()
 
 async def test_tasks_of_one_client_take_turns_to_modify_a_key() -> None:
     """They made one another fail: five entries for each change, and some gave up."""
-    async with live() as it:
+    async with rig(1) as it:
         m = it.map(type=int)
         await m.set("n", 0)
         index = it.server.multiplexer.index
@@ -159,7 +159,7 @@ async def test_tasks_of_one_client_take_turns_to_modify_a_key() -> None:
 
 
 async def test_who_waits_for_his_turn_to_modify_does_so_within_his_timeout() -> None:
-    async with live() as it:
+    async with rig(1) as it:
         m = it.map()
 
         async def change(task_status: TaskStatus[None]) -> None:
@@ -177,7 +177,7 @@ async def test_who_waits_for_his_turn_to_modify_does_so_within_his_timeout() -> 
 
 
 async def test_modify_gives_up_on_a_key_that_others_keep_changing() -> None:
-    async with live() as it:
+    async with rig(1) as it:
         m = it.map()
         seen: list[Any] = []
 
@@ -193,7 +193,7 @@ async def test_modify_gives_up_on_a_key_that_others_keep_changing() -> None:
 
 
 async def test_what_the_function_of_modify_raises_comes_out_and_nothing_changes() -> None:
-    async with live() as it:
+    async with rig(1) as it:
         with pytest.raises(ZeroDivisionError):
             await it.map().modify("k", lambda _: 1 // 0)
         assert not await it.map().contains("k")
@@ -205,7 +205,7 @@ async def test_modify_stores_no_none_in_the_place_of_what_was_changed_in_place()
     def append(value: Any) -> None:
         value.append("b")
 
-    async with live() as it:
+    async with rig(1) as it:
         tags = it.map()
         await tags.set("k", ["a"])
         with pytest.raises(UsageError, match="returned None: return the value") as caught:
@@ -216,7 +216,7 @@ async def test_modify_stores_no_none_in_the_place_of_what_was_changed_in_place()
 
 async def test_too_large_or_wrong_is_refused_before_anything_is_sent() -> None:
     limits = LimitsConfig(key_bytes_max=10, value_bytes_max=100)
-    async with live(server_limits=limits) as it:
+    async with rig(1, server_limits=limits) as it:
         m = it.map()
         with pytest.raises(TooLarge, match=r"key 'é{6}'\.\.\. has 12 bytes; 10 are allowed"):
             await m.get("é" * 6)
@@ -243,7 +243,7 @@ async def test_too_large_or_wrong_is_refused_before_anything_is_sent() -> None:
 
 
 async def test_a_value_that_the_codec_does_not_know_is_said_to_be_so() -> None:
-    async with live() as it:
+    async with rig(1) as it:
         await it.map(codec="bytes").set("k", b"\xc1")
         with pytest.raises(DecodeError, match="map 'm', key 'k': 1 bytes cannot be decoded with"):
             await it.map().get("k")
@@ -266,7 +266,7 @@ async def test_a_value_that_the_codec_does_not_know_is_said_to_be_so() -> None:
 
 async def test_a_value_that_cannot_be_decoded_hides_none_of_the_others() -> None:
     """One `folkmoot set --raw` ended every watch and every listing of a typed map."""
-    async with live() as it:
+    async with rig(1) as it:
         users = it.map(type=User)
         await users.set("ann", User("Ann"))
         await it.map(codec="bytes").set("bob", b"\xc1")
@@ -295,7 +295,7 @@ async def test_a_listing_longer_than_a_page_and_one_that_must_end(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(map_machine, "PAGE_KEYS_MAX", 7)
-    async with live(2) as it:
+    async with rig(2) as it:
         m = it.map()
         await m.set_many({f"{number:03}": number for number in range(50)})
         assert await m.items() == [(f"{number:03}", number) for number in range(50)]
@@ -315,7 +315,7 @@ async def test_keys_with_a_very_long_prefix_are_listed_and_not_watched(
 ) -> None:
     monkeypatch.setattr(map_machine, "PAGE_KEYS_MAX", 2)
     prefix = "x" * (PREFIX_LENGTH_MAX + 1)
-    async with live() as it:
+    async with rig(1) as it:
         m = it.map()
         await m.set_many({f"{prefix}{number}": number for number in range(5)})
         assert len(await m.keys(prefix=prefix)) == 5
@@ -339,7 +339,7 @@ async def test_a_listing_of_many_pages_ends_within_its_timeout(
 
 async def test_values_that_are_too_much_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(map_machine, "PAGE_BYTES_MAX", 10)
-    async with live() as it:
+    async with rig(1) as it:
         m = it.map(codec="bytes")
         await m.set_many({"a": b"12345678", "b": b"12345678"})
         assert await m.get_many(["a", "b"]) == {"a": b"12345678", "b": b"12345678"}
@@ -347,7 +347,7 @@ async def test_values_that_are_too_much_at_once(monkeypatch: pytest.MonkeyPatch)
 
 
 async def test_a_read_sees_at_least_a_revision_of_another_process() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         revision = await it.map(0).set("k", 1)
         for consistency in ("linearizable", "lease", "sequential"):
             found = await it.map(1).get("k", consistency=consistency, at_least=revision)
@@ -355,7 +355,7 @@ async def test_a_read_sees_at_least_a_revision_of_another_process() -> None:
 
 
 async def test_a_write_is_refused_once_its_fence_has_ended() -> None:
-    async with live() as it:
+    async with rig(1) as it:
         m = it.map()
         lock = it.clients[0].resource("guard", "lock")
         token = await lock.command("acquire", 1, None)
@@ -370,7 +370,7 @@ async def test_a_write_is_refused_once_its_fence_has_ended() -> None:
 
 
 async def test_a_watch_tells_what_all_clients_do_in_the_order_of_the_log() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         mine, other = it.map(0), it.map(1)
         async with mine.watch() as changes:
             first = await other.set("a", 1)
@@ -386,7 +386,7 @@ async def test_a_watch_tells_what_all_clients_do_in_the_order_of_the_log() -> No
 
 
 async def test_one_event_on_the_wire_serves_a_hundred_watches_of_a_key() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         told: list[tuple[int, str, Any]] = []
         resource = it.clients[0].resource("m", "map")
 
@@ -419,7 +419,7 @@ async def test_one_event_on_the_wire_serves_a_hundred_watches_of_a_key() -> None
 
 
 async def test_a_watch_goes_on_with_a_resync_after_the_session_was_lost() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         mine, other = it.map(0), it.map(1)
         await mine.set("a", 1)
         async with mine.watch(prefix="a") as changes:
@@ -438,7 +438,7 @@ async def test_a_watch_goes_on_with_a_resync_after_the_session_was_lost() -> Non
 
 
 async def test_nothing_is_missed_or_repeated_over_lost_connections() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         mine, other = it.map(0), it.map(1)
         async with mine.watch() as changes:
             wanted = []
@@ -452,7 +452,7 @@ async def test_nothing_is_missed_or_repeated_over_lost_connections() -> None:
 
 async def test_a_session_that_does_not_read_its_events_gets_a_resync() -> None:
     limits = LimitsConfig(session_events_max=16)
-    async with live(2, server_limits=limits) as it, it.map(0).watch() as changes:
+    async with rig(2, server_limits=limits) as it, it.map(0).watch() as changes:
         it.network.cut("c0", "server")
         for number in range(20):
             await it.map(1).set(str(number), number)
@@ -466,7 +466,7 @@ async def test_a_session_that_does_not_read_its_events_gets_a_resync() -> None:
 
 
 async def test_the_end_of_the_map_ends_its_watches_and_its_proxies() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         mine = it.map(0)
         await mine.set("a", 1)
         async with mine.watch() as changes:
@@ -486,7 +486,7 @@ async def test_the_end_of_the_map_ends_its_watches_and_its_proxies() -> None:
 
 
 async def test_a_closed_client_ends_the_watch() -> None:
-    async with live(1) as it:
+    async with rig(1) as it:
         m = it.map()
         watch = m.watch(initial=True)
         await watch.__aenter__()
@@ -499,7 +499,7 @@ async def test_a_closed_client_ends_the_watch() -> None:
 
 
 async def test_a_name_of_another_type_is_an_error_that_names_both() -> None:
-    async with live() as it:
+    async with rig(1) as it:
         await it.map().set("a", 1)
         counter = Counter(it.clients[0].resource("m", "counter"))
         with pytest.raises(ResourceTypeError, match="'m' is of type map, not counter"):
@@ -511,7 +511,7 @@ async def test_a_name_of_another_type_is_an_error_that_names_both() -> None:
 
 
 async def test_describe_and_repr() -> None:
-    async with live(2) as it:
+    async with rig(2) as it:
         users = it.map(0, User)
         assert repr(users) == "<Map 'm' of msgpack of User>"
         await users.set("a", User("A"), ttl=5)

@@ -7,7 +7,7 @@ from random import Random
 import anyio
 
 from tests.core.client.test_timeouts import in_virtual_time
-from tests.primitives.live import Live, live
+from tests.primitives.rig import Cluster, rig
 
 CLIENTS, EACH = 20, 10
 
@@ -15,7 +15,7 @@ CLIENTS, EACH = 20, 10
 @in_virtual_time
 async def test_clients_that_modify_the_same_key_back_off() -> None:
     """All tried again at once, and one of them succeeded: twenty entries for each change."""
-    async with live(CLIENTS) as it:
+    async with rig(CLIENTS) as it:
         for number, client in enumerate(it.clients):
             client.random = Random(number)
             it.network.delay(f"c{number}", "server", 0.002 + number / 10_000)
@@ -27,6 +27,6 @@ async def test_clients_that_modify_the_same_key_back_off() -> None:
         assert it.server.multiplexer.index - index < 4 * CLIENTS * EACH
 
 
-async def count(it: Live, client: int) -> None:
+async def count(it: Cluster, client: int) -> None:
     for _ in range(EACH):
         await it.map(client).modify("n", lambda n: (n or 0) + 1)

@@ -4,7 +4,7 @@ import anyio
 import pytest
 
 import folkmoot
-from tests.primitives.live import live
+from tests.primitives.rig import rig
 
 pytestmark = pytest.mark.anyio
 
@@ -19,7 +19,7 @@ async def watched(m):
     ("options", "expected"), [({}, None), ({"equals": {"b": 2, "a": 1}}, {"a": 1, "b": 2})]
 )
 async def test_a_brief_match_counts(options, expected):
-    async with live(2) as it, anyio.create_task_group() as tasks:
+    async with rig(2) as it, anyio.create_task_group() as tasks:
         other = it.map(1)
 
         async def write():
@@ -34,7 +34,7 @@ async def test_a_brief_match_counts(options, expected):
 
 
 async def test_the_wait_continues_in_the_next_session():
-    async with live(2) as it, anyio.create_task_group() as tasks:
+    async with rig(2) as it, anyio.create_task_group() as tasks:
 
         async def write():
             await watched(it.map(1))
@@ -46,7 +46,7 @@ async def test_the_wait_continues_in_the_next_session():
 
 
 async def test_a_timeout_leaves_no_watch():
-    async with live() as it:
+    async with rig(1) as it:
         m = it.map()
         await m.set("k", 1)
         assert await m.wait_for("k", timeout=0) == 1

@@ -1,4 +1,4 @@
-"""The topic's proxy: real clients, a standalone server, no time passing."""
+"""The topic's proxy: real clients, a real node, no time passing."""
 
 from typing import Any
 
@@ -124,13 +124,13 @@ async def test_a_reader_goes_on_where_it_was(loss: str) -> None:
             elif loss == "cut":
                 messages._reader._request.on_event(0, "resync", None)
             else:
-                cluster.server.mute = True
+                cluster.server.hold()
             await topic(b).publish("3") if loss != "connection" else None
             if loss == "connection":
                 topic(b)._resource.send("publish", b"\xa13").abandon()
                 await cluster.settle()
-                cluster.server.mute = False
                 cluster.server.cut()
+                cluster.server.release()
             assert await read(messages, 2) == ["2", "3"]
             await topic(b).publish("4")
             assert await read(messages, 1) == ["4"]
