@@ -61,7 +61,7 @@ async def _subscribe_late(self: Any, replay: Any) -> Any:
     """Leave a gap between the end of the history and the live events."""
     page = await replay.read(self._resource)
     self._refill([])
-    self._refill(self._live_after(await self._subscribe()))
+    self._refill(self._live_after(await self._resume() or await self._request.subscribe()))
     return page
 
 

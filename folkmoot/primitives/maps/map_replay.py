@@ -17,7 +17,7 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from functools import partial
 from operator import attrgetter, itemgetter
-from typing import TYPE_CHECKING, Literal, NamedTuple, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar, cast
 
 import msgpack
 
@@ -28,6 +28,7 @@ from folkmoot.primitives.base.old_servers import lacks_query
 from folkmoot.primitives.maps.history_machine import HistoryMachine
 from folkmoot.primitives.maps.map_history import Run
 from folkmoot.primitives.watching.feed import WatchEvent
+from folkmoot.primitives.watching.reader import Input
 from folkmoot.primitives.watching.subscription_table import KEY, MISSED, Filter
 from folkmoot.primitives.watching.watch import Source, Watch
 
@@ -134,37 +135,35 @@ class ReplayWatch(Watch[C]):
         self._complete: int | None = None
         """A revision up to which no event is missing. None while only a `Resync` can follow."""
 
-    async def __aenter__(self) -> Self:
-        await super().__aenter__()
+    async def _open(self) -> None:
+        await super()._open()
         if self._since is not None and not self._initial:  # a forked child starts with the state
-            self._forget()
+            self._start_over()
             if self._since <= self.revision:
                 self.revision = self._complete = self._since
                 self._replay = Replay(self.source.filter, self._since)
         elif not self._is_cut:
             self._complete = self.revision
-        return self
 
-    def _interrupt(self) -> None:
-        if self._replay is None:
-            if self._complete is None or self._feed.progress is None:
-                self._start_over()
-                return
+    def _plan_recovery(self) -> None:
+        if self._replay is not None:
+            return
+        if self._complete is None or self._feed.progress is None:
+            self._start_over()
+        else:
             whole = max(self._complete, self.revision, self._feed.progress), ALL
             position = max(whole, (self._last_index, self._last_extra + 1))
             self._replay = Replay(self.source.filter, *position)
-        self._is_cut = True
-        self._wake()
 
     def _start_over(self) -> None:
         self._replay = self._complete = None
         super()._start_over()
 
-    async def _resync(self) -> C | None:
+    async def _recover(self) -> C | None:
         if self._replay is not None and self._end is None:
             return await self._catch_up(self._replay)
         self._start_over()
-        state = await super()._resync()
+        state = await super()._recover()
         self._complete = None if self._is_cut else self.revision
         return state
 
@@ -181,23 +180,21 @@ class ReplayWatch(Watch[C]):
                 live = self._live_after(page.revision)
                 self._replay, self._complete = None, page.revision
         finally:
-            self._is_cut = not is_live
+            if not is_live:
+                self._move(Input.MISS)
             self._refill(events + live)
         if page.next == "gap":
             self._replay = self._complete = None
         elif self._make_batch is not None:
             self._refill(live)
-            self.revision = page.revision
-            if events or self._wants_batch:
-                self._wants_batch = False
-                with self._starting_over_on_error():
-                    return cast("C", await self._make_batch(events, page.revision))
+            self.revision, self._wants_batch = page.revision, False
+            with self._starting_over_on_error():  # even an empty batch makes a view current
+                return cast("C | None", await self._make_batch(events, page.revision))
         return None
 
     async def _read_page(self, replay: Replay) -> ReplayPage:
         self._refill([])
-        self._is_cut = False
-        subscribed = 0 if self._is_subscribed else await self._subscribe()
+        subscribed = await self._resume() or 0
         return await replay.read(self._resource, max(subscribed, self._feed.index))
 
     def _live_after(self, revision: int) -> list[WatchEvent]:

@@ -23,6 +23,7 @@ from folkmoot.primitives.maps.view_contents import Deferred, Encoded, State
 from folkmoot.primitives.watching.callbacks import next_item, opening_of
 from folkmoot.primitives.watching.feed import WatchEvent
 from folkmoot.primitives.watching.pacing import each, slices
+from folkmoot.primitives.watching.reader import LIVE
 from folkmoot.primitives.watching.watch import Source, Watch, WatchBacklog
 from folkmoot.transport.shelter import shelter_task
 
@@ -145,7 +146,6 @@ class StateWatch(ReplayWatch[State]):
         """Watch the resource of `like`, and follow deletions if it does."""
         super().__init__(like._resource, source, initial=True, follow=like._follows)  # noqa: SLF001
         self._make_batch = apply
-        self._has_missed = False
 
     @property
     def resource(self) -> ResourceHandle:
@@ -155,29 +155,12 @@ class StateWatch(ReplayWatch[State]):
     @property
     def is_reloading(self) -> bool:
         """Whether events were missed and the state has not been delivered again."""
-        return self._has_missed or self._end is not None
+        return self._phase is not LIVE
 
     def advance(self) -> None:
         """Request a batch even if there are no events."""
         self._wants_batch = True
         self._wake()
-
-    async def __anext__(self) -> State:
-        state = await super().__anext__()
-        self._has_missed = self._is_cut
-        return state
-
-    def _interrupt(self) -> None:
-        self._has_missed = True
-        super()._interrupt()
-
-    async def _resync(self) -> State | None:
-        self._wants_batch |= self._replay is not None  # even an empty replay ends the reloading
-        return await super()._resync()
-
-    def _forget(self) -> None:
-        self._has_missed = True
-        super()._forget()
 
 
 class _Followers:

@@ -19,36 +19,25 @@ An initial state, a `Resync` and a listing of several pages are all read at one 
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
-from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, cast
 
-from anyio import CancelScope, sleep
-from anyio.lowlevel import cancel_shielded_checkpoint, checkpoint
+from anyio import sleep
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import READER, instead
-from folkmoot.core.errors import (
-    ClosedError,
-    FolkmootError,
-    Overloaded,
-    ResourceDeleted,
-    UsageError,
-)
-from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.core.errors import FolkmootError, Overloaded, UsageError
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import Consistency, Duration
-from folkmoot.primitives.watching.buffer_limits import buffer_limits
 from folkmoot.primitives.watching.callbacks import Callback
 from folkmoot.primitives.watching.feed import Feed, WatchEvent, feed_of
-from folkmoot.primitives.watching.fetch import Fetch
-from folkmoot.primitives.watching.following import successor, wait_until_recreated
-from folkmoot.primitives.watching.pacing import ITEM_BYTES, STEP_BYTES, to_list
+from folkmoot.primitives.watching.pacing import ITEM_BYTES, to_list
+from folkmoot.primitives.watching.reader import BUFFERING, NEW, NOTHING, Input, Reader
+from folkmoot.primitives.watching.reader import Asking as Asking
 from folkmoot.primitives.watching.subscribe_request import SubscribeRequest
 from folkmoot.primitives.watching.subscription_table import EVERYTHING, Filter
 
@@ -62,10 +51,10 @@ C_co = TypeVar("C_co", covariant=True)
 BUFFER_EVENTS = 1024
 """Kept for custom proxies that use it as their default for `buffer=`."""
 _READING_EVENTS = 65_536
-"""The least room while the state is being read, which takes a while for a large map."""
+"""The minimum buffer size while the state is being read, which is slow for a large map."""
 _ASK_AGAIN_S = 0.05
 _CUTS_MAX = 8
-"""Cuts in one reading of the state; then the reader is told that he cannot keep up."""
+"""The number of attempts to read the state before the watch raises `Overloaded`."""
 
 
 @lazy_attrs.frozen
@@ -108,7 +97,7 @@ class WatchBacklog:
     pages: int = 0
 
     def take_until(self, index: int) -> list[WatchEvent]:
-        """Take what happened up to `index`, in order. All of it has arrived."""
+        """Remove and return the events up to `index`, all of which have arrived."""
         self.pages += 1
         return self._take(index)
 
@@ -130,7 +119,7 @@ class Source(Protocol[C_co]):
 
 
 class StateSource(Generic[C_co]):
-    """The source of a watch where one answer has the whole present state, and nothing has keys."""
+    """The source of a watch whose state fits in one answer, and whose events have no keys."""
 
     filter: Filter = EVERYTHING
 
@@ -141,8 +130,8 @@ class StateSource(Generic[C_co]):
         read: Callable[[Any], Any] = lambda answer: answer,
         *args: object,
     ) -> None:
-        """`changes` make of an event's payload and revision what the reader gets, by its kind;
-        `read` makes of the answer to `query(*args)` what a Resync has as its snapshot.
+        """`changes` maps each kind of event to a function of its payload and revision. `read`
+        converts the answer to `query(*args)` into the snapshot of a `Resync`.
         """
         self.events: Mapping[str, bool] = dict.fromkeys(changes, False)
         self._query: Any = query
@@ -163,33 +152,12 @@ class StateSource(Generic[C_co]):
         return Resync(self._read(answer), index)
 
 
-class Asking:
-    """Where a reader waits for the cluster, which may not answer for hours."""
-
-    _scope: CancelScope | None = None
-
-    @contextmanager
-    def until_closed(self) -> Iterator[None]:
-        """Run a block that `close` leaves."""
-        with CancelScope() as self._scope:
-            try:
-                yield
-            finally:
-                self._scope = None
-
-    def close(self) -> None:
-        """End the block, if one runs."""
-        if self._scope is not None:
-            self._scope.cancel()
-
-
 class _Cut(Exception):
-    """The backlog has a hole: read the state anew."""
+    """The backlog has a gap, so the state must be read again."""
 
 
-def _detach(feed: Feed, number: int, request: SubscribeRequest) -> None:
-    feed.leave(number)
-    feed.resource.client.requests.cancel(request)
+async def _list_changes(source: Source[C], events: list[WatchEvent], _: int) -> list[C] | None:
+    return await to_list(map(source.change, events)) or None
 
 
 class _NoGet:
@@ -202,7 +170,7 @@ class _NoGet:
 
 @internal("take", "cut", "end", "source", "get")
 @instead({slip: form for slip, form in READER.items() if slip != "get"})
-class Watch(Generic[C]):
+class Watch(Reader[WatchEvent, C]):
     """An async iterator over a resource's changes.
 
     ```python
@@ -219,6 +187,7 @@ class Watch(Generic[C]):
     - An ended watch stays ended, but delivers its buffered changes first.
     """
 
+    _ITEMS, _ANOTHER = "changes", "a watch"
     if not TYPE_CHECKING:
         get = _NoGet()
 
@@ -231,20 +200,16 @@ class Watch(Generic[C]):
         buffer: int | None = None,
         follow: bool = False,
     ) -> None:
+        super().__init__(resource, buffer, follow=follow)
         self.source = source
         self.revision = 0
         """The revision after which changes are delivered. 0 until the watch is entered."""
-        self._resource = resource
         self._feed: Feed
-        self._request: SubscribeRequest
         self._number = 0
+        """Its number in the feed, or 0 if it is in none."""
         self._initial = initial
-        self._follows = follow
         self._first: C | None = None
-        self._buffer: deque[WatchEvent] = deque()
-        self._buffer_max, self._bytes_max, self._overhead_bytes = buffer_limits(buffer)
         self._room = self._buffer_max
-        self._size_bytes = 0
         self._last_index = 0
         """The revision of the latest event that was buffered."""
         self._last_extra = self._most_extra = 0
@@ -252,75 +217,18 @@ class Watch(Generic[C]):
 
         The largest unread write counts as one event, because it arrives before a reader can run.
         """
-        self._step_bytes = 0
-        """How much was delivered since the event loop last ran."""
-        self._is_cut = False
-        self._end: FolkmootError | None = None
-        self._is_open = False
-        self._waiter: Waiter[None] | None = None
-        self._is_reading = False
-        self._is_subscribed = False
-        self._fetch: Fetch[C | None] | None = None
-        self._asking = Asking()
-        self._opening = Retry(self._resource.client, NO_DEADLINE, is_established=False)
         self._make_batch: Callable[[list[WatchEvent], int], Awaitable[Any]] | None = None
-        """If set, an item is made of all events up to a revision, and not of one event."""
+        """If set, makes one item of all events up to a revision. A result of None is skipped."""
         self._make_resync: Callable[[Any], Any] = lambda state: state
         self._wants_batch = False
         """Whether to make a batch even if there are no events."""
 
-    async def __aenter__(self) -> Self:
-        if self._number:
-            raise UsageError(f"{self!r} was entered before: create a new one for each block")
-        self._attach()
-        self._is_open = True
-        retry = self._opening
-        try:
-            with self._asking.until_closed(), suppress(_Cut):
-                if self._initial:
-                    self._first = await self._read_state(retry)
-                else:
-                    await retry.run(self._begin)
-        except BaseException:
-            self.close()
-            raise
-        if not self._is_open:
-            raise ClosedError(f"{self!r} was closed while it was being entered")
-        return self
-
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
-        self.close()
-
     def close(self) -> None:
         """Close the watch without waiting, and end any iteration. Idempotent."""
-        if not self._is_open:
-            return
-        self._is_open = False
-        self._forget()
-        _detach(self._feed, self._number, self._request)
-        del self._request  # a reference cycle would keep the resource open
-        self._asking.close()
-        if self._fetch is not None:
-            self._fetch.cancel()
-        self._fetch = self._make_batch = None
-
-    def _attach(self) -> None:
-        if self._follows:
-            self._resource = successor(self._resource)
-        self._feed = feed_of(self._resource)
-        self._number = self._feed.join(self, self.source.events, self.source.filter)
-        self._request = SubscribeRequest(
-            self._resource,
-            self.source.filter,
-            lambda: self.cut(is_unsubscribed=True),
-            lambda ending: self.end(ending.error(f"{self} has ended")),
-        )
-        self._resource.client.requests.add(self._request)
+        if self._number:
+            self._feed.leave(self._number)
+            self._number, self._make_batch = 0, None
+        super().close()
 
     def batches(self) -> Watch[list[C]]:
         """Yield lists of events that never split a write or a transaction. Call it before entering.
@@ -331,10 +239,9 @@ class Watch(Generic[C]):
         Returns:
             This watch. A `Resync` arrives in a list like any other event.
         """
-        if self._number or self._make_batch is not None:
+        if self._phase is not NEW or self._make_batch is not None:
             raise UsageError(f"{self!r}: call batches() once, before entering the watch")
-        change = self.source.change
-        self._make_batch = lambda events, _: to_list(map(change, events))
+        self._make_batch = partial(_list_changes, self.source)
         self._make_resync = lambda state: [state]
         return cast("Watch[list[C]]", self)
 
@@ -352,69 +259,41 @@ class Watch(Generic[C]):
         """
         return Callback(self._resource.client, self, function, timeout)
 
-    @property
-    def _is_asking(self) -> bool:
-        """Whether the read that is under way waits for an answer, not for something to happen."""
-        return self._waiter is None or (self._fetch is not None and self._end is None)
+    def _connect(self) -> SubscribeRequest:
+        feed = feed_of(self._resource)
+        number = feed.join(self, self.source.events, self.source.filter)
+        if self._number:
+            self._feed.leave(self._number)
+            self._start_over()
+        self._feed, self._number = feed, number
+        return SubscribeRequest(
+            self._resource,
+            self.source.filter,
+            lambda: self.cut(is_unsubscribed=True),
+            lambda ending: self.end(ending.error(f"{self} has ended")),
+        )
 
-    @property
-    def _awaits_successor(self) -> bool:
-        return self._follows and isinstance(self._end, ResourceDeleted)
+    def _pop(self) -> C:
+        if self._first is not None:
+            first, self._first = self._first, None
+            return first
+        if not self._buffer or self._make_batch is not None:
+            return NOTHING  # type: ignore[no-any-return]
+        event = self._buffer.popleft()
+        self._size_bytes -= event.size_bytes + self._overhead_bytes
+        self._step_bytes += event.size_bytes + ITEM_BYTES
+        return self.source.change(event)
 
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> C:
-        """Return the next change, waiting for it.
-
-        Raises ResourceDeleted or ClosedError once what came before has been read, and Overloaded
-        where changes come faster than the state can be read; reading again tries that again.
-        """
-        if not self._number:
-            raise UsageError(f"{self!r} is not entered: use `async with ... as changes`")
-        if self._is_reading:
-            raise UsageError(f"another task is reading from {self!r}: give it a watch of its own")
-        self._is_reading = True
-        try:
-            while self._is_open:
-                if self._fetch is not None:
-                    if self._fetch.is_done:
-                        fetch, self._fetch = self._fetch, None
-                        if (item := fetch.result()) is not None:
-                            return item
-                        continue
-                elif self._first is not None:
-                    first, self._first = self._first, None
-                    return first
-                elif self._buffer and self._make_batch is None:
-                    if self._step_bytes < STEP_BYTES:
-                        event = self._buffer.popleft()
-                        self._size_bytes -= event.size_bytes + self._overhead_bytes
-                        self._step_bytes += event.size_bytes + ITEM_BYTES
-                        return self.source.change(event)
-                    self._step_bytes = 0
-                    await cancel_shielded_checkpoint()
-                    continue
-                elif self._is_cut or self._end or self._buffer or self._wants_batch:
-                    self._start_fetch()
-                self._resource.client.check_process()
-                self._step_bytes, self._waiter = 0, Waiter()
-                await self._waiter.wait()
-            raise StopAsyncIteration
-        finally:
-            self._is_reading = False
-
-    def _start_fetch(self) -> None:
-        if self._end is not None and not self._awaits_successor:
-            raise self._end
-        read = self._read_batch if self._end is None and not self._is_cut else self._resync
-        self._fetch = Fetch(self._resource.client, partial(self._read_or_follow, read), self._wake)
+    def _next_fetch(self) -> Callable[[], Awaitable[C | None]] | None:
+        if self._phase not in BUFFERING:
+            return self._recover
+        return self._read_batch if self._buffer or self._wants_batch else None
 
     # Called by the feed, from the session's loop:
 
     def take(self, event: WatchEvent) -> None:
-        """Buffer an event; cut the watch where there is no room."""
-        if self._is_cut or self._end is not None:
+        """Buffer an event, or cut the watch if the buffer is full."""
+        if self._phase not in BUFFERING:
             return
         self._size_bytes += event.size_bytes + self._overhead_bytes
         if not self._buffer:
@@ -433,17 +312,21 @@ class Watch(Generic[C]):
 
     def cut(self, *, is_unsubscribed: bool = False) -> None:
         """Note that events are being missed, and stop buffering."""
-        if is_unsubscribed:
-            self._is_subscribed = False
         if self._end is None:
-            self._interrupt()
+            self._move(Input.UNSUBSCRIBE if is_unsubscribed else Input.MISS)
+            self._plan_recovery()
 
-    def _interrupt(self) -> None:
+    def end(self, error: FolkmootError) -> None:
+        """Raise an error once the buffer has been read."""
+        self._finish(error)
+
+    def _plan_recovery(self) -> None:
         self._start_over()
 
     def _start_over(self) -> None:
-        """Make the next read begin with the present state."""
-        self._forget()
+        """Make the next read begin with the current state."""
+        self._move(Input.MISS)
+        self._drop_buffer()
 
     @contextmanager
     def _starting_over_on_error(self) -> Iterator[None]:
@@ -454,41 +337,20 @@ class Watch(Generic[C]):
                 self._start_over()
             raise
 
-    def _forget(self) -> None:
-        self._is_cut = True
+    def _drop_buffer(self) -> None:
+        super()._drop_buffer()
         self._first = None
-        self._buffer.clear()
-        self._size_bytes = 0
-        self._wake()
-
-    def end(self, error: FolkmootError) -> None:
-        """End it with an error, behind what is buffered."""
-        if self._end is None:
-            self._end = error
-            self._wake()
 
     # In the task that enters the watch, or in a fetch:
 
-    async def _read_or_follow(self, read: Callable[[], Awaitable[C | None]]) -> C | None:
-        """Return the next item, or None if the reader should look again."""
-        try:
-            return await read()
-        except ResourceDeleted as error:
-            if not self._follows:
-                raise
-            self.end(error)
-            return None
+    async def _open(self) -> None:
+        with suppress(_Cut):
+            if self._initial:
+                self._first = await self._read_state(self._opening)
+            else:
+                await self._opening.run(self._begin)
 
-    async def _resync(self) -> C | None:
-        if self._awaits_successor:
-            await wait_until_recreated(self._resource)
-            if not self._is_open:
-                return None
-            previous = self._feed, self._number, self._request
-            self._attach()
-            _detach(*previous)
-            self._end = None
-            self.cut(is_unsubscribed=True)
+    async def _recover(self) -> C | None:
         return await self._read_state(Retry(self._resource.client, NO_DEADLINE))
 
     async def _read_batch(self) -> C | None:
@@ -503,28 +365,15 @@ class Watch(Generic[C]):
         return None
 
     async def _begin(self) -> None:
-        """From now on miss nothing after `revision`."""
-        self._is_cut = False
-        if self._is_subscribed:  # another `subscribe` could be refused: by a quota, or a full disk
+        """Buffer every event after `revision` from now on."""
+        if (subscribed := await self._resume()) is None:
             self.revision = max(self.revision, self._feed.index)
         else:
-            self.revision = await self._subscribe()
-            self._take_until(self.revision)  # of an older watch with this filter
-
-    async def _subscribe(self) -> int:
-        if self._end is not None or not self._is_open:
-            await checkpoint()  # `close` has cancelled this
-            raise self._end or ClosedError(f"{self!r} was closed")
-        self._is_cut, self._is_subscribed = False, True
-        try:
-            return await self._request.subscribe()
-        except BaseException:
-            self._is_subscribed = False
-            self._forget()
-            raise
+            self.revision = subscribed
+            self._take_until(subscribed)  # these were for an older watch with the same filter
 
     async def _read_state(self, retry: Retry) -> C:
-        """Read the present state, until that succeeds without a hole."""
+        """Read the current state, and repeat that if events were missed meanwhile."""
         self._room = max(self._buffer_max, _READING_EVENTS)
         try:
             for _ in range(_CUTS_MAX):
@@ -534,7 +383,7 @@ class Watch(Generic[C]):
                     raise self._end
             raise Overloaded(f"{self!r}: changes come faster than the state can be read")
         except Exception:
-            self._forget()  # also where it has ended: what is buffered lies behind a hole
+            self._start_over()  # even if it has ended, because a gap precedes the buffer
             raise
 
     async def _read_once(self) -> C:
@@ -548,10 +397,9 @@ class Watch(Generic[C]):
         return cast("C", self._make_resync(state))
 
     async def _confirm_events(self) -> int:
-        """Pages make one state only with every event between them. Servers that leave some out say
-        "resync", but perhaps some batches later: wait for that, which cuts the watch.
+        """Return a revision up to which all events have arrived, unless the watch is cut.
 
-        Returns a revision up to which all events have arrived, unless the watch is cut.
+        Servers that drop events send "resync", but perhaps some batches later. This waits for it.
         """
         resource = self._resource
         ask = partial(resource.client.directory.query, Directory.owes_resync, resource.name)
@@ -565,7 +413,7 @@ class Watch(Generic[C]):
         return index
 
     def _take_until(self, index: int) -> list[WatchEvent]:
-        """Take what happened up to `index` out of the buffer."""
+        """Remove and return the buffered events up to `index`."""
         if self._is_cut:
             raise _Cut
         taken = []
@@ -576,13 +424,8 @@ class Watch(Generic[C]):
         self.revision = max(self.revision, index)
         return taken
 
-    def _wake(self) -> None:
-        if self._waiter is not None:
-            self._waiter.set_result(None)
-            self._waiter = None
-
     def __repr__(self) -> str:
         kind, text = self.source.filter
         where = "" if self.source.filter == EVERYTHING else f" {kind}={text!r}"
-        state = "open" if self._is_open else "closed" if self._number else "not entered"
+        state = self._describe_phase()
         return f"<watch of {self._resource.type_name} {self._resource.name!r}{where}: {state}>"

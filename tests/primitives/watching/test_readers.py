@@ -14,6 +14,7 @@ import pytest
 import folkmoot
 from folkmoot.core.errors import StorageFull
 from folkmoot.primitives.data.tree_machine import TreeMachine
+from folkmoot.primitives.watching.reader import BUFFERING, TRANSITIONS, Input, Phase
 from folkmoot.testing import MachineHarness, Simulation, simulate
 from tests.primitives.test_nothing_left_behind import run
 from tests.thorough import scaled
@@ -264,3 +265,11 @@ def test_the_pages_of_children_go_forward(monkeypatch: pytest.MonkeyPatch, looke
         assert not behind or behind > after
         found, after = found + page, behind
     assert found == names
+
+
+@pytest.mark.parametrize("phase", Phase)
+def test_the_phase_table_is_complete_and_only_resuming_restarts_buffering(phase):
+    for cause, target in zip(Input, TRANSITIONS[phase], strict=True):
+        if (target or phase) in BUFFERING:
+            assert phase in BUFFERING or cause is Input.RESUME
+            assert cause not in (Input.MISS, Input.UNSUBSCRIBE, Input.END, Input.CLOSE)
