@@ -65,7 +65,7 @@ async def test_who_holds_a_lock_has_lost_it_and_who_waits_hears_why() -> None:
             async with one.hold():
                 tasks.start_soon(wait)
                 while not (await one.describe()).waiting:
-                    await anyio.wait_all_tasks_blocked()
+                    await it.settle()
                 await fail(it.clients[2], "l", "lock", "withdraw", 1)
                 await anyio.sleep_forever()
         assert lost.value.cause == "broken"
@@ -80,7 +80,7 @@ async def test_who_waits_for_a_counter_hears_why() -> None:
 
         tasks.start_soon(wait)
         while not (await it.counter(1).describe()).waiting:
-            await anyio.wait_all_tasks_blocked()
+            await it.settle()
         await fail(it.clients[1], "n", "counter", "subscribe", "all", "")
 
 
