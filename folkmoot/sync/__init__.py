@@ -32,6 +32,7 @@ from folkmoot.sync.kept import Membership, Registration
 from folkmoot.sync.lease import Lease
 from folkmoot.sync.map_dict import MapDict
 from folkmoot.sync.mutex import Mutex
+from folkmoot.sync.queue_worker import Worker
 from folkmoot.sync.reader import Consumer, Delivery, Messages, StateChanges, Watch
 from folkmoot.sync.resource import ResourceHandle
 from folkmoot.sync.transaction import Transaction
@@ -63,6 +64,7 @@ __all__ = [
     "Transaction",
     "ValueView",
     "Watch",
+    "Worker",
     "open",
 ]
 __all__ += generated.__all__
