@@ -130,7 +130,7 @@ async def test_several_locks_are_given_up_when_one_is_lost(cluster: Any, join: J
 async def test_several_locks_for_a_limited_time(cluster: Any, server: LoneNode) -> None:
     with pytest.raises(folkmoot.LockLost, match="ttl"):
         async with cluster.locks("a", "b", ttl=5):
-            server.advance(6)
+            server.advance(6000)
             await cluster.counter("never").wait_for(at_least=1)
     assert (await cluster.lock("b").describe()).holder is None
 

@@ -12,7 +12,8 @@ from folkmoot.node import Node
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 from folkmoot.transport.tcp import TcpTransport
 
-STORAGE = StorageConfig(reserve_bytes=0, memory_reserve_bytes=0)
+STORAGE = StorageConfig(segment_bytes=1 << 18, reserve_bytes=0, memory_reserve_bytes=0)
+"""Recovery scans a whole segment, so a small one makes a node start sooner."""
 
 
 class LoneNode(Node):

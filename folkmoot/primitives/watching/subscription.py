@@ -113,7 +113,10 @@ class Subscription(Reader[Raw, M | Gap]):
             return False
         return self._buffer[-1][0] > self.position
 
-    is_asking = property(lambda self: self._is_asking)
+    @property
+    def is_asking(self) -> bool:
+        """Whether the current read is waiting for an answer, as opposed to a new message."""
+        return self._is_asking
 
     def restart(self, since: int) -> None:
         """Continue after another revision."""
