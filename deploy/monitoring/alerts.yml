@@ -147,3 +147,32 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from Prometheus by over 2 s."
           description: "Run NTP. Certificates and tokens expire by wall-clock time."
+      # Every member reports all queues. `min` ignores the growing ages of one that is cut off.
+      - alert: FolkmootJobsWaiting
+        expr: min by (job) (folkmoot_oldest_job_age_seconds{state="ready"}) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A ready job of {{ $labels.job }} has waited for over 15 minutes."
+          description: "Workers are missing, slow or blocked. `folkmoot doctor` names the queue."
+      - alert: FolkmootJobRunsLong
+        expr: min by (job) (folkmoot_oldest_job_age_seconds{state="running"}) > 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A job of {{ $labels.job }} has been running for over an hour."
+          description: "`folkmoot doctor` names the queue. If the job hangs, use `folkmoot queue revoke`."
+      - alert: FolkmootDeadLetters
+        expr: max by (job) (folkmoot_jobs{state="dead"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A queue of {{ $labels.job }} has dead letters."
+          description: "`folkmoot doctor` names the queue. Retry or discard them."
+      - alert: FolkmootDeadLettersDropped
+        expr: sum by (job) (increase(folkmoot_dead_letters_dropped_total[10m])) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A queue of {{ $labels.job }} is deleting its oldest dead letters."
+          description: "The leader's log names it. Retry or discard them, or raise its `dead_letters` setting."

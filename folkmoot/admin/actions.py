@@ -16,6 +16,11 @@ from folkmoot.core.errors import ConditionFailed, NotHeld, ResourceDeleted, Unav
 from folkmoot.core.protocol.client_frames import DIRECTORY
 
 TRANSFER_TIMEOUT_S = 3.0
+_JOB_OUTCOMES = {
+    "fail": "has failed this attempt",
+    "requeue": "is back in the queue",
+    "bury": "is a dead letter",
+}
 
 
 async def break_lock(talk: Conversation, given: Parameters) -> str:
@@ -34,6 +39,15 @@ async def elect(talk: Conversation, given: Parameters) -> str:
     """Have the leader of an election hand over to a candidate."""
     await _do(talk, given.number("id"), "transfer", given.number("claim"))
     return "The leader was asked to end its work and hand over."
+
+
+async def revoke_job(talk: Conversation, given: Parameters) -> str:
+    """Take a running job from the worker that has it under a token."""
+    job, then, token = given.number("job"), given.text("then"), given.number("token")
+    if then not in _JOB_OUTCOMES or not token:
+        raise UsageError(f"pass the job's token, and one of {', '.join(_JOB_OUTCOMES)} as `then`")
+    await _do(talk, given.number("id"), "revoke", job, then, "revoked in the console", 0, token)
+    return f"Job {job} {_JOB_OUTCOMES[then]}."
 
 
 async def end_session(talk: Conversation, given: Parameters) -> str:
@@ -64,12 +78,12 @@ async def transfer_leader(talk: Conversation, given: Parameters) -> str:
     )
 
 
-ACTIONS = break_lock, evict, elect, end_session, revoke_lease, transfer_leader
+ACTIONS = break_lock, evict, elect, revoke_job, end_session, revoke_lease, transfer_leader
 """Each is at /do/NAME."""
 
 
-async def _do(talk: Conversation, resource: int, command: str, which: int) -> None:
+async def _do(talk: Conversation, resource: int, command: str, *arguments: object) -> None:
     with suppress(NotHeld, ResourceDeleted):
-        if await talk.command(resource, command, which):
+        if await talk.command(resource, command, *arguments):
             return
     raise ConditionFailed("it has already ended: nothing was changed")

@@ -39,6 +39,7 @@ from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.types import STALL_S
 from folkmoot.transport.address import format_address, origin_of
+from folkmoot.views.queues import queue_summary
 
 if TYPE_CHECKING:
     from folkmoot.core.config import AdminConfig, NodeConfig
@@ -187,7 +188,7 @@ class AdminApp:
 
     async def _metrics(self, scope: Message) -> Response:
         with Conversation(self._server(), self._caller(scope)) as talk:
-            found = await talk.ask("metrics")
+            found = await talk.ask("metrics") | {"queues": await queue_summary(talk.ask)}
         return Response(metrics.render(found), content_type=metrics.CONTENT_TYPE)
 
     async def _status(self, scope: Message) -> Response:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from anyio import lowlevel, to_thread
 
-from folkmoot.admin.data_sources import find_source
-from folkmoot.admin.data_values import encoding_of
-from folkmoot.admin.page_data import Parameters
+from folkmoot.admin.data_sources import Source, find_source
+from folkmoot.admin.data_values import Encoding, encoding_of
+from folkmoot.admin.page_data import PARTIES_MAX, Parameters
 from folkmoot.admin.questions import Conversation
 
 
@@ -34,7 +34,18 @@ async def entries(talk: Conversation, given: Parameters) -> object:
         "codec_warning": encoding.warning,
         "rows": rows,
         "next": page.next,
+        "running": await _running(source, encoding) if source.type == "queue" else {},
     }
+
+
+async def _running(queue: Source, encoding: Encoding) -> dict[int, object]:
+    """Return the keys and values of the running jobs that the page lists, by job ID."""
+    found: dict[int, object] = {}
+    _, rows = await queue.talk.read(queue.id, "running", 0, PARTIES_MAX)
+    for _, job, value, _, key, *_ in rows:
+        found[job] = {"key": key, **encoding.preview(value)}
+        await lowlevel.checkpoint()
+    return found
 
 
 async def entry(talk: Conversation, given: Parameters) -> object:

@@ -1,7 +1,7 @@
 """A server's metrics in Prometheus' format. Names are a promise: add some, and change none.
 
 They are made when they are asked for, from what the server counts anyway. No label has the name of
-a resource or a client, so their number does not grow with use.
+a resource or a client, except for `admin.metrics_queues`, so their number does not grow with use.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from prometheus_client.registry import Collector
 
 from folkmoot.core.replica.routing import TURN_BOUNDS_MS
 from folkmoot.core.replica.timings import BOUNDS_S
+from folkmoot.core.state.queue_census import COUNTS
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _BOUNDS_STEP = 3
@@ -53,6 +54,11 @@ PLAIN = (
         "resyncs_total",
         "resyncs",
         "Watchers that fell behind and missed events, while this server led.",
+    ),
+    Plain(
+        "dead_letters_dropped_total",
+        "dead_letters_dropped",
+        "Dead letters deleted at a queue's limit, while this server led.",
     ),
     Plain("resources", "resources", "Resources in the cluster."),
     Plain("resources_broken", "broken", "Resources whose state machine has failed."),
@@ -122,6 +128,7 @@ def families(found: Mapping[str, Any]) -> Iterator[Metric]:
         kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
         yield kind(f"folkmoot_{name}", meaning, value)
     yield from _of_members(found)
+    yield from _of_queues(found.get("queues", {}))
     yield _histogram(
         "folkmoot_turn_duration_seconds",
         "Duration of the server's event loop iterations.",
@@ -161,6 +168,40 @@ def _of_members(found: Mapping[str, Any]) -> Iterator[Metric]:
             silence.add_metric([str(member["node_id"])], member["last_contact_s"])
             lag.add_metric([str(member["node_id"])], found["last_index"] - member["match_index"])
     yield from (silence, lag, stall, trip, link)
+
+
+def _of_queues(summary: Mapping[str, Any]) -> Iterator[Metric]:
+    text = "Jobs in all queues, by state: ready, running, delayed or dead."
+    total = GaugeMetricFamily("folkmoot_jobs", text, labels=["state"])
+    text = "The most jobs that any one queue has, by state."
+    most = GaugeMetricFamily("folkmoot_jobs_per_queue_max", text, labels=["state"])
+    text = "The longest time that any job has been ready, or running; 0 without such a job."
+    oldest = GaugeMetricFamily("folkmoot_oldest_job_age_seconds", text, labels=["state"])
+    labels = ["queue", "state"]
+    text = "Jobs in each queue of admin.metrics_queues, by state."
+    jobs = GaugeMetricFamily("folkmoot_queue_jobs", text, labels=labels)
+    text = "The longest time that a job has been ready, or running, in each of those queues."
+    age = GaugeMetricFamily("folkmoot_queue_oldest_job_age_seconds", text, labels=labels)
+    if summary:
+        for state in COUNTS:
+            total.add_metric([state], summary["totals"][state])
+        _add_figures(most, oldest, [], summary["maxima"])
+        for name, figures in summary["labelled"].items():
+            _add_figures(jobs, age, [name], figures)
+    yield from (total, most, oldest, jobs, age)
+
+
+def _add_figures(
+    counts: GaugeMetricFamily,
+    ages: GaugeMetricFamily,
+    labels: list[str],
+    figures: Mapping[str, Any],
+) -> None:
+    for state in COUNTS:
+        counts.add_metric([*labels, state], figures[state])
+    for state in "ready", "running":
+        if figures[f"{state}_age"] is not None or not figures[state]:  # else it is unknown
+            ages.add_metric([*labels, state], figures[f"{state}_age"] or 0)
 
 
 def _histogram(

@@ -35,8 +35,10 @@ from folkmoot.core.replica.timings import SLOT_S, SLOTS
 from folkmoot.core.server.joining import ask_server
 from folkmoot.core.server.server import Server
 from folkmoot.core.state.journal import LOSSES
+from folkmoot.core.state.queue_census import COUNTS
 from folkmoot.core.state.resource_directory import LIST_MAX
 from folkmoot.primitives.locking.read_write_lock_machine import ALL
+from folkmoot.primitives.messaging.queue_reports import status_of
 from folkmoot.transport.address import format_address, parse_address
 from folkmoot.views.holders import KINDS, lock_of
 from folkmoot.views.members import MemberView, merge
@@ -230,8 +232,12 @@ async def resource(talk: Conversation, given: Parameters) -> object:
     name = given.text("name")
     told = explanation(name, await talk.ask("explain", name))
     row = await talk.read(DIRECTORY, "find", name)
+    found = row and await _described(talk, row, PARTIES_MAX)
+    if found and found["type"] == "queue" and not found["trouble"]:
+        with suppress(ResourceDeleted):
+            found |= await _jobs(talk, found["id"])
     return {
-        "resource": row and await _described(talk, row, PARTIES_MAX),
+        "resource": found,
         "may_operate": talk.may("admin", name),
         "loss": _last_loss(told),
         "known_since": told.since,
@@ -293,14 +299,49 @@ async def _described(talk: Conversation, row: list[Any], most: int) -> dict[str,
     numbers = ((str(key)[:40], value) for key, value in answer.items() if type(value) is int)
     facts = {key: value for key, value in islice(numbers, FACTS_MAX) if key not in _NO_FACTS}
     found["waiting"] = facts.pop("waiting", 0)
-    found |= {"facts": facts} | _parties(kind, answer, _log_time(talk.server), most)
+    found |= {"facts": facts} | _parties(
+        kind, answer, talk.server.replica.local.estimated_log_time(), most
+    )
+    _note_owners(talk, [*found["holders"], *found["waiters"]])
+    return found
+
+
+def _note_owners(talk: Conversation, parties: list[dict[str, Any]]) -> None:
+    """Mark the parties that are leases, or that have ended."""
     table = talk.server.replica.multiplexer.sessions
-    for party in *found["holders"], *found["waiters"]:
+    for party in parties:
         if left := table.leaving.get(party["session"]):
             party.update(client=left.client_name, has_ended=True)
         if (owner := left or table.get(party["session"])) and owner.is_lease:
             party["is_lease"] = True
-    return found
+
+
+async def _jobs(talk: Conversation, queue: int) -> dict[str, object]:
+    """Describe a queue's oldest running jobs, and why its ready jobs are not delivered."""
+    status = status_of(await talk.read(queue, "status"))
+    _, rows = await talk.read(queue, "running", 0, PARTIES_MAX)
+    local = talk.server.replica.local
+    idle_s = (local.estimated_log_time() - local.multiplexer.time) / 1000
+    jobs = [
+        {
+            "job": job,
+            "token": token,
+            "attempt": attempt,
+            "session": session,
+            "client": client,
+            "seconds": None if age_ms is None else age_ms / 1000 + idle_s,
+            "blocks": blocks,
+        }
+        for token, job, _, attempt, _, session, client, age_ms, blocks in rows
+    ]
+    _note_owners(talk, jobs)
+    ready_s = status.oldest_ready_age
+    return {
+        "holders": jobs,
+        "holding": status.running,
+        "reasons": status.reasons,
+        "oldest_ready_s": None if ready_s is None else ready_s + idle_s,
+    }
 
 
 def _parties(kind: str, answer: dict[str, Any], now_ms: int, most: int) -> dict[str, object]:
@@ -334,11 +375,7 @@ def _parties(kind: str, answer: dict[str, Any], now_ms: int, most: int) -> dict[
         return {"waiters": waiters}
     if kind == "queue":
         workers = [{"session": one, "client": client} for one, client, _ in first["delivered_to"]]
-        return {"holders": workers, "holding": answer["delivered"]}
+        counts = answer | {"running": answer["delivered"]}
+        facts = {key: counts[key] for key in (*COUNTS, "size_max", "attempts_max")}
+        return {"holders": workers, "holding": answer["delivered"], "facts": facts}
     return {}
-
-
-def _log_time(server: Server) -> int:
-    """Return about what the log's time is now: it moves on only with entries."""
-    state = server.replica.multiplexer
-    return state.time + max(int(1000 * server.unix_clock()) - state.journal.unix(state.time), 0)

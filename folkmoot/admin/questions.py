@@ -23,6 +23,7 @@ from folkmoot.core.protocol.client_frames import (
     encode_commands,
     hello_frame,
 )
+from folkmoot.core.protocol.releases import FINISHING
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.server.server import Server
 from folkmoot.core.state.access.policy import EVERYTHING
@@ -34,6 +35,8 @@ TIMEOUT_S = 0.8
 _FRAME_BYTES_MAX = 1 << 32
 """Whatever the server sends: to raise in `_Link.send` would stop it."""
 _SESSION_MS = 10_000
+_RESEND_S = 0.05
+_NO_ANSWER = "this server has no leader, or has not caught up with it"
 _REFUSALS = FrameType.REFUSED, FrameType.REFUSED_COMMANDS
 _ANSWERS = (
     FrameType.ADMIN_RESULT,
@@ -42,6 +45,10 @@ _ANSWERS = (
     FrameType.RESULTS,
     *_REFUSALS,
 )
+
+
+class _Finishing(Exception):
+    """The server refused a command until the upgrade is finished."""
 
 
 @attrs.frozen
@@ -104,7 +111,7 @@ class Conversation:
         session, *_ = await self._exchange(opening)
         body = encode_commands(session, 1, 0, 0, [[resource, name, [*arguments]]])
         try:
-            answer = await self._exchange(encode_frame(FrameType.COMMANDS, body))
+            answer = await self._submit(encode_frame(FrameType.COMMANDS, body))
         except Unavailable as error:
             raise OutcomeUnknown(f"{error}: check whether it was applied") from None
         with suppress(FolkmootError):  # else it expires
@@ -117,6 +124,16 @@ class Conversation:
         self.server.replica.access_control.audit(
             "admin", self._connection, operation=operation, name=name, outcome=outcome
         )
+
+    async def _submit(self, frame: bytes) -> list[Any]:
+        """Send a command. Resend it while the server raises the feature level that it needs."""
+        with anyio.move_on_after(self._timeout_s):
+            while True:
+                try:
+                    return await self._exchange(frame)
+                except _Finishing:
+                    await anyio.sleep(_RESEND_S)
+        raise Unavailable(_NO_ANSWER)
 
     async def _exchange(self, frame: bytes, *wanted: int) -> list[Any]:
         link, frames, self._hello = self._link, self._hello + frame, b""
@@ -152,10 +169,10 @@ class _Link:
 
     def fields(self) -> list[Any]:
         if self.answer is None:
-            raise Unavailable("this server has no leader, or has not caught up with it")
+            raise Unavailable(_NO_ANSWER)
         fields = decode(*self.answer)
         if self.answer[0] in _REFUSALS:
-            raise from_wire(*fields[-2:])
+            raise _Finishing if fields[-2] == FINISHING else from_wire(*fields[-2:])
         return fields
 
     def send(self, data: bytes) -> None:

@@ -55,6 +55,14 @@ def _text(instance: object, attribute: attrs.Attribute[Any], value: object) -> N
         )
 
 
+def _exact_names(instance: object, attribute: attrs.Attribute[Any], value: str) -> None:
+    if "*" in value:
+        raise ConfigError(
+            f"{type(instance).__name__}.{attribute.name} is {value!r}: list each name in full, "
+            "because patterns are not supported"
+        )
+
+
 def _lifetime(instance: object, attribute: attrs.Attribute[Any], value: object) -> None:
     if value not in get_args(SessionLifetime):
         raise ConfigError(
@@ -365,6 +373,9 @@ class AdminConfig:
 
     This prevents DNS rebinding. On loopback, the check applies to all paths of the admin port.
     """
+    metrics_queues: str = attrs.field(default="", validator=[_text, _exact_names])
+    """Comma-separated names of the queues that get their own metrics, with a `queue` label.
+    Anyone who may read metrics sees these names."""
 
 
 @portable

@@ -8,11 +8,14 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 import yaml  # noqa: TID251 - the files of Prometheus
 
 import folkmoot
+from folkmoot.admin import AdminApp
 from folkmoot.admin.metrics import families, render
+from folkmoot.core.client.client import Client
 
 pytestmark = pytest.mark.anyio
 
@@ -47,6 +50,13 @@ STORIES: dict[str, dict[str, tuple[str, str]]] = {
     "ResourceBroken": {"resources_broken": ("0+0", "1+0")},
     "StatesDiffer": {"resources_differing": ("0+0", "1+0")},
     "ClockDrift": {"time_seconds": ("0.5+60", "0+59.9")},
+    "JobsWaiting": {
+        'oldest_job_age_seconds{state="ready",instance="a"}': ("800+0", "0+60"),
+        'oldest_job_age_seconds{state="ready",instance="cut off"}': ("0+60",) * 2,
+    },
+    "JobRunsLong": {'oldest_job_age_seconds{state="running"}': ("3000+0", "3000+60")},
+    "DeadLetters": {'jobs{state="dead"}': ("0+0", "1+0"), 'jobs{state="ready"}': ("9+0",) * 2},
+    "DeadLettersDropped": {"dead_letters_dropped_total": ("50+0", "0+1")},
 }
 """For each alert its series, while all is well and when not: the start, and a minute's step."""
 
@@ -58,8 +68,10 @@ def anyio_backend() -> str:
 
 @pytest.fixture
 async def found() -> dict[str, Any]:
-    async with folkmoot.Node() as node:
-        return node.server.replica.report.metrics(0)
+    admin = folkmoot.AdminConfig(metrics_queues="mail")
+    async with folkmoot.Node(folkmoot.NodeConfig(admin=admin)) as node:
+        report = node.server.replica.report
+        return report.metrics(0) | {"queues": report.queues(0)}
 
 
 async def test_names_and_types_are_stable(found: dict[str, Any], rewrite: bool) -> None:
@@ -71,7 +83,7 @@ async def test_names_and_types_are_stable(found: dict[str, Any], rewrite: bool) 
 
 
 async def test_alerts_and_dashboard_use_what_there_is(found: dict[str, Any]) -> None:
-    words = re.compile(r'folkmoot_\w+|le="[^"]+"')
+    words = re.compile(r'folkmoot_\w+|(?:le|state)="[^"]+"')
     for path in FILES.iterdir():
         assert {*words.findall(path.read_text())} <= {*words.findall(render(found))}
     assert [one["alert"] for one in RULES] == [f"Folkmoot{name}" for name in STORIES]
@@ -121,3 +133,37 @@ async def test_lag_is_what_a_member_has_not_confirmed(found: dict[str, Any]) -> 
     found["last_index"] = 10
     found["members"] = [{"node_id": 2, "last_contact_s": 0.0, "match_index": 7}]
     assert '\nfolkmoot_member_lag_entries{member="2"} 3.0\n' in render(found)
+
+
+async def test_a_scrape_counts_all_queues_and_names_only_the_listed(monkeypatch):
+    monkeypatch.setattr("folkmoot.core.replica.admin.status.QUEUES_PER_REQUEST", 2)
+    admin = folkmoot.AdminConfig(metrics_queues="mail, absent,mail")
+    async with folkmoot.Node(folkmoot.NodeConfig(admin=admin)) as node:
+        async with Client([node.client_address], node.transport) as client:
+            for name in "mail", "mail", *(f"secret{number}" for number in range(6)):
+                await client.resource(name, "queue").command("put", b"")
+        state = node.server.replica.raft.state
+        later_ms = state.unix_ms() + 1_000_000  # no client is left to advance log time
+        monkeypatch.setattr(state, "unix_ms", lambda: later_ms)
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(AdminApp(node))) as http:
+            text = (await http.get("http://localhost/metrics")).text
+    values = {name: float(value) for name, value in re.findall(r"\nfolkmoot_(\S+) (\S+)", text)}
+    assert values['jobs{state="ready"}'] == 8
+    assert values['jobs_per_queue_max{state="ready"}'] == 2
+    assert values['queue_jobs{queue="mail",state="ready"}'] == 2
+    assert values['queue_jobs{queue="absent",state="ready"}'] == 0
+    assert 999 < values['oldest_job_age_seconds{state="ready"}'] < 1100
+    assert 999 < values['queue_oldest_job_age_seconds{queue="mail",state="ready"}'] < 1100
+    assert "secret" not in text
+
+
+async def test_an_unknown_running_age_has_no_value(found):
+    series = 'folkmoot_oldest_job_age_seconds{state="running"}'
+    assert f"{series} 0.0" in render(found)
+    found["queues"]["maxima"]["running"] = 1
+    assert series not in render(found)
+
+
+def test_a_pattern_of_queues_is_rejected():
+    with pytest.raises(folkmoot.ConfigError, match="list each name in full"):
+        folkmoot.AdminConfig(metrics_queues="mail/*")

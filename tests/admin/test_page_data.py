@@ -13,6 +13,7 @@ import pytest
 import folkmoot
 from folkmoot.admin import AdminApp, page_data
 from folkmoot.admin.questions import Caller, Conversation
+from folkmoot.cli.operate.check import with_limits
 from folkmoot.core.client.client import Client
 from folkmoot.core.replica.serving.access_control import AccessControl
 from folkmoot.core.replica.timings import SLOT_S
@@ -20,6 +21,9 @@ from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.views.members import merge as real_merge
+from folkmoot.views.problems import State
+from folkmoot.views.queues import check_queues
+from tests.upgrade.test_finishing import announce_level, level
 
 pytestmark = pytest.mark.anyio
 
@@ -95,6 +99,52 @@ async def test_holders_and_waiters_have_their_labels(node, client):
     await lock.command("acquire", 2, None, 0, "retry")
     found = (await ask(node, "GET /page/resource?name=report"))["resource"]
     assert [one["label"] for one in found["holders"] + found["waiters"]] == ["nightly", "retry"]
+
+
+async def test_running_jobs_are_listed_without_data_and_revoked_by_token(node, client):
+    queue = client.resource("mail", "queue")
+    for _ in range(3):
+        await queue.command("put", b"secret value", 0, 0, "secret key")
+    token, job, *_ = await queue.command("take", 1)
+    found = (await ask(node, "GET /page/resource?name=mail"))["resource"]
+    [row] = found["holders"]
+    assert [row[key] for key in ("job", "client", "attempt", "blocks")] == [job, "ann", 1, 2]
+    assert str(job) in "".join(found["reasons"])
+    assert "secret" not in str(found)
+    revoke = f"POST /do/revoke_job?id={found['id']}&job={job}"
+    await ask(node, f"{revoke}&token={token}&then=drop", 400)
+    await ask(node, f"{revoke}&token=0&then=bury", 400)
+    await ask(node, f"{revoke}&token={token}&then=requeue")
+    assert (await queue.command("take", 2))[1] == job
+    assert "already ended" in await ask(node, f"{revoke}&token={token}&then=bury", 409)
+
+
+async def test_only_revoking_a_job_finishes_an_upgrade(tmp_path, monkeypatch):
+    monkeypatch.setattr("folkmoot.admin.app.PAGE_TIMEOUT_S", 1000)
+    admin = folkmoot.AdminConfig(anonymous_actions=True)
+    config = folkmoot.NodeConfig(data_dir=str(tmp_path), admin=admin)
+    with monkeypatch.context() as patch:
+        announce_level(patch, 5)
+        async with (
+            folkmoot.Node(config) as node,
+            Client([node.client_address], node.transport) as client,
+        ):
+            await client.resource("mail", "queue").command("put", b"")
+    async with (
+        folkmoot.Node(config) as node,
+        Client([node.client_address], node.transport) as client,
+    ):
+        queue = client.resource("mail", "queue")
+        token, job, *_ = await queue.command("take", 1)
+        found = (await ask(node, "GET /page/resource?name=mail"))["resource"]
+        assert found["holders"][0]["seconds"] is None
+        with Conversation(node.server, Caller(LOCAL), 1000) as talk:
+            measures = with_limits({State.WARNING: ("queue_running_age=9",)})
+            problems, _ = await check_queues(talk.ask, measures)
+        assert [state for state, *_ in problems] == [State.UNKNOWN]
+        assert level(node.server.replica) == 5
+        await ask(node, f"POST /do/revoke_job?id={found['id']}&job={job}&token={token}&then=bury")
+        assert level(node.server.replica) == 6
 
 
 async def test_much_comes_in_pages(node: folkmoot.Node, client: Client) -> None:

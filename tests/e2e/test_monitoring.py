@@ -170,7 +170,9 @@ def prometheus(cluster: LocalCluster) -> Iterator[Callable[[str], list[Any]]]:
     (job,) = config["scrape_configs"]
     job["static_configs"] = [{"targets": [address_of(cluster, one) for one in (1, 2, 3)]}]
     (folder / "prometheus.yml").write_text(yaml.safe_dump(config))
-    (folder / "alerts.yml").write_text((FILES / "alerts.yml").read_text().replace(": 1m", ": 1s"))
+    (folder / "alerts.yml").write_text(
+        re.sub(r": (1|15)m", ": 1s", (FILES / "alerts.yml").read_text())
+    )
 
     def query(text: str) -> list[Any]:
         with closing(HTTPConnection(address)) as connection:
@@ -196,6 +198,12 @@ def test_alerts_and_dashboard(
         "panels"
     ]
     until(lambda: [one["title"] for one in panels if not prometheus(one["targets"][0]["expr"])], [])
+    with folkmoot.sync.open(cluster.url) as client:
+        queue = client.queue("mail")
+        job = queue.put("bad")
+        queue.obtain().fail(is_hopeless=True)
+        until(firing, {"DeadLetters"})
+        queue.discard(job)
     expected = {
         "paused": {"ServerDown", "MemberAway"},
         "none": set(),

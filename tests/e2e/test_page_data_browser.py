@@ -118,6 +118,35 @@ def test_search_paging_and_other_types(scene, cluster, tmp_path):
     check_layout(page, tmp_path / "queue")
     scene.do(data, "Retry", "back in the queue")
     assert queue.get(timeout=30) == "welcome"
+    check_running_jobs(scene, queue, tmp_path)
+
+
+def check_running_jobs(scene, queue, tmp_path):
+    jobs = scene.part("Jobs")
+    for number in range(3):
+        queue.put({"invoice": number}, key=HOSTILE)
+    for button, attempt, outcome in [
+        ("Requeue", 1, "back in the queue"),
+        ("Fail", 1, "failed this attempt"),
+        ("Bury", 2, "is a dead letter"),
+    ]:
+        task = queue.obtain(timeout=30)
+        scene.page.reload()  # the row of the previous delivery looks the same
+        cells = {
+            "Job": task.id,
+            "Attempt": attempt,
+            "Key": HOSTILE,
+            "Value": '{"invoice": 0}',
+            "Blocks": 2,
+        }
+        for label, text in cells.items():
+            expect(jobs.locator(f"[data-label={label}]")).to_have_text(str(text))
+        expect(jobs.locator(".notice")).to_contain_text(str(task.id))
+        check_layout(scene.page, tmp_path / "jobs")
+        scene.do(jobs, button, outcome)
+        assert task.lost.wait(30)
+    expect(scene.part("Data")).to_contain_text("revoked in the console")
+    assert queue.get(timeout=30) == {"invoice": 1}
 
 
 @pytest.mark.parametrize("scene", [True], indirect=True)

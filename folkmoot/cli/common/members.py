@@ -7,14 +7,14 @@ for looking at clusters that may be in trouble.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any
 
 import anyio
 
 from folkmoot.api.url import addresses_of, shared_path
 from folkmoot.cli.common.options import Options
-from folkmoot.cli.common.server_questions import ANYONE, Expected, conversation
+from folkmoot.cli.common.server_questions import ANYONE, Conversation, Expected, conversation
 from folkmoot.core.errors import (
     ConfigError,
     ConnectionLost,
@@ -56,6 +56,15 @@ async def ask_member(
     address = member.address_from_here
     who = Expected(member.cluster_id, 0 if or_any else member.node_id)
     return await ask(address, operation, *arguments, timeout_s=timeout_s, who=who)
+
+
+def best_informed(view: ClusterView, timeout_s: float) -> AbstractAsyncContextManager[Conversation]:
+    """Open a conversation with the leader, or else with the member that has applied the most."""
+    member = view.leader or max(
+        view.members, key=lambda one: one.status["applied_index"] if one.status else -1
+    )
+    who = Expected(member.cluster_id)
+    return conversation(member.address_from_here, timeout_s=timeout_s, who=who)
 
 
 async def look(addresses: Sequence[str], *, timeout_s: float) -> ClusterView:

@@ -14,7 +14,8 @@ import click
 
 from folkmoot.cli.common.argument_types import SECONDS
 from folkmoot.cli.common.options import CliCommand, Options
-from folkmoot.core.errors import ConnectionLost, FolkmootError, UsageError
+from folkmoot.core.errors import BadCommand, ConnectionLost, FolkmootError, UsageError
+from folkmoot.views.members import ClusterView
 from folkmoot.views.problems import (
     MEASURES,
     Measure,
@@ -24,6 +25,9 @@ from folkmoot.views.problems import (
     problems_of,
     readings_of,
 )
+from folkmoot.views.queues import QUEUE_MEASURES, check_queues
+
+_SEVERITY = State.CRITICAL, State.WARNING, State.UNKNOWN
 
 
 class _Plugin(CliCommand):
@@ -76,10 +80,17 @@ def check(
       disk           MB free above the reserve          500
       certificate    days until expiry                   21         3
 
+    Thresholds for queues are off by default, and apply to each queue. With access control on, they
+    need `read` on folkmoot/metrics:
+
+    \b
+      queue_ready, queue_running, queue_delayed, queue_dead    jobs in that state
+      queue_ready_age, queue_running_age       s that a job has been in that state
+
     It also warns if a member is partitioned, drained or low on disk or memory, a resource is
     broken, or a certificate reload failed. It is also critical if the certificate is rejected, no
     member accepts clients, writes are rejected for lack of space, or members' states differ.
-    UNKNOWN means an invalid option or setting, or denied access. It needs no permissions, but
+    UNKNOWN means an invalid option or setting, or denied access. It needs no other permission, but
     with access control on, only administrators see broken resources.
 
     A warning about recent events outlasts its cause by 5 minutes, unless the server restarts.
@@ -120,14 +131,33 @@ def _check_cluster(options: Options, warning: tuple[str, ...], critical: tuple[s
         except FolkmootError as error:
             state = State.CRITICAL if isinstance(error, ConnectionLost) else State.UNKNOWN
             return _report(options, [(state, str(error), "")], [])
-        return _report(options, problems_of(view, measures), list(readings_of(view)))
+        problems, readings = await _check_queues(options, view, measures)
+        problems = problems_of(view, measures) + problems
+        problems.sort(key=lambda problem: _SEVERITY.index(problem[0]))
+        return _report(options, problems, [*readings_of(view), *readings])
 
     return running.run(main)
 
 
+async def _check_queues(
+    options: Options, view: ClusterView, measures: Mapping[str, Measure]
+) -> tuple[list[Problem], list[Reading]]:
+    from folkmoot.cli.common.members import STATUS_TIMEOUT_S, best_informed
+
+    if not any(measures[name].limits for name in QUEUE_MEASURES):
+        return [], []
+    try:
+        async with best_informed(view, options.timeout_or(STATUS_TIMEOUT_S)) as talk:
+            return await check_queues(talk.ask, measures)
+    except BadCommand:
+        return [(State.UNKNOWN, "this server does not count jobs: upgrade it", "")], []
+    except FolkmootError as error:
+        return [(State.UNKNOWN, f"cannot check the queues: {error}", "")], []
+
+
 def with_limits(given: Mapping[State, tuple[str, ...]]) -> dict[str, Measure]:
     """Return the measures, with limits from the command line. Raises UsageError."""
-    found = dict(MEASURES)
+    found = MEASURES | QUEUE_MEASURES
     for state, texts in given.items():
         for text in texts:
             name, _, number = text.partition("=")

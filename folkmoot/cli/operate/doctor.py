@@ -45,7 +45,8 @@ def doctor(options: Options, /, **given: Any) -> int:
     shows each member's usual and slowest recent sync, its round trip from the leader, and the
     elections and lost sessions of the last five minutes. It does not measure the round trips of
     clients. For an administrator, or without TLS, it also checks each running member's settings,
-    system resources and state machine versions.
+    system resources and state machine versions, and reports dead letters and jobs that have kept
+    others waiting for a minute.
 
     With a server's options, it checks settings, memory, swap, the data directory, fsync time,
     certificates, the keyring and host names. Before startup, it also checks ports and the open file
@@ -53,7 +54,10 @@ def doctor(options: Options, /, **given: Any) -> int:
 
     With --json, each finding has about, state, topic, text and advice.
     """
+    from folkmoot.cli.operate.doctor_checkup import CLUSTER
+
     checkup, _ = _check_up(options, given)
+    checkup.findings[CLUSTER] += checkup.queue_findings
     rows = checkup.rows
     if options.json:
         options.out.show(rows)
@@ -71,7 +75,7 @@ def debug(options: Options, /, file: Path | None, **given: Any) -> None:
 
     The file contains the findings of `doctor`, and each member's settings, host details,
     counters and recent events. It includes addresses, paths and the names of broken resources,
-    but no keys, values or secrets.
+    but no keys, values, secrets or findings about queues.
 
     It has each member's recent write statistics and last 500 events. With a server's options, it
     also lists that server's files.

@@ -12,16 +12,17 @@ import attrs
 
 from folkmoot.api.url import addresses_of
 from folkmoot.cli.common.exits import OTHER_RELEASE
-from folkmoot.cli.common.members import STATUS_TIMEOUT_S, ask_member, look
+from folkmoot.cli.common.members import STATUS_TIMEOUT_S, ask_member, best_informed, look
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.operate import doctor_host
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import ConnectionLost, FolkmootError
+from folkmoot.core.errors import BadCommand, ConnectionLost, FolkmootError
 from folkmoot.transport.credentials import NODE, credentials_in
 from folkmoot.views import diagnosis
 from folkmoot.views.diagnosis import Finding, judged
 from folkmoot.views.members import ClusterView, MemberView
 from folkmoot.views.problems import State
+from folkmoot.views.queues import diagnose_queues
 
 HERE, CLUSTER = "this machine", "the cluster"
 _TURNED_AWAY = re.compile(f"TLS|handshake|closed|reset|{OTHER_RELEASE}")
@@ -37,6 +38,8 @@ class Checkup:
     findings: dict[str, list[Finding]] = attrs.field(factory=lambda: {HERE: [], CLUSTER: []})
     reports: dict[int, Mapping[str, Any]] = attrs.field(factory=dict)
     view: ClusterView | None = None
+    queue_findings: list[Finding] = attrs.field(factory=list)
+    """Kept apart because they name queues, which a bug report must not."""
     _is_server: bool = False
     """It asks with a server's certificate, which is told the status only."""
 
@@ -110,6 +113,8 @@ class Checkup:
         for node_id, finding in diagnosis.of_health(view):
             self.findings[f"member {node_id}" if node_id else CLUSTER].append(finding)
         self.findings[CLUSTER] += self._of_cluster(view)
+        if any("host" in one for one in self.reports.values()):  # the caller is an administrator
+            self.queue_findings = await _of_queues(view, timeout_s)
 
     async def _ask_member(self, member: MemberView, timeout_s: float) -> list[Finding]:
         self.reports[member.node_id] = member.status or {}
@@ -143,6 +148,16 @@ class Checkup:
         if timeouts := {at: f"{one['election_timeout_s']:g} s" for at, one in rafts.items()}:
             advice = "Use the same raft.election_timeout_s on all members: leases rely on it."
             yield diagnosis.of_agreement("election timeout", timeouts, advice)
+
+
+async def _of_queues(view: ClusterView, timeout_s: float) -> list[Finding]:
+    try:
+        async with best_informed(view, timeout_s) as talk:
+            return await diagnose_queues(talk.ask)
+    except BadCommand:
+        return [Finding(State.UNKNOWN, "jobs", "this server does not count jobs", _UPGRADE)]
+    except FolkmootError as error:
+        return [Finding(State.UNKNOWN, "jobs", str(error))]
 
 
 def _not_begun(view: ClusterView) -> Finding:

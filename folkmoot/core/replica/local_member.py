@@ -33,3 +33,8 @@ class LocalMember:
     trace: Callable[[Any], None] = lambda event: None
     """Receives each `TraceEvent` for the server's log."""
     history: RecentHistory = attrs.field(factory=RecentHistory)
+
+    def estimated_log_time(self) -> int:
+        """Return the approximate log time now, in ms. The applied time moves only with entries."""
+        state = self.multiplexer
+        return state.time + max(self.raft.state.unix_ms() - state.journal.unix(state.time), 0)

@@ -22,7 +22,7 @@ def check_work(count: int) -> None:
 
 def check_note(what: str, session: int, token: int, waited_ms: int, why: str) -> None:
     """Check the arguments of `note()`."""
-    if not type(what) is type(why) is str or len(what) + len(why) > NOTE_MAX:
+    if not type(what) is type(why) is str or len(what + why) > NOTE_MAX:
         raise UsageError(f"note({what!r:.50}, why={why!r:.50}): {NOTE_MAX} characters at most")
     (what + why).encode()  # fail now, rather than when the note is read
     for number in (session, token, waited_ms):

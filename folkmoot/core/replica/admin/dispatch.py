@@ -29,7 +29,7 @@ from folkmoot.core.state.signature import Operation, operation_of
 ADMIN_WORK = 100
 """What a question of an operator counts for, in operations."""
 _OPERATIONS: Mapping[type, str] = {
-    StatusReport: "status history metrics report",
+    StatusReport: "status history metrics report count_queues queues largest_queues",
     SessionRequests: "sessions owners lease explain report_loss",
     MemberRequests: "transfer_leader request_transfer drain probe "
     "join remove_member promote_member demote_member",
@@ -43,7 +43,9 @@ ADMIN_OPERATIONS: Mapping[str, Operation] = {
 """Their arguments are checked like those of a machine's operations."""
 _ACTIONS = {name: declared_action(one.function) for name, one in ADMIN_OPERATIONS.items()}
 _CENSORED = frozenset({"status", "history"})
-_UNAUDITED = frozenset({"sessions", "owners", "lease", "snapshot_read", "snapshot_end"})
+_UNAUDITED = frozenset(
+    {"sessions", "owners", "lease", "largest_queues", "snapshot_read", "snapshot_end"}
+)
 """They change nothing, and are asked again and again."""
 
 

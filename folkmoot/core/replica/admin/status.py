@@ -5,11 +5,13 @@ Pure: no I/O, no clock, no randomness.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
-from typing import Any
+from typing import Annotated, Any
 
+from folkmoot.core.errors import BadCommand
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.routing import Counts
@@ -18,12 +20,16 @@ from folkmoot.core.replica.serving.backlog import WorkMeter
 from folkmoot.core.replica.serving.read_queue import ReadQueue
 from folkmoot.core.replica.timings import Timings
 from folkmoot.core.state.machine import for_anybody, needs, operates
+from folkmoot.core.state.queue_census import AGES, COUNTS
+from folkmoot.core.state.signature import Between
 
 COUNTED_MAX = 10_000
 """A report examines at most this many resources, and this many sessions."""
 REPORT_WORK = 1000
 BROKEN_MAX = 20
 """Broken resources in a status."""
+QUEUES_PER_REQUEST = 1000
+"""Changed queues that one request counts, so that it delays the server's loop only briefly."""
 
 
 class StatusReport:
@@ -109,7 +115,38 @@ class StatusReport:
             "slow_operations": self._timings.slow,
             "resyncs": self._counts.resyncs,
             "access_denied": self._counts.access_denied,
+            "dead_letters_dropped": self._counts.dead_letters_dropped,
         }
+
+    @needs("read")
+    def count_queues(self, now: float) -> int:
+        """Count some changed queues. Return how many more requests the rest need."""
+        state = self._local.multiplexer
+        self._meter.work += state.queues.refresh(QUEUES_PER_REQUEST, state.time)
+        return math.ceil(len(state.queues.stale) / QUEUES_PER_REQUEST)
+
+    @needs("read")
+    def queues(self, now: float) -> dict[str, object]:
+        """The counted figures: totals, maxima, and those of `admin.metrics_queues`."""
+        self._meter.work += REPORT_WORK
+        census, now_ms = self._local.multiplexer.queues, self._local.estimated_log_time()
+        names = filter(None, map(str.strip, self._local.config.admin.metrics_queues.split(",")))
+        return {
+            "totals": census.totals(),
+            "maxima": census.maxima(now_ms),
+            "labelled": {name: census.figures_of(name, now_ms) for name in names},
+        }
+
+    @operates
+    def largest_queues(
+        self, now: float, figure: str, count: Annotated[int, Between(1, 100)]
+    ) -> dict[str, object]:
+        """The counted figures of the queues in which `figure` is greatest, by name."""
+        if figure not in COUNTS + AGES:
+            raise BadCommand(f"queues have no figure {figure[:64]!r}: use one of {COUNTS + AGES}")
+        self._meter.work += REPORT_WORK
+        census, now_ms = self._local.multiplexer.queues, self._local.estimated_log_time()
+        return {name: census.figures_of(name, now_ms) for name in census.largest(figure, count)}
 
     @operates
     def report(self, now: float) -> dict[str, object]:

@@ -39,6 +39,7 @@ from folkmoot.core.state.sessions import hash_secret
 
 METRICS = "folkmoot/metrics"
 """The name on which "read" lets a client see the metrics."""
+_OF_METRICS = ("metrics", "count_queues", "queues")
 UNNAMED: Mapping[str, Sequence[object]] = {"broken_resources": [], "differing_resources": []}
 """What takes the place of the parts of a status that name resources."""
 _OF_SERVERS = ("status", "history", "join")
@@ -248,7 +249,7 @@ class AccessControl:
             raise PermissionDenied(f"{connection.identity} may join under that name only")
         name = arguments[0] if action == "read" and arguments else EVERYTHING
         name = name if isinstance(name, str) else EVERYTHING
-        name = METRICS if operation == "metrics" else name
+        name = METRICS if operation in _OF_METRICS else name
         if action != ANYBODY and not self.policy.allows(connection.identity, action, name):
             error = denied(connection.identity, action, name)
             self._audit_denial(connection, operation, error)

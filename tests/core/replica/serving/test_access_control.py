@@ -164,6 +164,16 @@ def test_every_question_of_operators(identity: str) -> None:
         assert (status["resources"] > 0) is (identity == "client/root")
 
 
+def test_a_reader_of_metrics_gets_the_figures_of_queues_but_not_their_names() -> None:
+    world = cluster()
+    ann = Caller(world, ANN)
+    assert ann.ask(FrameType.ADMIN, 1, "queues", [])[1] == DENIED
+    world.members.do([0, "set_rules", [ANN, "folkmoot/metrics", ["read"], True]])
+    for question in "count_queues", "queues":
+        assert ann.ask(FrameType.ADMIN, 1, question, [])[1] is None
+    assert ann.ask(FrameType.ADMIN, 1, "largest_queues", ["dead", 1])[1] == DENIED
+
+
 def test_a_client_does_not_hear_which_resources_differ() -> None:
     world = cluster()
     replica = world.members[1].replica

@@ -1,0 +1,99 @@
+"""The queues' figures and problems, for metrics, `folkmoot check` and `folkmoot doctor`."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+from folkmoot.views.diagnosis import Finding
+from folkmoot.views.problems import Measure, Problem, Reading, State
+
+Ask = Callable[..., Awaitable[Any]]
+"""Sends an administrative request to one server, and returns the result."""
+
+BLOCKED_S = 60
+"""`doctor` reports a queue whose ready jobs have waited this long for another job."""
+LISTED_MAX = 10
+"""Queues that `doctor` names for each kind of problem."""
+QUEUE_MEASURES = {
+    f"queue_{figure}": Measure(words, "", {})
+    for figure, words in {
+        "ready": "ready jobs in one queue: {:,}",
+        "running": "running jobs in one queue: {:,}",
+        "delayed": "delayed jobs in one queue: {:,}",
+        "dead": "dead letters in one queue: {:,}",
+        "ready_age": "a ready job has waited for {:,} s",
+        "running_age": "a job has been running for {:,} s",
+    }.items()
+}
+
+
+async def queue_summary(ask: Ask) -> Mapping[str, Any]:
+    """Return the server's `queues` result, including every change made before this call."""
+    for _ in range(await ask("count_queues")):
+        await ask("count_queues")
+    summary: Mapping[str, Any] = await ask("queues")
+    return summary
+
+
+async def check_queues(
+    ask: Ask, measures: Mapping[str, Measure]
+) -> tuple[list[Problem], list[Reading]]:
+    """Compare the greatest value of each figure with its thresholds."""
+    maxima = (await queue_summary(ask))["maxima"]
+    readings = [
+        Reading(name, 0, int(maxima[name.removeprefix("queue_")] or 0)) for name in QUEUE_MEASURES
+    ]
+    problems = [
+        (state, measures[one.name].words.format(one.value), "")
+        for one in readings
+        if (state := one.state(measures[one.name]))
+    ]
+    if maxima["running"] and maxima["running_age"] is None:
+        readings = [one for one in readings if one.name != "queue_running_age"]
+        if measures["queue_running_age"].limits:
+            text = "queue_running_age is known only for jobs taken after `folkmoot upgrade finish`"
+            problems.append((State.UNKNOWN, text, ""))
+    return problems, readings
+
+
+async def diagnose_queues(ask: Ask) -> list[Finding]:
+    """Return the totals, and the queues with blocked jobs or dead letters. Needs `admin`."""
+    totals = (await queue_summary(ask))["totals"]
+    if not any(totals.values()):
+        return []
+    text = ", ".join(f"{count:,} {state}" for state, count in totals.items())
+    findings = [Finding(State.OK, "jobs", text)]
+    for state in "ready", "running":
+        for name, figures in (await ask("largest_queues", f"{state}_age", 1)).items():
+            text = f"longest {state}: {figures[f'{state}_age']:,.0f} s, in queue {name!r}"
+            findings.append(Finding(State.OK, "jobs", text))
+    for figure, least, describe in ("blocked_age", BLOCKED_S, _blocked), ("dead", 1, _dead):
+        largest = await ask("largest_queues", figure, LISTED_MAX + 1)
+        found = [describe(name, one) for name, one in largest.items() if one[figure] >= least]
+        if len(found) > LISTED_MAX:
+            advice = f"These are the worst {LISTED_MAX}. Fix them, and run this command again."
+            found[-1] = found[-1]._replace(text="more queues are affected", advice=advice)
+        findings += found
+    return findings
+
+
+def _blocked(name: str, figures: Mapping[str, float]) -> Finding:
+    cause = "behind a job with their key"
+    if figures["running_age"]:
+        cause = f"while a job has been running for {figures['running_age']:,.0f} s"
+    text = f"queue {name!r}: ready jobs ({figures['ready']:,}) have waited up to "
+    text += f"{figures['ready_age']:,.0f} s {cause}"
+    quoted = shlex.quote(name)
+    advice = (
+        f"`folkmoot queue status {quoted}` shows why, and `folkmoot queue running {quoted}` lists "
+        f"the jobs. If one hangs, run `folkmoot queue revoke {quoted} JOB --fail`, and give "
+        "workers a `ttl`."
+    )
+    return Finding(State.WARNING, "blocked jobs", text, advice)
+
+
+def _dead(name: str, figures: Mapping[str, float]) -> Finding:
+    advice = f"`folkmoot queue dead {shlex.quote(name)}` shows why. Retry or discard them."
+    return Finding(State.WARNING, "dead letters", f"queue {name!r} has {figures['dead']:,}", advice)

@@ -1,0 +1,84 @@
+"""What `check`, `doctor` and `debug` report about queues."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from folkmoot.cli import app
+from folkmoot.core.replica.admin.dispatch import ADMIN_OPERATIONS
+from folkmoot.core.replica.local_member import LocalMember
+from folkmoot.views import queues
+
+
+@pytest.fixture(autouse=True)
+def jobs(application):
+    mail = application.queue("outgoing mail")
+    mail.put("bad")
+    mail.obtain().fail(is_hopeless=True)
+    mail.put("later", delay=3600)
+    for number in range(4):
+        mail.put(number, key="customer")
+    application.queue("other").put(1)
+    with mail.take():
+        yield
+
+
+@pytest.fixture
+def run(server_url, capsys):
+    def run(line):
+        app.run(["--url", server_url, "--json", *line.split()])
+        return json.loads(capsys.readouterr().out)
+
+    return run
+
+
+@pytest.fixture
+def an_hour_later(monkeypatch):
+    now = LocalMember.estimated_log_time
+    monkeypatch.setattr(LocalMember, "estimated_log_time", lambda self: now(self) + 3_600_000)
+
+
+@pytest.mark.parametrize(
+    ("figure", "reached", "not_reached"),
+    [
+        ("ready", 3, 4),
+        ("running", 1, 2),
+        ("delayed", 1, 2),
+        ("dead", 1, 2),
+        ("ready_age", 3600, 4000),
+        ("running_age", 3600, 4000),
+    ],
+)
+def test_thresholds(run, an_hour_later, figure, reached, not_reached):
+    name = f"queue_{figure}"
+    assert name not in run("check")["values"]
+    assert run(f"check --critical {name}={not_reached}")["state"] != "CRITICAL"
+    found = run(f"check --critical {name}={reached}")
+    assert found["state"] == "CRITICAL"
+    assert reached <= found["values"][name] < not_reached
+
+
+def test_a_threshold_that_cannot_be_checked_is_reported(run, monkeypatch):
+    monkeypatch.delitem(ADMIN_OPERATIONS, "count_queues")
+    found = run("check --warning queue_dead=1 --critical down=0")
+    assert found["state"] == "CRITICAL"
+    assert "does not count jobs" in found["problems"][-1]
+
+
+def test_doctor_names_the_queue(run, request, monkeypatch):
+    def warnings():
+        return {one["topic"]: one for one in run("doctor") if one["state"] == "WARNING"}
+
+    assert "blocked jobs" not in warnings()
+    request.getfixturevalue("an_hour_later")
+    found = warnings()
+    assert found["dead letters"]["text"] == "queue 'outgoing mail' has 1"
+    assert "'outgoing mail': ready jobs (3)" in found["blocked jobs"]["text"]
+    assert "`folkmoot queue status 'outgoing mail'`" in found["blocked jobs"]["advice"]
+    monkeypatch.setattr(queues, "LISTED_MAX", 0)
+    assert warnings()["dead letters"]["text"] == "more queues are affected"
+
+
+def test_a_bug_report_names_no_queue(shell):
+    assert "outgoing mail" not in Path(shell("debug")).read_text()
