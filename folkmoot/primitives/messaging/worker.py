@@ -28,7 +28,8 @@ def warn_unstarted(worker: object) -> None:
 class Worker:
     """Runs a queue's jobs in background tasks. Returned by `Queue.worker()`.
 
-    `async with worker` starts it and closes it. Closing the cluster closes it too.
+    `async with worker` starts it and closes it. Closing the cluster closes it too, and also
+    waits for any job that resists cancellation.
 
     Temporary errors are retried. Others, such as `ResourceDeleted`, end the worker, and are logged
     and stored in `error`.

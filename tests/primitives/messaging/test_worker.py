@@ -12,6 +12,7 @@ import pytest
 import folkmoot
 from folkmoot.core.client.resource import ResourceHandle
 from folkmoot.primitives.messaging import worker_pool
+from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import simulate
 from tests.polling import until
 
@@ -263,6 +264,26 @@ def test_the_next_take_is_issued_before_the_acknowledgement_leaves(form, monkeyp
     monkeypatch.setattr(ResourceHandle, "send", record)
     assert in_virtual_time(test, 0, 0, 0) == []
     assert unsent[1:] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("form", [work, folkmoot.Queue.run])
+@pytest.mark.parametrize("is_noticed", [True, False])
+def test_the_loop_continues_after_a_revoked_job_or_a_refused_acknowledgement(form, is_noticed):
+    started = []
+
+    async def test(_, queue):
+        async def job(task):
+            started.append((task.value, task.attempt))
+            if task.value:
+                queue._resource.send(QueueMachine.revoke, task.id, "bury", "revoked")
+                if is_noticed:
+                    await sleep(task)
+
+        with anyio.move_on_after(5):
+            await form(queue, job)
+
+    assert [value for value, *_ in in_virtual_time(test, 99, 0)] == [99]
+    assert started == [(99, 1), (0, 1)]
 
 
 @pytest.mark.anyio
