@@ -97,6 +97,7 @@ from folkmoot.primitives.maps.counter_map import CounterMap
 from folkmoot.primitives.maps.map import Map, creation_config
 from folkmoot.primitives.maps.sorted_map import SortedMap
 from folkmoot.primitives.messaging.queue import Queue
+from folkmoot.primitives.messaging.queue_machine import DEAD_MAX
 from folkmoot.primitives.messaging.schedule import Schedule
 from folkmoot.primitives.messaging.topic import Topic, TopicRetention
 from folkmoot.primitives.values.encoding import ResourceCodec
@@ -652,6 +653,7 @@ class Cluster:
         codec: CodecName | Codec[Any] | None = None,
         size: int | None = None,
         attempts: int | None = None,
+        dead_letters: int | None = None,
         retry_delay: Duration = 1,
     ) -> Queue[Any]: ...
     @overload
@@ -663,6 +665,7 @@ class Cluster:
         codec: CodecName | None = None,
         size: int | None = None,
         attempts: int | None = None,
+        dead_letters: int | None = None,
         retry_delay: Duration = 1,
     ) -> Queue[V]: ...
     def queue(
@@ -673,6 +676,7 @@ class Cluster:
         codec: Any = None,
         size: int | None = None,
         attempts: int | None = None,
+        dead_letters: int | None = None,
         retry_delay: Duration = 1,
     ) -> Queue[Any]:
         """Return the named work queue.
@@ -681,13 +685,17 @@ class Cluster:
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
             codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
-            size: Maximum number of items. The default is 100,000.
-            attempts: Number of deliveries before an item is dead-lettered. The default is 10; 0
+            size: Maximum number of jobs. The default is 100,000.
+            attempts: Number of deliveries before a job is dead-lettered. The default is 10; 0
                 retries forever.
-            retry_delay: Seconds before an item that this client failed is delivered again. It
+            dead_letters: Number of dead letters to keep, from 1 to 100,000. Any value but the
+                default, 10,000, needs feature level 6.
+            retry_delay: Seconds before a job that this client failed is delivered again. It
                 doubles with each attempt.
         """
-        config = Queue.configuration(size, attempts)
+        config = Queue.configuration(size, attempts, dead_letters)
+        if dead_letters == DEAD_MAX:  # the default needs no feature level
+            del config["dead_letters"]
         resource = self._builtin(name, "queue", config=config)
         return Queue(resource, type, codec=_bound(resource, codec), retry_delay=retry_delay)
 

@@ -76,7 +76,10 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
             "folkmoot.cli.jobs.lock_and_elect:semaphore",
             "Run a command under a semaphore.",
         ),
-        "queue": ("folkmoot.cli.jobs.work:queue", "Add, process and inspect queue items."),
+        "queue": (
+            "folkmoot.cli.jobs.queue_operator:queue",
+            "Add, process and inspect queue items.",
+        ),
         "cron": ("folkmoot.cli.jobs.work:cron", "Run a scheduled command on one of several hosts."),
         "group": ("folkmoot.cli.jobs.work:group", "List the members of a group."),
         "registry": ("folkmoot.cli.jobs.work:registry", "List service instances."),

@@ -16,13 +16,31 @@ from tests.upgrade.old_store import on_old_store
 
 pytestmark = pytest.mark.slow
 
-NEW_NAMES = (b"\xa7history", b"\xadhistory_bytes")
+NEW_NAMES = (b"\xa7history", b"\xadhistory_bytes", b"\xacdead_letters", b"\xa6revoke")
 """As MessagePack strings, because the message of a refusal may mention them."""
 
 
 async def fill(cluster):
     await cluster.map("old").set("k", 1)
     await cluster.counter("counter").add()
+    await cluster.queue("jobs").put("job")
+
+
+async def revoke(cluster, *, is_running=True):
+    queue = cluster.queue("jobs")
+    task = await queue.obtain()
+    [job] = await queue.running()
+    assert job.age is (await queue.status()).oldest_running_age is None
+    if not is_running:
+        await task.put_back()
+        await queue.obtain()
+    assert await queue.revoke(job) is is_running
+
+
+async def default_dead_letters(cluster):
+    queue = cluster.queue("new", dead_letters=10_000)
+    await queue.configure(size=7, dead_letters=10_000)
+    assert await queue.settings() == {"size": 7, "attempts": 10}
 
 
 def new(cluster):
@@ -121,6 +139,18 @@ CALLS = {
         ResourceTypeError,
         4,
     ),
+    "revoke": (revoke, None, 6),
+    "revoke an earlier attempt": (lambda c: revoke(c, is_running=False), None, 4),
+    "revoke in no queue": (lambda c: c.queue("new").revoke(1), None, 4),
+    "create with dead letters": (lambda c: c.queue("new", dead_letters=5).put(1), None, 6),
+    "dead letters for an old queue": (lambda c: c.queue("jobs", dead_letters=5).put(1), Warning, 4),
+    "configure dead letters": (lambda c: c.queue("jobs").configure(dead_letters=5), None, 6),
+    "default dead letters": (default_dead_letters, None, 4),
+    "two features": (
+        lambda c: transact(c, (new(c).set, "k", 1), (c.queue("q", dead_letters=5).put, 1)),
+        None,
+        6,
+    ),
 }
 
 
@@ -157,6 +187,7 @@ def test_call(name, servers):
         ("read", {}, "create by a watch", PermissionDenied, 4),
         ("read", {}, "create by open", PermissionDenied, 4),
         ("write", {}, "configure", PermissionDenied, 4),
+        ("write", {}, "revoke", PermissionDenied, 4),
         ("write", {}, "turn off", PermissionDenied, 4),
         ("write", {"resources": 0}, "create", folkmoot.LimitExceeded, 4),
         ("write", {"bytes": 0}, "create", folkmoot.LimitExceeded, 4),
@@ -185,7 +216,13 @@ def test_rights_and_quotas(right, quota, name, outcome, level):
 
 @pytest.mark.parametrize(
     ("third", "name", "outcome", "level"),
-    [(4, "create", BadCommand, 4), (4, "turn off", None, 4), (5, "create", None, 5)],
+    [
+        (4, "create", BadCommand, 4),
+        (4, "turn off", None, 4),
+        (5, "create", None, 5),
+        (5, "revoke", BadCommand, 4),
+        (5, "configure dead letters", BadCommand, 4),
+    ],
 )
 def test_one_member_runs_an_earlier_release(third, name, outcome, level):
     async def program(store):

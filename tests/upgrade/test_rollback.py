@@ -204,6 +204,29 @@ async def test_map_history_does_not_lock_out_the_release_that_added_it(old, tmp_
     assert line.split()[1:] == ["set", "key", "2"]
 
 
+@pytest.mark.parametrize("release", ["77bfce76"], indirect=True)
+async def test_only_a_confirmed_revocation_ends_the_rollback(old, new, tmp_path):
+    url = f"shared://{tmp_path}/data"
+    program = f"""if True:
+        import folkmoot.sync
+        with folkmoot.sync.open({url!r}) as cluster:
+            cluster.queue("q").put("hangs")
+            task = cluster.queue("q").obtain()
+            print("ready", flush=True)
+            assert task.lost.wait(120)
+    """
+    async with running([sys.executable, "-Pc", program], old.environment) as worker:
+        assert await worker.stdout.receive(5) == b"ready"
+        async with folkmoot.open(url) as cluster:
+            [job] = await cluster.queue("q").running()
+            assert job.age is None
+            revoke = f"--url {url} queue revoke q {job.id} --bury"
+            assert "0.6.0 could no longer" in await new.run(revoke, fails=True)
+            await new.run(f"{revoke} --yes")
+            await worker.wait()
+            assert [one.id for one in await cluster.queue("q").dead()] == [job.id]
+
+
 async def test_finishing_a_closed_directory(old, new, tmp_path):
     url = f"--url shared://{tmp_path}/data"
     await old.run(f"{url} set m key 1")

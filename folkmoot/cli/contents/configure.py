@@ -55,7 +55,7 @@ PARSERS: dict[str, dict[str, Callable[[str], object]]] = {
     "counter": {"bounds": _bounds},
     "lock": {"lock_delay": parse_duration},
     "map": {"history": _integer, "history_bytes": parse_size},
-    "queue": {"size": _integer, "attempts": _integer},
+    "queue": {"size": _integer, "attempts": _integer, "dead_letters": _integer},
     "rate_limiter": {"rate": _rate, "per": parse_duration, "burst": _integer},
     "semaphore": {"permits": _integer},
     "sorted_map": {"history": _integer, "history_bytes": parse_size},
@@ -85,7 +85,7 @@ def configure(options: Options, name: str, assignments: Sequence[str], kind: str
     counter        bounds=0,100 (either can be none)
     lock           lock_delay=10s
     map            history=10000 history_bytes=16MiB (also sorted_map)
-    queue          size=1000 attempts=3
+    queue          size=1000 attempts=3 dead_letters=50000
     rate_limiter   rate=100 per=1m burst=10
     semaphore      permits=4
     topic          count=1000 bytes=16MiB age=1h (or none)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Container, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
 
 import attrs
 import click
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 DEPTH_MAX = 100
 """So many locks are drawn below one another; what is deeper begins anew at the margin."""
+QUEUES_NAMED = 5
 AT_ONCE = 100
 """So many are asked for at a time."""
 
@@ -41,7 +42,8 @@ class Task:
 def locks(options: Options, prefix: str, graph: bool) -> int:
     """List held locks, semaphores and elections whose names start with PREFIX.
 
-    Shows the type, holder, seconds held, and the numbers of holders and waiters.
+    Shows the type, holder, seconds held, and the numbers of holders and waiters. Queues that have
+    running jobs are named on stderr.
     """
     from folkmoot.cli.common.connect import with_cluster
 
@@ -58,6 +60,7 @@ def locks(options: Options, prefix: str, graph: bool) -> int:
             if options.out.is_terminal and not any(one.waiting for one in found):
                 options.out.line("Nobody waits.")
             return ExitCode.OK
+        busy = [] if options.json else await _busy_queues(cluster, prefix, options.timeout)
         options.out.table(
             [_row(one, for_people=options.out.is_terminal) for one in found],
             {
@@ -69,8 +72,14 @@ def locks(options: Options, prefix: str, graph: bool) -> int:
                 "waiting": "waiting",
             },
             right=["seconds", "holding", "waiting"],
-            empty="Nothing is held.",
+            empty="No lock is held." if busy else "Nothing is held.",
         )
+        if busy:
+            more = f" and {len(busy) - QUEUES_NAMED} more" if len(busy) > QUEUES_NAMED else ""
+            options.notice(
+                f"workers hold jobs of {', '.join(map(repr, busy[:QUEUES_NAMED]))}{more}: "
+                "`folkmoot queue running NAME` lists them"
+            )
         return ExitCode.OK
 
     return with_cluster(options, use)
@@ -141,27 +150,42 @@ def _lines(text: str, branches: Sequence[Branch]) -> Iterator[str]:
 
 async def gather_locks(cluster: Cluster, prefix: str, timeout_s: float) -> list[Lock]:
     """Ask about everything of that kind that somebody holds, or waits for."""
+    answers = await _describe_open(cluster, prefix, KINDS, timeout_s)
+    found = (lock_of(info.name, info.type_name, answer) for info, answer in answers)
+    return [lock for lock in found if lock.holders or lock.waiting]
+
+
+async def _busy_queues(cluster: Cluster, prefix: str, timeout_s: float) -> list[str]:
+    answers = await _describe_open(cluster, prefix, {"queue"}, timeout_s)
+    # A store of 0.1.0 can have a custom machine with this type name.
+    return [
+        info.name for info, answer in answers if type(answer) is dict and answer.get("delivered")
+    ]
+
+
+async def _describe_open(
+    cluster: Cluster, prefix: str, kinds: Container[str], timeout_s: float
+) -> list[tuple[ResourceInfo, Any]]:
+    """Describe the resources of these types that some session has open, in order of name."""
     import anyio
 
     resources = await cluster.resources(prefix=prefix, timeout=timeout_s)
     wanted = [
-        one for one in resources if one.type_name in KINDS and one.sessions and not one.broken
+        one for one in resources if one.type_name in kinds and one.sessions and not one.broken
     ]
-    found: dict[str, Lock] = {}
+    found: dict[str, tuple[ResourceInfo, Any]] = {}
 
     async def ask(info: ResourceInfo) -> None:
-        from folkmoot.core.errors import ResourceDeleted
+        from folkmoot.core.errors import BadCommand, ResourceDeleted
 
         resource = cluster.client.resource(
             info.name, info.type_name, info.type_version, info.config
         )
         try:
             answer, _ = await resource.query("describe", timeout=timeout_s)
-        except ResourceDeleted:
-            return  # meanwhile
-        lock = lock_of(info.name, info.type_name, answer)
-        if lock.holders or lock.waiting:
-            found[info.name] = lock
+        except (ResourceDeleted, BadCommand):
+            return  # deleted meanwhile, or a custom machine without that query
+        found[info.name] = info, answer
 
     for start in range(0, len(wanted), AT_ONCE):
         async with anyio.create_task_group() as group:

@@ -12,6 +12,7 @@ from folkmoot.cli.common.argument_types import NAME
 from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.lease_id import lease_option
 from folkmoot.cli.common.options import CliCommand, CliGroup, DataCommand, Options
+from folkmoot.core.errors import ResourceTypeError
 from folkmoot.views.units import duration
 
 if TYPE_CHECKING:
@@ -50,6 +51,10 @@ def ls(options: Options, prefix: str) -> int:
     return with_cluster(options, use)
 
 
+class _IsQueue(ResourceTypeError):
+    hint = "`folkmoot queue running` lists its jobs, and `folkmoot queue revoke` takes one back"
+
+
 @click.command(cls=DataCommand)
 @lease_option
 @click.argument("name", type=NAME)
@@ -80,6 +85,8 @@ def unlock(options: Options, lease_id: str | None, name: str) -> int:
                 if await shared.evict(holder.token, timeout=options.timeout):
                     tokens.append(holder.token)
                     options.applied = "maybe"
+        elif info is not None and info.type_name == "queue":
+            raise _IsQueue(f"{name!r} is a queue, not a lock")
         elif info is not None:
             token = await cluster.lock(name).break_lock(timeout=options.timeout)
             tokens = [] if token is None else [token]
@@ -155,9 +162,23 @@ def inspect(options: Options, name: str) -> int:
         else:
             for label, value in for_people(data) if options.out.is_terminal else flat(data):
                 options.out.field(label, value)
+            if info.type_name == "queue" and not info.broken:
+                await _explain_backlog(cluster, options, name)
         return ExitCode.OK
 
     return with_cluster(options, use)
+
+
+async def _explain_backlog(cluster: Cluster, options: Options, name: str) -> None:
+    """Say why a queue's ready jobs wait. This goes to stderr, because scripts read the fields."""
+    from folkmoot.core.errors import BadCommand
+
+    with contextlib.suppress(BadCommand):  # a server before 0.7.0
+        status = await cluster.queue(name, codec="bytes").status(timeout=options.timeout)
+        for reason in status.reasons:
+            options.notice(reason)
+        if status.running:
+            options.notice("`folkmoot queue running NAME` lists the running jobs")
 
 
 @click.command(cls=DataCommand)
@@ -171,8 +192,8 @@ def explain(options: Options, name: str, token: int | None) -> int:
     discarded. Piped columns: time, event, client, token, description. Exits with 1 if there is no
     record of NAME, or of the end of the grant with TOKEN.
 
-    Use `folkmoot inspect` for jobs in progress. For other resources, it lists the clients that were
-    lost. With access control on, client addresses are omitted.
+    Use `folkmoot queue running` for jobs in progress. For other resources, it lists the clients
+    that were lost. With access control on, client addresses are omitted.
 
     Each server keeps the last 100 events per resource plus some earlier losses, up to 50,000 in
     total, and the last 10,000 resources that closed sessions used. It rebuilds these from its log

@@ -1,0 +1,169 @@
+"""Adds `status`, `running` and `revoke` to `folkmoot queue`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Literal
+
+import click
+
+from folkmoot.cli.common.argument_types import NAME, Whole
+from folkmoot.cli.common.data_options import codec_option
+from folkmoot.cli.common.exits import Absent, ExitCode
+from folkmoot.cli.common.options import DataCommand, Options
+from folkmoot.cli.common.value_forms import reader, tagged_option
+from folkmoot.cli.contents.resources import tell_if_absent
+from folkmoot.cli.jobs.work import queue
+from folkmoot.views.units import duration
+
+if TYPE_CHECKING:
+    from folkmoot.api.cluster import Cluster
+    from folkmoot.cli.common.values import Codec
+
+__all__ = ["queue"]
+
+
+@queue.command(cls=DataCommand)
+@click.argument("name", type=NAME)
+@click.pass_obj
+def status(options: Options, name: str) -> int:
+    """Show the backlog of a queue, and why ready jobs are not being delivered.
+
+    Piped output has one name and value per line, with ages in seconds. `blocked` counts the ready
+    jobs that wait for an earlier one with their key, and `waiting` counts idle workers.
+    """
+    import attrs
+
+    from folkmoot.cli.common.connect import with_cluster
+
+    async def use(cluster: Cluster) -> int:
+        found = await cluster.queue(name, codec="bytes").status(timeout=options.timeout)
+        await tell_if_absent(cluster, options, "queue", name)
+        fields = attrs.asdict(found)
+        if options.json:
+            options.out.show({**fields, "reasons": found.reasons})
+            return ExitCode.OK
+        del fields["blockers"]
+        for state in ("ready", "running"):
+            if fields[state]:
+                fields[f"oldest_{state}_age"] = _age(options, fields[f"oldest_{state}_age"])
+        for label, value in [*fields.items(), *(("reason", text) for text in found.reasons)]:
+            options.out.field(label, value)
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+@queue.command(cls=DataCommand)
+@codec_option
+@tagged_option
+@click.argument("name", type=NAME)
+@click.pass_obj
+def running(options: Options, codec: Codec | None, name: str) -> int:
+    """List the jobs that workers are processing, longest running first.
+
+    Columns: id, value, worker, age in seconds, attempt, key, and the number of later jobs with that
+    key. The age is unknown for a job that started before the upgrade to 0.7.0 was finished.
+    """
+    import attrs
+
+    from folkmoot.cli.common.connect import with_cluster
+    from folkmoot.cli.common.encoding import stored_info
+    from folkmoot.cli.common.values import TypedValues
+
+    async def use(cluster: Cluster) -> int:
+        info = await stored_info(cluster, name, options.timeout)
+        jobs = await cluster.queue(name, codec="bytes").running(timeout=options.timeout)
+        record, samples = info.codec if info else None, [job.value for job in jobs]
+        read = reader(options, TypedValues.of(f"queue {name!r}", record, samples, codec))
+        names = "id", "value", "client", "age", "attempt", "key", "blocks"
+        options.out.table(
+            (
+                {**attrs.asdict(job), "value": read(job.value), "age": _age(options, job.age)}
+                for job in jobs
+            ),
+            {one: one for one in names} | {"client": "worker"},
+            right=["id", "age", "attempt", "blocks"],
+            empty="No job is running.",
+            essential=len(names),
+        )
+        if not jobs:
+            await tell_if_absent(cluster, options, "queue", name)
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+def _age(options: Options, age_s: float | None) -> float | str | None:
+    if options.json or not options.out.is_terminal:
+        return age_s
+    return "unknown" if age_s is None else duration(age_s)
+
+
+@queue.command(cls=DataCommand)
+@click.option(
+    "--fail", is_flag=True, help="Use an attempt, and retry after a second if any remain."
+)
+@click.option("--requeue", is_flag=True, help="Offer the job again without using an attempt.")
+@click.option("--bury", is_flag=True, help="Make the job a dead letter.")
+@click.option("--reason", default="", metavar="TEXT", help="Text to store with a dead letter.")
+@click.option("--yes", is_flag=True, help="Proceed even if this finishes an upgrade.")
+@click.argument("name", type=NAME)
+@click.argument("job", type=Whole(1))
+@click.pass_obj
+def revoke(
+    options: Options,
+    fail: bool,
+    requeue: bool,
+    bury: bool,
+    reason: str,
+    yes: bool,
+    name: str,
+    job: int,
+) -> int:
+    """Take the running job with the ID JOB from its worker.
+
+    The worker may keep running until it is notified, so only fencing protects shared data. Needs
+    the admin permission. Exits with 1 if the job is not running.
+
+    \b
+    folkmoot queue running films
+    folkmoot queue revoke films 17 --bury --reason "hangs the encoder"
+    """
+    from folkmoot.cli.common.connect import with_cluster
+
+    if fail + requeue + bury != 1:
+        raise click.UsageError("pass exactly one of --fail, --requeue and --bury")
+    then: Literal["fail", "requeue", "bury"] = "fail" if fail else "requeue" if requeue else "bury"
+
+    async def use(cluster: Cluster) -> int:
+        jobs = cluster.queue(name, codec="bytes")
+        before = await jobs.status(timeout=options.timeout)
+        if before.running and before.oldest_running_age is None and not yes:
+            await _protect_rollback(options)
+        if not before.running or not await jobs.revoke(
+            job, then, reason=reason, timeout=options.timeout
+        ):
+            raise Absent(
+                f"job {job} of queue {name!r} is not running: `folkmoot queue running` lists those "
+                "that are"
+            )
+        options.applied = "yes"
+        text = f"revoked job {job} ({then})" if options.out.is_terminal else ""
+        options.out.show({"name": name, "id": job, "then": then}, text)
+        return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+async def _protect_rollback(options: Options) -> None:
+    """Raise UsageError if revoking a job would lock an earlier release out of the data."""
+    from folkmoot.cli.common.members import find_leader
+    from folkmoot.core.errors import UsageError
+    from folkmoot.primitives.messaging.queue_machine import OPERATOR_LEVEL
+
+    upgrade = (await find_leader(options)).upgrade
+    if upgrade and upgrade["level"] < OPERATOR_LEVEL:
+        raise UsageError(
+            f"revoking a job finishes the upgrade, so {upgrade['oldest_release']} could no longer "
+            "open the data: pass --yes to accept that, or stop the job's worker instead"
+        )

@@ -1,0 +1,63 @@
+"""The commands that show and remove a hung job."""
+
+import json
+import sys
+
+import pytest
+
+import folkmoot.sync
+
+
+@pytest.fixture
+def hung(server_url):
+    with folkmoot.sync.open(server_url, name="worker-1") as cluster:
+        queue = cluster.queue("q")
+        for value in ("pack", "ship"):
+            queue.put(value, key="ann")
+        yield queue.obtain()
+
+
+def test_every_view_mentions_the_job(shell, hung, monkeypatch):
+    job, value, worker, age, *rest = shell("queue running q").split("\t")
+    assert [job, value, worker, *rest] == [str(hung.id), "pack", "worker-1", "1", "ann", "1"]
+    [row] = json.loads(shell("queue running q --json"))
+    assert (row["token"], row["age"] >= float(age)) == (hung.token, True)
+    assert f"reason\tjob {job} has been running" in shell("queue status q")
+    assert json.loads(shell("queue status q --json"))["blockers"][0]["key"] == "ann"
+    assert "blocks" not in shell("inspect q")
+    assert "blocks 1 job" in shell.stderr
+    assert shell("locks") == ""
+    assert "workers hold jobs of 'q'" in shell.stderr
+    assert "queue revoke" in shell("unlock q", code=1)
+    assert "another name" not in shell.stderr
+
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert shell("locks") == "No lock is held."
+    assert "worker-1" in shell("queue running q")
+    assert "oldest_running_age" in shell("queue status q")
+
+
+@pytest.mark.parametrize(
+    ("flag", "following"),
+    [("--fail", ("pack", 2)), ("--requeue", ("pack", 1)), ("--bury", ("ship", 1))],
+)
+def test_revoke(shell, hung, application, flag, following):
+    assert shell(f"queue revoke q {hung.id} {flag} --reason hangs") == ""
+    assert hung.lost.wait(30)
+    assert "not running" in shell(f"queue revoke q {hung.id} {flag}", code=1)
+    assert ("hangs" in shell("queue dead q")) == (flag == "--bury")
+    assert "took it from worker-1" in shell("explain q")
+    with application.queue("q").take(timeout=30) as task:
+        assert (task.value, task.attempt) == following
+
+
+def test_mistakes_change_nothing(shell, hung):
+    for flags in ("", "--fail --bury"):
+        assert "exactly one" in shell(f"queue revoke q {hung.id} {flags}", code=2)
+    assert "not running" in shell(f"queue revoke typo {hung.id} --bury", code=1)
+    assert "not running" in shell(f"queue revoke q {hung.id + 1} --bury", code=1)
+    assert shell("queue running typo") == ""
+    assert "there is no queue 'typo'" in shell.stderr
+    assert "100000" in shell("configure q dead_letters=0", code=2)
+    assert "dead_letters\t5" in shell("configure q dead_letters=5")
+    assert hung.held

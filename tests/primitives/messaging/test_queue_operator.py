@@ -1,0 +1,123 @@
+"""An operator finds a stuck job and revokes it, and hears of deleted dead letters."""
+
+import anyio
+import pytest
+
+import folkmoot
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL
+from folkmoot.primitives.messaging import queue_machine
+from tests.upgrade.old_store import on_old_store
+
+
+def run(program):
+    async def main(store):
+        async with store.open() as cluster:
+            await program(cluster)
+
+    on_old_store(main, level=PROGRAM_LEVEL, servers=1)
+
+
+@pytest.mark.parametrize("is_leased", [False, True])
+@pytest.mark.parametrize(
+    ("then", "following", "dead"),
+    [("fail", ("hangs", 2), []), ("requeue", ("hangs", 1), []), ("bury", ("next", 1), ["why"])],
+)
+def test_a_revoked_job_is_lost_and_fenced_off(then, following, dead, is_leased):
+    async def program(cluster):
+        queue = cluster.queue("q")
+        lease = await cluster.lease(100) if is_leased else None
+        number = await queue.put("hangs", key="k")
+        await queue.put("next", key="k")
+
+        async def work():
+            with pytest.raises(folkmoot.TaskLost) as lost:
+                async with queue.take(lease=lease):
+                    await anyio.sleep_forever()
+            assert lost.value.cause == "evicted"
+
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(work)
+            await anyio.sleep(20)
+            [job] = await queue.running()
+            assert (job.id, job.value, job.attempt, job.key, job.blocks) == (
+                number,
+                "hangs",
+                1,
+                "k",
+                1,
+            )
+            assert 15 < job.age <= 20
+            assert await queue.revoke(job, then, reason="why")
+        with pytest.raises(folkmoot.Fenced):
+            await cluster.value("v").set(1, fence=((await cluster.resources())[0].id, job.token))
+        async with queue.take() as task:
+            assert (task.value, task.attempt) == following
+            assert not await queue.revoke(job), "that attempt is over"
+        assert [one.reason for one in await queue.dead()] == dead
+
+    run(program)
+
+
+def test_status_says_why_ready_jobs_wait():
+    async def program(cluster):
+        queue = cluster.queue("q")
+
+        async def reasons():
+            return (await queue.status()).reasons
+
+        assert await reasons() == []
+        first, *_ = [await queue.put(n, key="k") for n in range(3)]
+        assert await reasons() == ["1 job could start, but no worker is asking for one"]
+        task = await queue.obtain()
+        await queue.put("other")
+        assert await reasons() == [
+            f"job {first} has been running for 0 s, and blocks 2 jobs with the same key",
+            "1 job could start, but every worker is busy",
+        ]
+        await queue.get()
+        await task.fail(delay=60)
+        assert await reasons() == [
+            f"job {first} waits for a delay or a retry, and blocks 2 jobs with the same key"
+        ]
+
+    run(program)
+
+
+def test_running_reads_pages_and_shows_undecodable_values():
+    async def program(cluster):
+        queue = cluster.queue("q")
+        ids = [await queue.put("x" * 100_000) for _ in range(7)]
+        tasks = [await queue.obtain() for _ in ids]
+        assert [job.token for job in await queue.running()] == [task.token for task in tasks]
+        assert [job.id for job in await queue.running(3)] == ids[:3]
+        [job] = await cluster.queue("q", int).running(1)
+        assert isinstance(job.value, folkmoot.Undecodable)
+        with pytest.raises(folkmoot.UsageError, match="'requeue'"):
+            await queue.revoke(job, "delete")
+
+    run(program)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("level", [5, PROGRAM_LEVEL])
+def test_dropped_letters_are_counted_and_logged_once(level, monkeypatch, caplog):
+    monkeypatch.setattr(queue_machine, "DEAD_MAX", 2)
+
+    async def program(store):
+        async with store.open() as cluster:
+            queue = cluster.queue("q", attempts=1)
+            for number in range(6):
+                await queue.put(number)
+                await (await queue.obtain()).fail()
+            status = await queue.status()
+            assert (status.dead, status.dropped) == (2, 4)
+            await anyio.sleep(20)
+        assert sum(one.router.counts.dead_letters_dropped for one in store.replicas.values()) == 4
+        stored = store.follower.multiplexer.directory.named("q").machine.remainder()
+        assert stored[6:] == ([] if level == 5 else [[4]])
+        await store.install(PROGRAM_LEVEL, *store.replicas)  # the replay logs nothing
+        assert store.level == level
+
+    on_old_store(program, level=level)
+    lines = [text for text in caplog.messages if "dead letters" in text]
+    assert [text.partition("'q' deleted ")[2].split()[0] for text in lines] == ["1", "3"]
