@@ -160,6 +160,12 @@ class QueueMachine(ConfigurableMachine):
     }
     folkmoot_setting_rules: ClassVar[Mapping[str, LevelRule]] = {"dead_letters": _DEAD_LETTERS}
 
+    def __init_subclass__(cls) -> None:
+        # A custom machine's version rises by itself, so inheriting 3 would end the rollback.
+        if next(one for one in cls.__mro__ if "type_version" in vars(one)) is QueueMachine:
+            cls.type_version = 2
+        super().__init_subclass__()
+
     def __init__(self, config: Mapping[str, Any]) -> None:
         super().__init__(config)
         self._size: int = config.get("size", SIZE_DEFAULT)
@@ -500,7 +506,7 @@ class QueueMachine(ConfigurableMachine):
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
         """Set the limits for future puts and failures. Existing items stay."""
         # A member of an earlier release admits any name, and rejects this one when it applies it.
-        is_early = context.version < 3 and "dead_letters" in changes
+        is_early = not self._is_version_3(context) and "dead_letters" in changes
         config = self.folkmoot_validate(_before_version_3 if is_early else QueueMachine, changes)
         context.accept()
         self.folkmoot_load_config(config)
@@ -720,7 +726,7 @@ class QueueMachine(ConfigurableMachine):
         token = self._tokens.draw(context.index)
         self._delivered[token] = session, request, item.id
         self._takers.setdefault(session, {})[request] = token
-        if context.version >= 3:
+        if self._is_version_3(context):
             self._started[token] = context.time
         self._count(item, 1)
         return token, item.id, item.tries, item.value
@@ -784,6 +790,10 @@ class QueueMachine(ConfigurableMachine):
         if len(self._items) + self._left_out - len(self._dead) >= self._size:
             raise LimitExceeded(f"the queue has {self._size} items, which is its size")
 
+    def _is_version_3(self, context: Context) -> bool:
+        """The version of a subclass is its own, and says nothing about the queue's format."""
+        return context.version >= 3 and self.type_name == QueueMachine.type_name
+
     def _is_spent(self, item: Item) -> bool:
         """Say whether it was delivered as often as may be."""
         return bool(self._attempts) and item.tries >= self._attempts
@@ -834,7 +844,7 @@ class QueueMachine(ConfigurableMachine):
         why = f"item {oldest.id}, the oldest of {len(self._dead)} dead letters"
         context.note("discarded", 0, why=why)
         context.note(DROPPED, 0)
-        if context.version >= 3:
+        if self._is_version_3(context):
             self._dropped += 1
         else:
             self._dropped_unstored += 1

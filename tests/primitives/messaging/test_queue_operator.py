@@ -6,6 +6,7 @@ import pytest
 import folkmoot
 from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.primitives.messaging import queue_machine
+from folkmoot.testing import MachineHarness
 from tests.upgrade.old_store import on_old_store
 
 
@@ -96,6 +97,16 @@ def test_running_reads_pages_and_shows_undecodable_values():
             await queue.revoke(job, "delete")
 
     run(program)
+
+
+@pytest.mark.parametrize("own", [{}, {"type_version": 3}])
+def test_a_custom_subclass_keeps_its_version_and_stored_form(own):
+    kind = type("Jobs", (queue_machine.QueueMachine,), {"type_name": "jobs", **own})
+    harness = MachineHarness(kind)
+    harness.command(1, "put", b"job")
+    harness.command(1, "take", 1)
+    assert kind.type_version == own.get("type_version", 2)
+    assert harness.machine.remainder()[6:] == []
 
 
 @pytest.mark.slow
