@@ -5200,6 +5200,7 @@ class Cluster(ClusterWithMutexes):
         codec: CodecName | Codec[Any] | None = None,
         size: int | None = None,
         attempts: int | None = None,
+        dead_letters: int | None = None,
         retry_delay: Duration = 1,
     ) -> Queue[Any]: ...
 
@@ -5212,6 +5213,7 @@ class Cluster(ClusterWithMutexes):
         codec: CodecName | None = None,
         size: int | None = None,
         attempts: int | None = None,
+        dead_letters: int | None = None,
         retry_delay: Duration = 1,
     ) -> Queue[V]: ...
 
@@ -5223,6 +5225,7 @@ class Cluster(ClusterWithMutexes):
         codec: Any = None,
         size: int | None = None,
         attempts: int | None = None,
+        dead_letters: int | None = None,
         retry_delay: Duration = 1,
     ) -> Queue[Any]:
         """Return the named work queue.
@@ -5231,16 +5234,24 @@ class Cluster(ClusterWithMutexes):
             name: The resource's name.
             type: The type of the values. By default, any value that the codec supports.
             codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
-            size: Maximum number of items. The default is 100,000.
-            attempts: Number of deliveries before an item is dead-lettered. The default is 10; 0
+            size: Maximum number of jobs. The default is 100,000.
+            attempts: Number of deliveries before a job is dead-lettered. The default is 10; 0
                 retries forever.
-            retry_delay: Seconds before an item that this client failed is delivered again. It
+            dead_letters: Number of dead letters to keep, from 1 to 100,000. Any value but the
+                default, 10,000, needs feature level 6.
+            retry_delay: Seconds before a job that this client failed is delivered again. It
                 doubles with each attempt.
         """
         return Queue(
             self,
             lambda cluster: cluster.queue(
-                name, type, codec=codec, size=size, attempts=attempts, retry_delay=retry_delay
+                name,
+                type,
+                codec=codec,
+                size=size,
+                attempts=attempts,
+                dead_letters=dead_letters,
+                retry_delay=retry_delay,
             ),
         )
 

@@ -155,7 +155,7 @@ CALLS = {
 
 
 async def check_level(store, level):
-    await anyio.sleep(1)
+    await anyio.sleep(3)  # past the retry of a revoked job
     assert store.level == level
     assert any(map(store.has_on_disk, NEW_NAMES)) == (level > 4)
     assert len({one.multiplexer.digest() for one in store.replicas.values()}) == 1

@@ -67,6 +67,7 @@ from folkmoot.primitives.base.settings_machine import CHANGES_MAX, Changes, Conf
 from folkmoot.primitives.base.waiting_machine import WaitList
 from folkmoot.primitives.messaging._queue_order import Item, QueueOrder
 from folkmoot.primitives.messaging.queue_reports import BlockerRow, QueueFigures, RunningRow
+from folkmoot.transport.codec import pack_checked, unpack
 
 SIZE_DEFAULT, SIZE_MAX = 100_000, 1_000_000
 ATTEMPTS_DEFAULT = 10
@@ -603,8 +604,8 @@ class QueueMachine(ConfigurableMachine):
         state = [
             self._tokens.last,
             [[token, *found] for token, found in self._delivered.items()],
-            sorted(self._tried.items()),
-            [list(one) for one in self._dead.items()],
+            self._stored(self._tried, sorted(self._tried)),
+            self._stored(self._dead, [*self._dead]),
             [list(key) for key in self._waits.all],
             [self._size, self._attempts, True] if self._is_pinned else [self._size, self._attempts],
             *sorted(self._unheard),
@@ -612,6 +613,15 @@ class QueueMachine(ConfigurableMachine):
         if self._started or self._dropped:  # never below version 3
             state.append([self._dropped, *map(self._started.get, self._delivered)])
         return self.folkmoot_wrap(state)
+
+    def _stored(self, table: Mapping[int, object], ids: list[int]) -> object:
+        """Return a table as pairs, or as encoded columns above the default number of dead letters.
+
+        Encoding and validating that many pairs would pause the server for an election timeout.
+        """
+        if len(self._dead) <= DEAD_MAX:
+            return [[one, table[one]] for one in ids]
+        return pack_checked([ids, [*map(table.__getitem__, ids)]])
 
     def restore_remainder(self, data: Any) -> None:
         """Take what `remainder` gave."""
@@ -628,7 +638,7 @@ class QueueMachine(ConfigurableMachine):
         for token, session, request, item in delivered:
             self._delivered[token] = session, request, item
             self._takers.setdefault(session, {})[request] = token
-        self._tried, self._dead = dict(tried), dict(dead)
+        self._tried, self._dead = _table(tried), _table(dead)
         for session, request in waits:
             self._waits.add(session, request, True)
         self._absent = {item for _, _, item in self._delivered.values()}
@@ -848,6 +858,11 @@ class QueueMachine(ConfigurableMachine):
             self._dropped += 1
         else:
             self._dropped_unstored += 1
+
+
+def _table(stored: Any) -> dict[int, Any]:
+    """Invert `QueueMachine._stored`."""
+    return dict(zip(*unpack(stored), strict=True) if type(stored) is bytes else stored)
 
 
 def _age(now_ms: int, since_ms: int | None) -> int | None:

@@ -109,6 +109,16 @@ def test_a_custom_subclass_keeps_its_version_and_stored_form(own):
     assert harness.machine.remainder()[6:] == []
 
 
+def test_more_dead_letters_than_the_default_survive_a_restart(monkeypatch):
+    monkeypatch.setattr(queue_machine, "DEAD_MAX", 2)
+    harness = MachineHarness(queue_machine.QueueMachine, {"dead_letters": 4})
+    for reason in "abcde":
+        harness.command(1, "put", b"job")
+        harness.command(1, "nack", harness.command(1, "take", 1)[0], 0, True, reason)
+        harness.restart()
+    assert [row[2:] for row in harness.query(1, "dead", 0, 9)] == [[1, one] for one in "bcde"]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("level", [5, PROGRAM_LEVEL])
 def test_dropped_letters_are_counted_and_logged_once(level, monkeypatch, caplog):
