@@ -92,19 +92,7 @@ class Applier:
                 is_due = compacting.applied(size_bytes)
                 if is_due or state.is_pressing or self._maintenance.awaits_deadline:
                     self._timer.look()
-            if state.journal.dropped or self._drop_log.unreported:
-                self._report_drops(now)
             local.raft.applied(state.index)
-
-    def _report_drops(self, now: float) -> None:
-        """Count and log deleted dead letters, under the same conditions as other losses."""
-        dropped = self._local.multiplexer.journal.dropped
-        if self._local.raft.is_leader_ready:
-            self._counts.dead_letters_dropped += dropped.total()
-            self._drop_log.unreported.update(dropped)
-        dropped.clear()
-        for event in self._drop_log.due(now):
-            self._local.trace(event)
 
     def _prepare_compaction(self, batch: Batch, ends_at: float) -> bool:
         """Freeze the state if that is due, and save the records that `batch` will change.
@@ -159,6 +147,16 @@ class Applier:
             self._timer.look()
         if applied.ended or applied.leases_ended or applied.resyncs or applied.flooded:
             self._count_losses(applied)
+        if applied.dropped or self._drop_log.unreported:
+            self._report_drops(applied.dropped, now)
+
+    def _report_drops(self, queues: list[str], now: float) -> None:
+        """Count and log deleted dead letters, under the same conditions as other losses."""
+        if self._local.raft.is_leader_ready:
+            self._counts.dead_letters_dropped += len(queues)
+            self._drop_log.unreported.update(queues)
+        for event in self._drop_log.due(now):
+            self._local.trace(event)
 
     def _count_losses(self, applied: Applied) -> None:
         """Count on the leader only, and not during replay, or every restart would raise alerts."""

@@ -153,3 +153,5 @@ class Applied:
     """Of the first resource whose events were left out."""
     resyncs: int = 0
     """How often a session was told that it has missed events of a resource."""
+    dropped: list[str] = attrs.field(factory=list)
+    """A queue's name for each dead letter that it has deleted."""

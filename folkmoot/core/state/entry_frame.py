@@ -75,7 +75,7 @@ class EntryFrame:
         context.time = time
         self.applied = Applied()
         context.dirty, context.failed = self.applied.dirty, self.applied.failed
-        context.audited = self.applied.audited
+        context.audited, context.journal.dropped = self.applied.audited, self.applied.dropped
         context.index = first_index
         if self._sessions.leases.by_number:
             self.expire_leases()

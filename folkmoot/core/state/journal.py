@@ -26,7 +26,7 @@ LOSS_REPORT both go through the log, to be known to all.
 from __future__ import annotations
 
 import math
-from collections import Counter, OrderedDict, deque
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
@@ -183,13 +183,13 @@ class Journal:
         """A session for each item that was added to its `untold`, oldest first."""
         self.lately_lost: deque[str] = deque(maxlen=NAME_MAX)
         """The names of the resources with the last losses."""
-        self.dropped = Counter[str]()
-        """DROPPED notes by resource name, until the server takes them after the batch."""
+        self.dropped: list[str] = []
+        """`Applied.dropped` of the current batch."""
 
     def note(self, name: str, happening: Happening) -> None:
         """Take down what has happened to the resource of that name."""
         if happening[2] == DROPPED:
-            self.dropped[name] += 1
+            self.dropped.append(name)
             return
         found = self._by_name.get(name)
         if found is None:

@@ -134,7 +134,8 @@ class CommandGate:
                 return
             group = taken
         connection.refused_from = 0
-        group = self._feature_gate.sift(connection, group, now)
+        if self._feature_gate.is_needed:
+            group = self._feature_gate.sift(connection, group, now)
         if group.count < count:
             self._refuse(connection, first + group.count, FINISHING, _DEFERRED)
             if not group.count:

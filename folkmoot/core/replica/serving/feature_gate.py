@@ -121,12 +121,15 @@ class FeatureGate:
         self._members = members
         self._upgrade = upgrade
         self._read_gate = read_gate
+        self.is_needed = True
+        """False once the newest level is in force. Levels never fall."""
 
     def sift(self, connection: ClientConnection, group: Group, now: float) -> Group:
         """Return the start of an admitted frame, as it may enter the log. The rest is deferred."""
         state = self._local.multiplexer
         in_force = level_of(state.levels, PROGRAM)
-        if in_force >= PROGRAM_LEVEL or not state.directory.level_rules.may_apply(group.decoded):
+        self.is_needed = in_force < PROGRAM_LEVEL
+        if not self.is_needed or not state.directory.level_rules.may_apply(group.decoded):
             return group
         calls = [_Call(state.directory, one, in_force) for one in group.decoded]
         if not any(call.is_gated for call in calls):
