@@ -24,7 +24,10 @@ TEST := $(VENV)/.test
 SITE := $(VENV)/.site
 TSC := clients/typescript/node_modules/.package-lock.json
 LOWEST := build/lowest
-PYTEST := pytest -q --dist worksteal
+# Autoloading rewrites the assertions of every package that has a plugin, including folkmoot, which
+# is slow in a fresh clone.
+PLUGINS := anyio.pytest_plugin folkmoot.testing.plugin hypothesispytest pytest_timeout xdist.plugin
+PYTEST := pytest -q --disable-plugin-autoload $(PLUGINS:%=-p %) --dist worksteal
 QUICK := -n 2 -r fE --suite quick --hypothesis-profile seeded
 # Tests of real processes often wait for timeouts: a third worker keeps two cores busy. Each test
 # then gets less than a core, so it has longer before it counts as hung.
