@@ -188,9 +188,9 @@ $(STAMP): $(REQUIREMENTS) | $(BIN)/python
 	@touch $(RUN) $(TEST) $@
 
 # Compiled from source, and needed only by the long suite. It links to one build of Python, so a
-# cached wheel may not run here. Optimization would only slow the build.
+# cached wheel may not run here. Optimization and other plugins would only slow the build.
 $(BIN)/uwsgi: | $(STAMP)
-	@CFLAGS=-O0 $(INSTALL) --no-cache-dir uwsgi >/dev/null 2>&1 || \
+	@CFLAGS=-O0 UWSGI_PROFILE=pyonly $(INSTALL) --no-cache-dir uwsgi >/dev/null 2>&1 || \
 	  echo "uWSGI cannot be built here: its test will be skipped."
 
 $(TSC): clients/typescript/package.json
