@@ -179,10 +179,10 @@ HELD_BY = {
     "UncancelledTasks": "tests/transport/test_links.py",
     "Waiters": "tests/primitives/data/test_counter_machine.py",
     # Of proxies.
-    "Claim": "tests/primitives/base/test_guarded_grant.py",
-    "LeaseState": "tests/primitives/base/test_leases.py",
+    "Claim": "tests/primitives/grants/test_guarded_grant.py",
+    "LeaseState": "tests/primitives/grants/test_leases.py",
     "Watch": _WATCHES,
-    "_Race": "tests/testing/test_wait_any.py",
+    "_Race": "tests/api/test_wait_any.py",
 }
 """The tests that hold the invariants of the other classes."""
 
