@@ -9,8 +9,8 @@ from __future__ import annotations
 import gc
 import json
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager, ExitStack, suppress
 from typing import Any, Literal, NoReturn
 
 from folkmoot.shared.layout import Layout
@@ -22,6 +22,7 @@ replays a copy of the data. Those two take no lock, so code that hangs in them b
 """
 REQUEST_VARIABLE = "_FOLKMOOT_SHARED_SERVER"
 MARKER = b"\nfolkmoot-report "
+_CANNOT_SERVE = "the machines of this process cannot serve {}: {}"
 _TRACEBACK_CHARACTERS_MAX = 4000
 
 
@@ -46,15 +47,21 @@ def main(request: dict[str, Any]) -> NoReturn:
         report("starting")
         from folkmoot.shared import background
 
-        if serves:
+        with ExitStack() as startup:
+
+            def ready() -> None:
+                startup.close()
+                report("ready")
+
+            if request["machines"]:
+                startup.enter_context(_watch(request, report, None if serves else launcher))
             machines = background.load_machines(request["machines"])
-            background.run(layout, machines, request["keyring"], lambda: report("ready"))
-        else:
-            with _ending_with(launcher):
-                machines = background.load_machines(request["machines"])
+            if serves:
+                background.run(layout, machines, request["keyring"], ready)
+            else:
                 if mode == "trial":
                     background.run_trial(layout, machines, request["keyring"])
-            report("ready")
+                ready()
     except Exception as error:  # noqa: BLE001 - the launcher raises it
         report("failed", *_describe(layout, error))
         os._exit(1)
@@ -83,27 +90,26 @@ def _preload() -> dict[str, Any]:
     return request
 
 
-@contextmanager
-def _ending_with(launcher: int) -> Iterator[None]:
-    """Exit if the launcher stops listening during the block, whose code may never return."""
-    import threading
+def _watch(
+    request: dict[str, Any], report: Callable[..., None], launcher: int | None
+) -> AbstractContextManager[None]:
+    """Exit if a machine hangs during the block, or if `launcher` stops listening."""
+    from folkmoot.core.errors import StorageError
+    from folkmoot.shared.hang_watch import watching
 
-    done = threading.Event()
+    def give_up(reason: str) -> None:
+        report("failed", StorageError.code, _CANNOT_SERVE.format(request["root"], reason))
+        os._exit(1)
 
-    def watch() -> None:
-        while not done.wait(0.5):
-            try:
+    def check_launcher() -> None:
+        try:
+            if launcher is not None:
                 os.write(launcher, b"\n")
-            except OSError:
-                os._exit(1)
+        except OSError:
+            os._exit(1)
 
-    watcher = threading.Thread(target=watch)
-    watcher.start()
-    try:
-        yield
-    finally:
-        done.set()
-        watcher.join()
+    modules = {name.partition(":")[0] for name in request["machines"]}
+    return watching(modules, give_up, check_launcher)
 
 
 def _may_start(layout: Layout, mode: Mode) -> bool:
@@ -136,7 +142,7 @@ def _describe(layout: Layout, error: Exception) -> tuple[str, str]:
             f"{shlex.quote(layout.root)} --machine MODULE:CLASS`"
         )
     if isinstance(error, MachineFault):
-        text = f"the machines of this process cannot serve {layout.root}: {error}"
+        text = _CANNOT_SERVE.format(layout.root, error)
         return StorageError.code, text + _traceback_of_cause(error)
     if isinstance(error, UsageError):
         return error.code, Exception.__str__(error) + _traceback_of_cause(error)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from folkmoot.core.budget.host import headroom
 from folkmoot.core.config import RaftConfig
-from folkmoot.core.protocol.fault_record import index_in, rescue_command
+from folkmoot.core.diagnostics.rescue_advice import index_in, rescue_command
 from folkmoot.core.types import STALL_S
 from folkmoot.views.members import ClusterView, MemberView
 

@@ -406,6 +406,27 @@ async def test_log_check_fails_for_code_that_breaks_a_resource(deployed, hook):
         site.install(1)
 
 
+@pytest.mark.parametrize("stop", ["clean", "running"][: scaled(1, 2)])
+async def test_an_endless_loop_is_reported_and_blocks_nobody(deployed, stop):
+    async with deployed(Shared, stop) as site:
+        site.install(2)
+        module = anyio.Path(sys.path[0], "tally.py")
+        source = (await module.read_text()).replace("# command", "while True: pass")
+        await module.write_text(source + "import folkmoot.shared.hang_watch as w; w.CALL_MAX_S = 1")
+        with pytest.raises(folkmoot.StorageError, match=r"(?s)add has not returned.*while True"):
+            await site.deploy()
+        site.install(1)
+
+
+async def test_a_missing_machine_is_reported_for_a_name_that_was_used_before(deployed):
+    async with deployed(Embedded, "clean") as site:
+        async with folkmoot.open("./reused", machines=[site.machine]) as cluster:
+            await cluster.counter("name").add()
+            await cluster.delete("name")
+            await cluster.resource(site.machine, "name").command("add", 1)
+        assert "--machine" in await cli("folkmoot --url shared://./reused ls", 2)
+
+
 async def test_an_operators_server_does_not_replace_a_better_one(deployed):
     async with deployed(Shared, "running") as site:
         server = site.server_pid

@@ -6,7 +6,6 @@ Pure: no I/O, no clock, no randomness. What a fault means is in core/state/machi
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Sequence
 from typing import Any
 
@@ -74,20 +73,6 @@ class Fault:
     def pack(self) -> list[object]:
         """Return it as plain data."""
         return [self.index, self.resource_id, self.call, self.error]
-
-
-def index_in(text: str) -> int | None:
-    """Return the log index of the fault that a replicated text describes, if it does."""
-    match = re.search(r"(?:^|its machine has failed: )at entry (\d+) ", text)
-    return int(match[1]) if match else None
-
-
-def rescue_command(index: int, directory: str = "DIR") -> str:
-    """Return the command that saves the state from before the failure at a log index."""
-    return (
-        f"folkmoot snapshot save rescue.fm --data {directory} --before {index} "
-        "--machine MODULE:CLASS"
-    )
 
 
 def bounded(call: str) -> str:

@@ -98,7 +98,7 @@ def check_known(levels: Levels, known: Levels, where: str) -> None:
     if lacks := lacking(levels, known):
         raise ConfigError(
             f"{where}: {lacks}. It was written by a later release, or with other machines: "
-            "use those"
+            "use those. To undo a machine's version, give its old logic the new type_version"
         )
 
 

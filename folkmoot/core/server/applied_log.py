@@ -40,17 +40,18 @@ class AppliedLog:
     def replay(self) -> Generator[tuple[int, int], None, None]:
         """Apply the entries that are known to be committed, yielding the progress.
 
-        Call this before the first turn. Without custom machines there is no version to announce,
-        so the entries are left to the ordinary turns.
+        Call this before the first turn. A cluster's member without custom machines has no version
+        to announce, so it leaves the entries to its turns, and can vote meanwhile.
         """
         replica, first = self._replica, self._store.compaction.index
-        if all(map(is_built_in, replica.multiplexer.directory.types.machines.values())):
+        if not all(map(is_built_in, replica.multiplexer.directory.types.machines.values())):
+            replica.on_applied = self._record_if_sole
+        elif not self._is_sole:
             return
         last = replica.raft.last_index if self._is_sole else self._recorded
         while replica.multiplexer.index < last:
             replica.replay_towards(last)
             yield replica.multiplexer.index - first, last - first
-        replica.on_applied = self._record_if_sole
 
     def record_stop(self) -> None:
         """Write the record durably, after the last turn."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 
 from folkmoot.core import errors
-from folkmoot.core.protocol.fault_record import index_in, rescue_command
+from folkmoot.core.diagnostics.rescue_advice import index_in, rescue_command
 
 _NOT_HELD = "the grant with token {1} is not held by session {0}; it was released or lost"
 

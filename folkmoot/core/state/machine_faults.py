@@ -29,9 +29,10 @@ from typing import Any, ClassVar
 import attrs
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.diagnostics.rescue_advice import rescue_command
 from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import SERVERS_OWN, ConfigError, ResourceBroken, text_of
-from folkmoot.core.protocol.fault_record import TEXT_MAX, Fault, rescue_command
+from folkmoot.core.protocol.fault_record import TEXT_MAX, Fault
 from folkmoot.core.state.machine import Machine
 
 

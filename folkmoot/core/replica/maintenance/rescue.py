@@ -5,6 +5,7 @@ Pure: no I/O, no clock, no randomness.
 
 from __future__ import annotations
 
+from collections.abc import Set
 from typing import ClassVar
 
 from folkmoot.core import lazy_attrs
@@ -35,7 +36,7 @@ class RescueKeeper:
     def __init__(self, local: LocalMember, storage: StoragePort) -> None:
         self._local = local
         self._storage = storage
-        self._covered: tuple[set[int], bool] | None = None
+        self._covered: tuple[Set[int], bool] | None = None
         """The broken resources and whether the disk was low, when the last job was posted."""
 
     def update(self, committed: int, *, is_disk_low: bool) -> None:
