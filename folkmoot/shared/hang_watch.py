@@ -32,7 +32,7 @@ def watching(
         elapsed_s = 0.0  # counted in ticks, so that a pause of the process adds nothing
         while not done.wait(INTERVAL_S):
             on_tick()
-            stack = list(traceback.walk_stack(sys._current_frames()[watched]))
+            stack = list(traceback.walk_stack(sys._current_frames()[watched]))  # noqa: SLF001
             while stack and stack[-1][0].f_globals.get("__name__") not in modules:
                 stack.pop()
             previous, call = call, stack[-1][0] if stack else None

@@ -95,13 +95,13 @@ CALLS = {
     "only a size": (lambda c: c.map("old").configure(history_bytes=9), BadCommand, 4),
     "off, with a size": (
         lambda c: c.map("old").configure(history=0, history_bytes=9),
-        BadCommand,
-        4,
+        None,
+        5,
     ),
     "create with only a size": (
         lambda c: c.map("new", history=0, history_bytes=9).set("k", 1),
-        Warning,
-        4,
+        None,
+        5,
     ),
     "write to another type": (lambda c: c.map("counter", history=5).clear(), ResourceTypeError, 4),
     "configure another type": (

@@ -39,7 +39,6 @@ from folkmoot.primitives.maps.map_history import (
 from folkmoot.primitives.watching.subscription_table import PROGRESS, SubscribedMachine
 
 HISTORY_TYPES = frozenset({"map", "sorted_map"})
-_RULE = LevelRule(5, "map history", is_used_by=lambda config: config.get("history"))
 _DEFAULTS = {"history": 0, "history_bytes": BYTES_DEFAULT}
 _SETTINGS = {
     "history": Annotated[int, Between(0, COUNT_MAX)],
@@ -47,17 +46,19 @@ _SETTINGS = {
 }
 
 
+def _differs_from_defaults(settings: Mapping[str, object]) -> bool:
+    return any(settings.get(name) not in (None, value) for name, value in _DEFAULTS.items())
+
+
+_RULE = LevelRule(5, "map history", is_used_by=_differs_from_defaults)
+
+
 def _without_history(
     machine: HistoryMachine, changes: Mapping[str, int | None]
 ) -> tuple[str, list[Any]] | None:
-    """Return a command that does nothing, unless the changes turn the history on."""
-    if changes.get("history"):
+    """Return a command that does nothing, unless there is a setting to store."""
+    if _differs_from_defaults(changes):
         return None
-    if changes.get("history_bytes") not in (None, BYTES_DEFAULT):
-        raise BadCommand(
-            f"history_bytes={changes['history_bytes']} cannot be stored without a history until "
-            "the upgrade is finished: set history=N too, or run `folkmoot upgrade finish`"
-        )
     # Clients look up the settings' names in the answer, so it must be a collection.
     return "folkmoot_delete_many", [[]]
 
