@@ -725,6 +725,11 @@ class Cluster:
             raise UsageError(
                 f"schedule({name!r}, {cron!r}, every={every!r}): pass cron or every, not both"
             )
+        if every is not None and timezone is not None and str(timezone) != "UTC":
+            self._client.warn(
+                f"schedule {name!r} ignores timezone={timezone!r}, because every= counts from the "
+                "Unix epoch: for a local time, pass a cron expression such as '0 0 * * *'"
+            )
         occurrences = Every(every) if every is not None else cron and Cron(cron, timezone)
         return Schedule(self._builtin(name, "schedule"), occurrences or None)
 
