@@ -141,7 +141,7 @@ class Happening:
     what: str
     """The kind of event: "granted", "released", "lost", "asked", "taken", "gave up", "left",
     "deleted", "broken", "offered", "handed over", "took over", "unclaimed", "leads" (a new Raft
-    leader), "returned", "dead-lettered", "retried" or "discarded" (queue items), or a custom
+    leader), "returned", "dead-lettered", "retried" or "discarded" (jobs), or a custom
     machine's note.
     """
     text: str

@@ -78,7 +78,7 @@ SECTIONS: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "queue": (
             "folkmoot.cli.jobs.queue_operator:queue",
-            "Add, process and inspect queue items.",
+            "Add, process and inspect a queue's jobs.",
         ),
         "cron": ("folkmoot.cli.jobs.work:cron", "Run a scheduled command on one of several hosts."),
         "group": ("folkmoot.cli.jobs.work:group", "List the members of a group."),

@@ -112,8 +112,17 @@ class Background(Generic[L]):
                 REGISTRY[self] = None
                 if self._policy.after_fork is not AfterFork.NOTHING:
                     self._watch_forks(may_start=False)
-                start_thread(partial(self._main, new), self._thread_name)
+                if not start_thread(partial(self._main, new), self._thread_name):
+                    self._end_unstarted(new)
         return run.loop if (run := self._run) else None
+
+    def _end_unstarted(self, run: Run[L]) -> None:
+        loop = run.loop
+        error = RuntimeError("cannot start a thread: raise the process's thread or memory limit")
+        logger.error("%s has ended: %s", loop.title, error)
+        loop.error, loop.is_closed = error, True
+        self._ended(loop)
+        run.finished.set()
 
     def _start(self) -> None:
         """Start it here, or else in each worker that this process forks."""
@@ -191,12 +200,12 @@ def registered() -> list[Background[Any]]:
     return [work for reference in REGISTRY.keyrefs() if (work := reference())]
 
 
-def start_thread(function: Callable[[], object], name: str) -> None:
-    """Run a function in a daemon thread, or in a greenlet under gevent."""
+def start_thread(function: Callable[[], object], name: str) -> bool:
+    """Run a function in a daemon thread, or in a greenlet under gevent. Return False if refused."""
     process = this_process()
     # After a fork, the first call has yet to find out whether this process uses greenlets.
     host = process.host if process.thread else detect_host()
-    host.starter(function, name)()
+    return host.starter(function, name)() is not False
 
 
 def _interrupt(loop: Loop) -> None:

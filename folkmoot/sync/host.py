@@ -6,7 +6,6 @@ import selectors
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
@@ -98,7 +97,10 @@ class Host:
         return selectors.DefaultSelector()
 
     def starter(self, function: Callable[[], object], name: str) -> Callable[[], object]:
-        """Return a function that any thread can call to start `function` beside the caller."""
+        """Return a function that any thread can call to start `function` beside the caller.
+
+        That function returns False if the system refuses to start a thread.
+        """
         return partial(_start_thread, function, name)
 
     @property
@@ -107,6 +109,9 @@ class Host:
         return False
 
 
-def _start_thread(function: Callable[[], object], name: str) -> None:
-    with suppress(RuntimeError):  # the interpreter is exiting and starts no more threads
+def _start_thread(function: Callable[[], object], name: str) -> bool:
+    try:
         native.new_thread(function, name).start()
+    except RuntimeError:  # a limit has been reached, or the interpreter is exiting
+        return False
+    return True

@@ -14,6 +14,7 @@ from folkmoot.core.client.background import CLOSED
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ClosedError, UsageError
 from folkmoot.core.types import Duration, seconds
+from folkmoot.primitives.grants.guarded_grant import WrongFunction
 from folkmoot.primitives.messaging.queue import Queue
 from folkmoot.primitives.messaging.worker import warn_unstarted
 from folkmoot.primitives.messaging.worker_pool import Function, Limits, Pool
@@ -50,7 +51,7 @@ class Worker(Background[Pool]):
     calls `start()`.
 
     Temporary errors are retried. Others, such as `ResourceDeleted`, end the worker, and are logged
-    and stored in `error`.
+    and stored in `error`. If the function turns out to be async, leaving the block also raises.
     """
 
     _policy, _thread_name = WORKER, "folkmoot.sync worker"
@@ -130,6 +131,8 @@ class Worker(Background[Pool]):
     @watched
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         self.close()
+        if error is None and isinstance(self.error, WrongFunction):
+            raise self.error
 
     def _new_loop(self) -> Pool:
         self._needs_start = False

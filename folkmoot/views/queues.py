@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
+from folkmoot.core.errors import PermissionDenied
 from folkmoot.views.diagnosis import Finding
 from folkmoot.views.problems import Measure, Problem, Reading, State
 
@@ -46,7 +47,7 @@ async def check_queues(
         Reading(name, 0, int(maxima[name.removeprefix("queue_")] or 0)) for name in QUEUE_MEASURES
     ]
     problems = [
-        (state, measures[one.name].words.format(one.value), "")
+        (state, measures[one.name].words.format(one.value) + await _which_queue(ask, one.name), "")
         for one in readings
         if (state := one.state(measures[one.name]))
     ]
@@ -56,6 +57,16 @@ async def check_queues(
             text = "queue_running_age is known only for jobs taken after `folkmoot upgrade finish`"
             problems.append((State.UNKNOWN, text, ""))
     return problems, readings
+
+
+async def _which_queue(ask: Ask, measure: str) -> str:
+    """Return a suffix that names the queue with the greatest value, if the caller may see it."""
+    try:
+        names = await ask("largest_queues", measure.removeprefix("queue_"), 1)
+    except PermissionDenied:
+        return ""
+    # Monitoring systems read whatever follows a bar as performance data.
+    return "".join(f" (queue {name!r})" for name in names).replace("|", r"\x7c")
 
 
 async def diagnose_queues(ask: Ask) -> list[Finding]:
@@ -88,12 +99,16 @@ def _blocked(name: str, figures: Mapping[str, float]) -> Finding:
     quoted = shlex.quote(name)
     advice = (
         f"`folkmoot queue status {quoted}` shows why, and `folkmoot queue running {quoted}` lists "
-        f"the jobs. If one hangs, run `folkmoot queue revoke {quoted} JOB --fail`, and give "
-        "workers a `ttl`."
+        f"the jobs. If one hangs, `folkmoot queue revoke {quoted} JOB --bury` makes it a dead "
+        "letter, and `--fail` retries it instead. Pass `ttl=` to worker() to limit each attempt."
     )
     return Finding(State.WARNING, "blocked jobs", text, advice)
 
 
 def _dead(name: str, figures: Mapping[str, float]) -> Finding:
     advice = f"`folkmoot queue dead {shlex.quote(name)}` shows why. Retry or discard them."
-    return Finding(State.WARNING, "dead letters", f"queue {name!r} has {figures['dead']:,}", advice)
+    text = f"queue {name!r} has {figures['dead']:,}"
+    if figures["dropped"]:
+        text += f", and has dropped {figures['dropped']:,} at its limit"
+        advice += f" To keep more, run `folkmoot configure {shlex.quote(name)} dead_letters=N`."
+    return Finding(State.WARNING, "dead letters", text, advice)

@@ -1,5 +1,6 @@
 """What `Queue.worker()` and the other job loops do in threads and processes."""
 
+import asyncio
 import pickle  # noqa: TID251 - as a process pool copies a cluster
 import subprocess
 import sys
@@ -11,6 +12,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
+from folkmoot.core.runtime import native
 from folkmoot.transport import shelter
 from tests.polling import wait_until
 
@@ -151,6 +153,47 @@ def test_isolation_stops_a_job_without_its_grace(jobs):
         wait_until(lambda: len(tasks) == 2)
         tasks[1].lost.set()
     assert left_in(jobs) == []
+
+
+def test_leaving_the_block_reports_a_function_that_was_async(jobs):
+    jobs.put(1)
+    worker = jobs.worker(lambda _: asyncio.sleep(0))
+    with pytest.raises(folkmoot.UsageError, match="async def"), worker:
+        wait_until(lambda: worker.is_closed)
+    assert left_in(jobs) == [(1, 0)]
+
+
+@pytest.fixture
+def refused_threads(monkeypatch):
+    names, new_thread = set(), native.new_thread
+
+    def limited(function, name):
+        if name in names:
+            raise RuntimeError("can't start new thread")
+        return new_thread(function, name)
+
+    monkeypatch.setattr(native, "new_thread", limited)
+    return names
+
+
+def test_a_refused_thread_is_logged_and_started_later(jobs, refused_threads, caplog):
+    together = threading.Barrier(3)
+    refused_threads.add("folkmoot.sync job")
+    jobs.put(1)
+    jobs.put(2)
+    with jobs.worker(lambda _: together.wait(20), concurrency=2):
+        wait_until(lambda: "reduces its concurrency to 0" in caplog.text)
+        refused_threads.clear()
+        together.wait(20)
+    assert left_in(jobs) == []
+
+
+def test_a_worker_ends_if_its_own_thread_is_refused(jobs, refused_threads):
+    refused_threads.add("folkmoot.sync worker")
+    worker = jobs.worker(print)
+    with pytest.raises(RuntimeError, match="cannot start a thread"):
+        worker.wait(timeout=1)
+    worker.close()
 
 
 PROGRAM = """

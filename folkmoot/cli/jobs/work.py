@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 
 @click.group(cls=CliGroup)
 def queue() -> None:
-    """Add, process and inspect queue items."""
+    """Add, process and inspect a queue's jobs."""
 
 
 @queue.command(cls=DataCommand)
@@ -56,16 +56,14 @@ def queue() -> None:
     "--delay", type=SECONDS, metavar="SECONDS", help="Delay delivery by this many seconds."
 )
 @click.option(
-    "--key", default="", metavar="TEXT", help="Items with the same key are processed one at a time."
+    "--key", default="", metavar="TEXT", help="Jobs with the same key are processed one at a time."
 )
-@click.option(
-    "--size", type=Whole(1), metavar="N", help="Maximum items, if this creates the queue."
-)
+@click.option("--size", type=Whole(1), metavar="N", help="Maximum jobs, if this creates the queue.")
 @click.option(
     "--attempts",
     type=Whole(0),
     metavar="N",
-    help="Maximum deliveries per item, if this creates the queue.",
+    help="Maximum deliveries per job, if this creates the queue.",
 )
 @click.argument("name", type=NAME)
 @click.argument("value")
@@ -82,9 +80,9 @@ def put(
     name: str,
     value: str,
 ) -> int:
-    """Add VALUE to a queue and print the item id.
+    """Add VALUE to a queue and print the job id.
 
-    A VALUE of "-" reads standard input. VALUE gets the type of the waiting items, or is a string
+    A VALUE of "-" reads standard input. VALUE gets the type of the waiting jobs, or is a string
     if the queue is empty. Write objects as JSON. Use --type to choose another type.
     """
     from folkmoot.cli.common.connect import with_cluster
@@ -117,7 +115,7 @@ async def _values_of(
     size: int | None = None,
     attempts: int | None = None,
 ) -> TypedValues:
-    """Look at the items that wait, to learn how they are written."""
+    """Look at the jobs that wait, to learn how they are written."""
     from folkmoot.cli.common.encoding import typed_values
     from folkmoot.cli.common.values import SAMPLES
 
@@ -132,13 +130,13 @@ async def _values_of(
 @queue.command(cls=GuardCommand)
 @codec_option
 @tagged_option
-@click.option("--once", is_flag=True, help="Process one item and return the command's exit code.")
+@click.option("--once", is_flag=True, help="Process one job and return the command's exit code.")
 @click.option(
     "--retry-delay",
     type=Number(min=0),
     default=1.0,
     metavar="SECONDS",
-    help="Delay before a failed item is retried; doubles each time.  [default 1]",
+    help="Delay before a failed job is retried; doubles each time.  [default 1]",
 )
 @timeout_option
 @session_option
@@ -159,21 +157,21 @@ def work(
     name: str,
     command: tuple[str, ...],
 ) -> int:
-    """Run a command for each item in the queue NAME.
+    """Run a command for each job in the queue NAME.
 
     \b
     folkmoot queue work films -- sh -c 'encode "$FOLKMOOT_VALUE"'
 
-    Items are processed one at a time. The command gets the item in FOLKMOOT_VALUE: strings
-    unchanged, other values as JSON. Exit code 0 acknowledges the item. Otherwise it is
+    Jobs are processed one at a time. The command gets the job in FOLKMOOT_VALUE: strings
+    unchanged, other values as JSON. Exit code 0 acknowledges the job. Otherwise it is
     redelivered, possibly to another worker.
 
-    With --timeout, the worker exits after that long without an item. Items are decoded with
+    With --timeout, the worker exits after that long without a job. Jobs are decoded with
     --codec, else the recorded codec, else msgpack.
 
-    An item that cannot be decoded fails. Without --codec or a record, the worker refuses to start
-    if the waiting items appear to use another codec. After --timeout, the exit code is 0 if the
-    cluster confirms that no item is available, and 69 if the worker is disconnected.
+    A job that cannot be decoded fails. Without --codec or a record, the worker refuses to start
+    if the waiting jobs appear to use another codec. After --timeout, the exit code is 0 if the
+    cluster confirms that no job is available, and 69 if the worker is disconnected.
     """
     from folkmoot.cli.jobs.command_loop import Choices, CommandLoop
 
@@ -190,7 +188,7 @@ def work(
 
 
 async def _check_is_msgpack(cluster: Cluster, options: Options, name: str) -> None:
-    """Refuse to begin where items would be misread, as far as those that wait show it."""
+    """Refuse to begin where jobs would be misread, as far as those that wait show it."""
     from folkmoot.core.session.retry import TRANSIENT_ERRORS
 
     with suppress(*TRANSIENT_ERRORS):
@@ -210,12 +208,15 @@ async def _check_is_msgpack(cluster: Cluster, options: Options, name: str) -> No
     "count",
     type=click.IntRange(1, 1000),
     default=20,
-    help="Maximum items to list.  [default 20]",
+    help="Maximum jobs to list.  [default 20]",
 )
 @click.argument("name", type=NAME)
 @click.pass_obj
 def next_(options: Options, codec: Codec | None, count: int, name: str) -> int:
-    """List the next items in delivery order, without removing them."""
+    """List the next jobs in delivery order, without removing them.
+
+    Piped output has the columns id, value, attempts and reason.
+    """
     return _list(options, name, codec, lambda items: items.next(count, timeout=options.timeout))
 
 
@@ -225,7 +226,10 @@ def next_(options: Options, codec: Codec | None, count: int, name: str) -> int:
 @click.argument("name", type=NAME)
 @click.pass_obj
 def delayed(options: Options, codec: Codec | None, name: str) -> int:
-    """List delayed items, with the seconds until each is due."""
+    """List delayed jobs, with the seconds until each is due.
+
+    Piped output has the columns id, value, attempts and delay.
+    """
     return _list(
         options, name, codec, lambda items: items.delayed(timeout=options.timeout), "delay"
     )
@@ -234,8 +238,8 @@ def delayed(options: Options, codec: Codec | None, name: str) -> int:
 @queue.command(cls=CliCommand)
 @codec_option
 @tagged_option
-@click.option("--retry", is_flag=True, help="Return the items to the queue.")
-@click.option("--discard", is_flag=True, help="Delete the items.")
+@click.option("--retry", is_flag=True, help="Return the jobs to the queue.")
+@click.option("--discard", is_flag=True, help="Delete the jobs.")
 @click.argument("name", type=NAME)
 @click.argument("ids", type=int, nargs=-1, metavar="[ID...]")
 @click.pass_obj
@@ -247,9 +251,10 @@ def dead(
     name: str,
     ids: tuple[int, ...],
 ) -> int:
-    """List, retry or discard dead-lettered items.
+    """List, retry or discard dead-lettered jobs.
 
-    Applies to all dead-lettered items unless you give ids.
+    Applies to all dead-lettered jobs unless you give ids. Piped output has the columns id, value,
+    attempts and reason.
 
     \b
     folkmoot queue dead films
@@ -276,7 +281,7 @@ def dead(
 async def _change_each(
     options: Options, items: list[QueueItem[bytes]], change: Callable[..., Awaitable[int]]
 ) -> list[QueueItem[bytes]]:
-    """Retry or discard dead items; return those that were still dead when their turn came."""
+    """Retry or discard dead jobs; return those that were still dead when their turn came."""
     changed = []
     for item in items:
         if await change(item, timeout=options.timeout):

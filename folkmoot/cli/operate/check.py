@@ -81,11 +81,11 @@ def check(
       certificate    days until expiry                   21         3
 
     Thresholds for queues are off by default, and apply to each queue. With access control on, they
-    need `read` on folkmoot/metrics:
+    need `read` on folkmoot/metrics, and only administrators see the name of the worst queue:
 
     \b
       queue_ready, queue_running, queue_delayed, queue_dead    jobs in that state
-      queue_ready_age, queue_running_age       s that a job has been in that state
+      queue_ready_age, queue_running_age       seconds that a job has been in that state
 
     It also warns if a member is partitioned, drained or low on disk or memory, a resource is
     broken, or a certificate reload failed. It is also critical if the certificate is rejected, no
@@ -161,10 +161,15 @@ def with_limits(given: Mapping[State, tuple[str, ...]]) -> dict[str, Measure]:
     for state, texts in given.items():
         for text in texts:
             name, _, number = text.partition("=")
-            if name not in found or not (number.isdecimal() or number == "none"):
+            if name not in found:
                 raise UsageError(
                     f"{text!r} is not a valid threshold: use NAME=N, where NAME is one of "
                     f"{', '.join(found)}"
+                )
+            if not (number.isdecimal() or number == "none"):
+                raise UsageError(
+                    f"{text!r} is not a valid threshold: {number!r} must be `none` or a whole "
+                    "number, in the unit that `folkmoot check --help` lists"
                 )
             limit = found[name].sign * math.inf if number == "none" else float(number)
             found[name] = found[name]._replace(limits={**found[name].limits, state: limit})

@@ -19,6 +19,7 @@ from folkmoot.core.state.resource import Resource
 COUNTS = "ready", "running", "delayed", "dead"
 AGES = "ready_age", "running_age", "blocked_age"
 """In seconds, or `None` if unknown or there is no such job. See `_blocked_ms` for the last."""
+_TALLIES = *COUNTS, "dropped"
 
 
 class QueueCensus:
@@ -30,7 +31,7 @@ class QueueCensus:
     def __init__(self) -> None:
         self.stale: dict[str, Resource] = {}
         """The queues that have changed since they were counted, in order of their first change."""
-        self._columns: dict[str, dict[str, int]] = {figure: {} for figure in COUNTS + AGES}
+        self._columns: dict[str, dict[str, int]] = {figure: {} for figure in _TALLIES + AGES}
 
     def forget(self, name: str) -> None:
         """Remove a queue's figures."""
@@ -73,7 +74,7 @@ class QueueCensus:
         return nlargest(count, column, key=column.__getitem__)
 
     def _store(self, name: str, figures: Mapping[str, Any], now_ms: int) -> None:
-        for figure in COUNTS:
+        for figure in _TALLIES:
             if figures[figure]:
                 self._columns[figure][name] = figures[figure]
         ages_ms = figures["oldest_ready_ms"], figures["oldest_running_ms"], _blocked_ms(figures)

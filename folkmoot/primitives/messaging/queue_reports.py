@@ -87,7 +87,7 @@ class QueueStatus:
     delayed: int
     dead: int
     dead_max: int
-    """The `dead_letters` setting."""
+    """The `dead_letters` setting. Lowering it deletes nothing, so `dead` can be greater."""
     dropped: int
     """Dead letters that were deleted to stay within `dead_max`. Below feature level 6, each server
     counts them in memory, so a restart can lower this."""

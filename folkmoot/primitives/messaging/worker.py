@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import inspect
 import warnings
+from functools import partial
 from typing import Any, Self
 
 import anyio
 
 from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import UsageError
 from folkmoot.core.runtime import real_time
 from folkmoot.core.types import Duration, seconds
-from folkmoot.primitives.grants.guarded_grant import call_with
+from folkmoot.primitives.grants.guarded_grant import WrongFunction, call_with
 from folkmoot.primitives.messaging.job_loop import JobSource
 from folkmoot.primitives.messaging.task import Task
 from folkmoot.primitives.messaging.worker_pool import Function, Limits, Pool
@@ -24,6 +27,18 @@ def warn_unstarted(worker: object) -> None:
     warnings.warn(text, RuntimeWarning, stacklevel=3)
 
 
+def _is_async(function: object) -> bool:
+    """Return whether a callable is declared with `async def`, or wraps one that is."""
+    if inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(
+        type(function).__call__
+    ):
+        return True
+    inner = (
+        function.func if isinstance(function, partial) else getattr(function, "__wrapped__", None)
+    )
+    return callable(inner) and _is_async(inner)
+
+
 @instead({"with": "async with queue.worker(function):", "await": "await worker.start()"})
 class Worker:
     """Runs a queue's jobs in background tasks. Returned by `Queue.worker()`.
@@ -32,7 +47,7 @@ class Worker:
     waits for any job that resists cancellation.
 
     Temporary errors are retried. Others, such as `ResourceDeleted`, end the worker, and are logged
-    and stored in `error`.
+    and stored in `error`. If the function turns out not to be async, leaving the block also raises.
 
     If a signal handler raises `SystemExit` or `KeyboardInterrupt` inside a job, that job is put
     back and the worker closes. `wait()` or `close()` then raises the exception. On asyncio, the
@@ -41,6 +56,11 @@ class Worker:
 
     def __init__(self, queue: JobSource[Any], function: Function, limits: Limits) -> None:
         check_callback(function)
+        if not _is_async(function):
+            raise UsageError(
+                f"{function!r} is not async: pass an `async def` function or a functools.partial "
+                "of one, or use folkmoot.sync to run jobs in threads"
+            )
         self._queue, self._function = queue, function
         self._client = queue._resource.client  # noqa: SLF001 - of the same package
         self._ended: anyio.Event | None = None
@@ -99,6 +119,8 @@ class Worker:
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         await self.close()
+        if error is None and isinstance(self.error, WrongFunction):
+            raise self.error
 
     async def _join(self) -> None:
         with self._pool.calls.waiting() as can_wait:

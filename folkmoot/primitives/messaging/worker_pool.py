@@ -24,6 +24,7 @@ import anyio
 
 from folkmoot.core.client.background import BackgroundRetry, report_end
 from folkmoot.core.client.deadline import LEAVE_S
+from folkmoot.core.diagnostics.reminder import Reminder
 from folkmoot.core.errors import FolkmootError, TaskLost, UsageError
 from folkmoot.core.runtime import real_time, reloader
 from folkmoot.core.runtime.wakeup import Waiter
@@ -91,6 +92,7 @@ class Pool(Loop):
         self._slots: list[_Slot] = []
         self._starting = 0
         """The number of slots whose task or thread has yet to call `serve`."""
+        self._refusals = Reminder(-math.inf)
         self._stopped_at = math.inf
         self._failure: Exception | None = None
         self._changed = Waiter[None]()
@@ -109,7 +111,10 @@ class Pool(Loop):
         return self._stopped_at + self.grace_s
 
     async def run(self, queue: JobSource[Any], start_slot: Callable[[], object]) -> None:
-        """Supervise until closed. `start_slot` must have a new task or thread call `serve`."""
+        """Supervise until closed.
+
+        `start_slot` must have a new task or thread call `serve`, or else return False.
+        """
         self.queue, self.client, self.is_running = queue, queue._resource.client, True
         self.retry = BackgroundRetry(self.client, f"{self.title} cannot take a job", also=RETRIED)
         try:
@@ -175,15 +180,26 @@ class Pool(Loop):
                 if slot.deadline <= now:
                     slot.run_out(now)
             if not self.is_closed:
-                for _ in range(self.capacity - self._usable - self._starting):
-                    self._starting += 1
-                    start_slot()
+                self._fill(start_slot, now)
             elif not any(slot.is_awaited for slot in self._slots):
                 return
             # A job that starts meanwhile is not due before `ttl_s`, so it need not wake this task.
             delays = (slot.deadline - now for slot in self._slots)
             with real_time.move_on_after(min(reloader.POLL_S, self.limits.ttl_s, *delays)):
                 await self._changed.wait()
+
+    def _fill(self, start_slot: Callable[[], object], now: float) -> None:
+        """Start the missing slots. After a refusal, the supervisor's next round tries again."""
+        for count in range(self._usable + self._starting, self.capacity):
+            if start_slot() is False:
+                if self._refusals.is_due(now):
+                    self.client.warn(
+                        f"{self.title} cannot start a thread, which reduces its concurrency to "
+                        f"{count} until it can: lower concurrency={self.limits.concurrency}, or "
+                        "raise the process's thread or memory limit"
+                    )
+                return
+            self._starting += 1
 
     @property
     def capacity(self) -> int:

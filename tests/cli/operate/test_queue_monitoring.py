@@ -3,12 +3,16 @@
 import json
 from pathlib import Path
 
+import anyio
 import pytest
 
 from folkmoot.cli import app
+from folkmoot.cli.operate.check import with_limits
+from folkmoot.core.errors import PermissionDenied
 from folkmoot.core.replica.admin.dispatch import ADMIN_OPERATIONS
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.views import queues
+from folkmoot.views.problems import State
 
 
 @pytest.fixture(autouse=True)
@@ -57,6 +61,32 @@ def test_thresholds(run, an_hour_later, figure, reached, not_reached):
     found = run(f"check --critical {name}={reached}")
     assert found["state"] == "CRITICAL"
     assert reached <= found["values"][name] < not_reached
+    assert any(text.endswith("(queue 'outgoing mail')") for text in found["problems"])
+
+
+def test_thresholds_need_no_right_to_see_names():
+    async def ask(operation, *_):
+        if operation == "largest_queues":
+            raise PermissionDenied("needs admin")
+        maxima = {name.removeprefix("queue_"): 1 for name in queues.QUEUE_MEASURES}
+        return {"maxima": maxima} if operation == "queues" else 0
+
+    problems, _ = anyio.run(
+        queues.check_queues, ask, with_limits({State.WARNING: ("queue_dead=1",)})
+    )
+    assert problems == [(State.WARNING, "dead letters in one queue: 1", "")]
+
+
+def test_a_bad_number_is_not_blamed_on_the_name(run):
+    assert "'5m' must be" in run("check --warning queue_ready_age=5m")["problems"][0]
+
+
+def test_doctor_reports_dropped_dead_letters(run, application):
+    queue = application.queue("small", dead_letters=1)
+    for number in range(3):
+        queue.put(number)
+        queue.obtain().fail(is_hopeless=True)
+    assert any("'small' has 1, and has dropped 2" in one["text"] for one in run("doctor"))
 
 
 def test_a_threshold_that_cannot_be_checked_is_reported(run, monkeypatch):
@@ -76,6 +106,7 @@ def test_doctor_names_the_queue(run, request, monkeypatch):
     assert found["dead letters"]["text"] == "queue 'outgoing mail' has 1"
     assert "'outgoing mail': ready jobs (3)" in found["blocked jobs"]["text"]
     assert "`folkmoot queue status 'outgoing mail'`" in found["blocked jobs"]["advice"]
+    assert all(word in found["blocked jobs"]["advice"] for word in ("--bury", "--fail", "ttl="))
     monkeypatch.setattr(queues, "LISTED_MAX", 0)
     assert warnings()["dead letters"]["text"] == "more queues are affected"
 

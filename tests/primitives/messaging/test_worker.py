@@ -4,7 +4,7 @@ import asyncio
 import signal
 import sys
 from contextlib import suppress
-from functools import partial
+from functools import partial, wraps
 
 import anyio
 import pytest
@@ -319,3 +319,37 @@ async def test_messages_name_the_job_or_the_mistake(jobs):
     number = await jobs.put(1)
     async with jobs.take() as task:
         assert repr(task).startswith(f"<Task of job {number} in queue 'jobs', attempt 1, token")
+
+
+@pytest.mark.anyio
+async def test_a_regular_function_is_refused_before_it_runs(jobs):
+    class Handler:
+        async def __call__(self, job):
+            pass
+
+    for function in print, partial(print), lambda _: None:
+        with pytest.raises(folkmoot.UsageError, match="is not async"):
+            jobs.worker(function)
+    for function in Handler(), Handler().__call__, partial(Handler()), partial(sleep):
+        await jobs.worker(function).close()
+
+
+@pytest.mark.anyio
+async def test_leaving_the_block_reports_a_function_that_only_looked_async(jobs):
+    await jobs.put(1)
+    worker = jobs.worker(wraps(sleep)(lambda _: None))
+    with pytest.raises(folkmoot.UsageError, match="async def"):
+        async with worker:
+            await until(lambda: worker.is_closed)
+    assert [one.attempts for one in await jobs.next()] == [0]
+
+
+@pytest.mark.parametrize(
+    ("options", "left"), [({"ttl": 2}, [(5, 1, "exceeded ttl=2 s")]), ({"grace": 1}, [])]
+)
+def test_a_late_job_that_noticed_nothing_is_acknowledged_only_after_grace(options, left):
+    async def test(_, queue):
+        async with queue.worker(shielded, **options):
+            await anyio.sleep(1)
+
+    assert in_virtual_time(test, 5) == left
