@@ -105,4 +105,5 @@ def test_a_resource_that_breaks_with_these_machines_is_named(tmp_path: Path) -> 
     world.do([SHELF, "put", ["poison", 1]])
     directory = write_directory(tmp_path / "node-1", world)
     found = check(directory, "tests.cli.failing_shelf:BreakingShelf")
-    assert "with these machines 'shelf' is broken" in found.stderr
+    assert found.returncode == 70
+    assert "shelf 'shelf' (resource" in found.stdout
