@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import time
-from datetime import UTC, datetime, tzinfo
+from bisect import bisect_left
+from datetime import UTC, datetime, timedelta, tzinfo
+from functools import lru_cache
+from itertools import takewhile
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import anyio
@@ -21,6 +25,14 @@ _MACROS = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
+_WEEKDAYS = {
+    **{name: day for day, name in enumerate(["sun", "mon", "tue", "wed", "thu", "fri", "sat"])},
+    **{str(day): day for day in range(8)},
+}
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_DAY_S = 24 * 3600
+_SEARCH_S = 51 * 366 * _DAY_S
+"""Ends the search for an expression that matches only times that the clock skips."""
 
 
 class _Clock:
@@ -51,7 +63,17 @@ class Every(_Clock):
 
 
 class Cron(_Clock):
-    """By a cron expression, "0 3 * * *", in a time zone."""
+    """The times of a cron expression, such as "0 3 * * *", in a time zone.
+
+    Clock changes follow Debian's cron. If the minute or hour starts with `*`, the job is due
+    whenever the clock shows a matching time. Otherwise a repeated time is due only once, and a
+    skipped one in the first minute after the change.
+
+    cronsim only matches *readings* of the local clock, expressed as if they were UTC. Given a zone,
+    it applies that rule only to five fields, and can loop forever at a change.
+
+    Other releases unpickle this class, so its attributes must keep their meaning.
+    """
 
     def __init__(self, expression: object, timezone: str | tzinfo = "UTC") -> None:
         from cronsim import CronSim, CronSimError  # lazy: most programs use no cron expression
@@ -59,12 +81,13 @@ class Cron(_Clock):
         if not isinstance(expression, str):
             raise UsageError(f"cron={expression!r} is not a string: for an interval, pass every=")
         expression = _MACROS.get(expression.strip().lower(), expression)
+        self._expression = _standard(expression)
         try:
             timezone = getattr(timezone, "zone", None) or timezone  # pytz's offsets are fixed
             if not isinstance(timezone, tzinfo):
                 timezone = UTC if timezone == "UTC" else ZoneInfo(timezone)
             self._zone = timezone
-            CronSim(expression, datetime.fromtimestamp(0, self._zone))
+            CronSim(self._expression, datetime.fromtimestamp(0, self._zone))
         except (ZoneInfoNotFoundError, ValueError, TypeError, OSError) as error:
             raise UsageError(f"timezone={timezone!r} is not known here: {error}") from error
         except CronSimError as error:
@@ -72,25 +95,83 @@ class Cron(_Clock):
                 f"{expression!r} is not a cron expression ({error}): use five or six fields, "
                 "such as '0 3 * * *'"
             ) from error
-        self._expression = expression
         self._make = CronSim
         self.after(0)  # refuse now what is never due, not when the schedule runs
 
     def after(self, moment: float) -> float:
         """Return the first occurrence after a moment."""
-        return self._next(moment, reverse=False)
+        return self._nearest(int(moment // 1) + 1, 1)
 
     def last(self, moment: float) -> float:
         """Return the last occurrence up to a moment."""
-        return self._next(moment // 1 + 1, reverse=True)
+        return self._nearest(int(moment // 1), -1)
 
-    def _next(self, moment: float, *, reverse: bool) -> float:
-        begin = datetime.fromtimestamp(moment, self._zone)
-        if reverse and begin.fold:  # later times of day have been there already
-            repeated_s = begin.timestamp() - begin.replace(fold=0).timestamp()
-            begin = datetime.fromtimestamp(moment + repeated_s, self._zone)
-        for found in self._make(self._expression, begin, reverse=reverse):
-            # In the hour that is repeated when clocks are put back, a later time may be past.
-            if found.timestamp() < moment if reverse else found.timestamp() > moment:
-                return found.timestamp()
-        raise UsageError(f"{self._expression!r} is never due: no date fits all of its fields")
+    def _nearest(self, start: int, direction: int) -> float:
+        """Return the first occurrence from `start` on, searching forward (1) or backward (-1)."""
+        second, *fields = ["0", *self._expression.split()][-6:]
+        is_fixed = not any(field.startswith("*") for field in fields[:2])
+        offsets = self._offsets_near(start)
+        begin = start + (min(offsets) - 60 if direction > 0 else max(offsets) + 1)
+        distances: list[int] = []
+        for match in self._make(" ".join(fields), _utc(begin), reverse=direction < 0):
+            reading = int(match.timestamp())
+            if abs(reading - start) > _SEARCH_S:
+                break
+            minutes = [self._first_reaching(reading)] if is_fixed else self._showing(reading)
+            found = [(at + s - start) * direction for at in minutes for s in _seconds(second)]
+            distances += [distance for distance in found if distance >= 0]
+            if found and min(found) >= 0:  # otherwise, in a repeated hour, the next may be nearer
+                break
+        if not distances:
+            raise UsageError(f"{self._expression!r} is never due: no date fits all of its fields")
+        return float(start + min(distances) * direction)
+
+    def _first_reaching(self, reading: int) -> int:
+        """Return the timestamp at which the clock first shows or passes a reading."""
+        if moments := self._showing(reading):
+            return min(moments)
+        offsets = self._offsets_near(reading)
+        minutes = range(reading - max(offsets), reading - min(offsets), 60)
+        return minutes.start + 60 * bisect_left(minutes, max(offsets), key=self._offset)
+
+    def _showing(self, reading: int) -> list[int]:
+        """Return the timestamps at which the clock shows a reading: none, one or two."""
+        offsets = self._offsets_near(reading)
+        return [reading - offset for offset in offsets if self._offset(reading - offset) == offset]
+
+    def _offsets_near(self, moment: int) -> set[int]:
+        return {self._offset(moment - _DAY_S), self._offset(moment + _DAY_S)}
+
+    def _offset(self, moment: int) -> int:
+        return int(_utc(moment).astimezone(self._zone).replace(tzinfo=UTC).timestamp()) - moment
+
+
+def _utc(moment: int) -> datetime:
+    return _EPOCH + timedelta(seconds=moment)  # on Windows, fromtimestamp() fails before 1970
+
+
+@lru_cache
+def _seconds(field: str) -> tuple[int, ...]:
+    """Return the values that a seconds field matches."""
+    from cronsim import CronSim
+
+    matches = CronSim(f"{field} * * * * *", _utc(-1))
+    return tuple(one.second for one in takewhile(lambda one: one.minute == 0, matches))
+
+
+def _standard(expression: str) -> str:
+    """Translate what cronsim rejects: `?` for any day, and ranges such as `Sat-Sun`."""
+    fields = expression.split()
+    if len(fields) in (5, 6):
+        day, weekdays = ("*" if field == "?" else field for field in (fields[-3], fields[-1]))
+        fields[-3], fields[-1] = day, ",".join(map(_unwrapped, weekdays.split(",")))
+    return " ".join(fields)
+
+
+def _unwrapped(term: str) -> str:
+    """Turn a range that wraps around the end of the week into a list of days."""
+    if match := re.fullmatch(r"(\w+)-(\w+)(?:/([1-7]))?", term.lower()):
+        first, last = _WEEKDAYS.get(match[1]), _WEEKDAYS.get(match[2])
+        if first is not None and last is not None and first > last:
+            return ",".join(str(day % 7) for day in range(first, last + 8, int(match[3] or 1)))
+    return term

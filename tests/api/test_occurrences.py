@@ -38,6 +38,8 @@ def test_cron_knows_time_zones_and_summer_time() -> None:
     [
         ({"cron": "* * * * *", "every": 5}, "pass cron or every, not both"),
         ({"cron": "61 * * * *"}, "is not a cron expression"),
+        ({"cron": "? * * * *"}, "is not a cron expression"),
+        ({"cron": "0 5 * * sat-sun/0"}, "sat-sun/0' is not a cron expression"),
         ({"cron": 60}, "pass every="),
         ({"every": "5m"}, "or a timedelta$"),
         ({"cron": "* * * * *", "timezone": "Mars/Base"}, "is not known here"),
@@ -87,3 +89,31 @@ def test_the_last_is_not_ahead_by_a_part_of_a_second() -> None:
 def test_macros_and_zone_objects_are_accepted():
     cron = Cron("@daily", ZoneInfo("Asia/Tokyo"))
     assert cron.after(at("2026-03-28 12:00")) == at("2026-03-28 15:00")
+
+
+@pytest.mark.parametrize(
+    ("fields", "days"),
+    [
+        ("* * Mon-Sun", [1, 2, 3, 4, 5, 6, 7, 8]),
+        ("? * sat-sun", [6, 7, 13]),
+        ("* * 3,6-0", [3, 6, 7, 10]),
+        ("* * Fri-Tue/2", [2, 5, 7, 9]),
+        ("* * Sun-Sun", [7, 14]),
+        ("9 * ?", [9, 9]),
+        ("L * *", [28, 31]),
+        ("LW * *", [26, 31]),
+        ("* * 5L", [26, 26, 30]),
+        ("* * Sun#1", [7, 7, 4]),
+    ],
+)
+@pytest.mark.parametrize("time", ["0 5", "0 0 5"])
+def test_day_fields(time, fields, days):
+    cron, moment = Cron(f"{time} {fields}"), at("2027-02-01")  # a Monday
+    for day in days:
+        moment = cron.after(moment)
+        assert datetime.fromtimestamp(moment, UTC).day == day
+
+
+def test_the_search_for_a_time_that_is_always_skipped_ends():
+    with pytest.raises(folkmoot.UsageError, match="never due"):
+        Cron("*/30 2 * 3 0L", "Europe/Berlin").after(at("2027-01-01"))

@@ -105,8 +105,7 @@ class Schedule(Held):
     call is interrupted, or its session expires, while it records the start.
 
     If the clients' clocks differ, the fastest decides. If one was far ahead, nothing runs until
-    that time or until you call `forget()`. In zones that shift by half an hour (Lord Howe Island),
-    an expression with `*` for the hour can skip an occurrence at the change.
+    that time or until you call `forget()`.
     """
 
     _words = attrs.evolve(
