@@ -18,7 +18,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
@@ -31,6 +31,7 @@ from folkmoot import FolkmootError, NotHeld, Unavailable, UsageError
 from folkmoot.core.client.background import BackgroundRetry
 from folkmoot.core.runtime.reloader import is_reloader_parent
 from folkmoot.core.session.retry import DELAY_MAX_S
+from folkmoot.integrations._future_runs import describe_future_runs
 from folkmoot.integrations._run_requests import RunRequests, is_on_schedule, may_be_shared, spread_s
 from folkmoot.primitives.watching.callbacks import Loop
 from folkmoot.sync.background import SCHEDULER, Background
@@ -241,7 +242,11 @@ class _Runs:
 
     def take_over(self, term: folkmoot.sync.Term[Any]) -> None:
         """This process leads from now on."""
-        self._reign = term, dict(self._last.items())
+        before = dict(self._last.items())
+        self._reign = term, before
+        now = datetime.now(UTC).timestamp()  # noqa: TID251 - APScheduler uses the wall clock
+        if problem := describe_future_runs(self._last.name, before, now):
+            logger.error("%s. In a persistent job store, also reschedule the jobs", problem)
 
     def claim_each(
         self, jobs: list[Any], now: datetime, is_requested: Callable[[Any], bool]

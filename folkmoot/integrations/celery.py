@@ -25,6 +25,7 @@ import folkmoot.sync
 from folkmoot import ElectionTimeout, FolkmootError, LeadershipLost
 from folkmoot.core.client.background import BackgroundRetry
 from folkmoot.core.runtime.reloader import is_reloader_parent
+from folkmoot.integrations._future_runs import describe_future_runs
 from folkmoot.integrations._url import find_url
 
 logger = logging.getLogger("folkmoot.celery")
@@ -33,6 +34,8 @@ LOOK_S = 1.0
 """Seconds between a standby's attempts to become the leader."""
 UNKNOWN_S = 24 * 3600.0
 """Seconds to keep the last run of a task that is not in the leader's schedule."""
+CHECK_S = 60.0
+"""Seconds between the leader's checks for runs in the future."""
 KEY_BYTES_MAX = 256
 
 
@@ -60,6 +63,7 @@ class Scheduler(beat.Scheduler):
         self._leading = ExitStack()
         self._term: folkmoot.sync.Term[Any] | None = None
         self._retry: BackgroundRetry | None = None
+        self._checked_at = 0.0
 
     def tick(self, *args: Any, **options: Any) -> float:
         """Send a due task if this beat is the leader.
@@ -76,6 +80,8 @@ class Scheduler(beat.Scheduler):
             self._resign()
             return self._delay_after(error)
         self._retry = None
+        if self._term is not None:
+            self._report_future_runs()
         return min(seconds, LOOK_S)  # the leadership may be lost meanwhile
 
     def reserve(self, entry: Any) -> Any:
@@ -134,6 +140,20 @@ class Scheduler(beat.Scheduler):
         self._heap = None  # is made anew
         self._term = term
         return True
+
+    def _report_future_runs(self) -> None:
+        if not self.schedule:
+            return
+        now = next(iter(self.schedule.values())).default_now().timestamp()
+        if abs(now - self._checked_at) >= CHECK_S:  # the clock may have been set back
+            self._checked_at = now
+            runs = {
+                _key(name): one.last_run_at.timestamp()
+                for name, one in self.schedule.items()
+                if one.last_run_at
+            }
+            if problem := describe_future_runs(self._runs.name, runs, now):
+                logger.error("%s", problem)
 
     def _resign(self) -> None:
         self._term = None
