@@ -40,6 +40,7 @@ from folkmoot.primitives.messaging.queue_operator import QueueOperator
 from folkmoot.primitives.messaging.task import REASON_BYTES as REASON_BYTES
 from folkmoot.primitives.messaging.task import RETRY_DELAY_MAX_S as RETRY_DELAY_MAX_S
 from folkmoot.primitives.messaging.task import Task as Task
+from folkmoot.primitives.messaging.task import delay_seconds
 from folkmoot.primitives.messaging.task import failure as failure
 from folkmoot.primitives.messaging.worker import Worker
 from folkmoot.primitives.messaging.worker_pool import Limits
@@ -211,7 +212,7 @@ class Queue(QueueOperator[V], Generic[V]):
         """
         check_text(key, "key")
         data = self._values.encode("", value)
-        delay_ms = 0 if delay is None else round(seconds(delay, "delay") * 1000)
+        delay_ms = 0 if delay is None else round(delay_seconds(delay) * 1000)
         rank = integer(priority, "priority")
         return await self._write(QueueMachine.put, data, rank, delay_ms, key, **options)
 

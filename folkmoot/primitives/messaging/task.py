@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import nullcontext, suppress
+from datetime import timedelta
 from functools import cached_property
 from traceback import walk_tb
 from types import TracebackType
@@ -21,7 +22,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.session.claim_states import State
 from folkmoot.core.session.requests import CLOSED
-from folkmoot.core.types import Duration, seconds
+from folkmoot.core.types import DURATION_MAX_S, Duration, seconds
 from folkmoot.primitives.grants.claim import UNUSED, Claim, Outcome
 from folkmoot.primitives.grants.guard import OVERTIME
 from folkmoot.primitives.grants.guarded_grant import (
@@ -208,9 +209,17 @@ def failure(
         doubled_s = retry_delay_s * 2.0 ** min(attempt - 1, 60)
         delay_s = max(retry_delay_s, min(doubled_s, RETRY_DELAY_MAX_S))
     else:
-        delay_s = seconds(delay, "delay")
+        delay_s = delay_seconds(delay)
     text = reason.encode(errors="replace")[:REASON_BYTES].decode(errors="ignore")
     return Outcome(QueueMachine.nack, (round(delay_s * 1000), is_hopeless, text))
+
+
+def delay_seconds(delay: Duration) -> float:
+    """Validate a job's delay. A negative one names a time that has passed, so the job is due."""
+    value: object = delay.total_seconds() if isinstance(delay, timedelta) else delay
+    if isinstance(value, int | float) and -DURATION_MAX_S <= value < 0:
+        return 0
+    return seconds(delay, "delay")
 
 
 def is_failure(error: BaseException) -> bool:

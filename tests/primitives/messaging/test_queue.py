@@ -1,5 +1,7 @@
 """What a queue does at its bounds."""
 
+from datetime import timedelta
+
 import anyio
 import pytest
 
@@ -218,3 +220,17 @@ def test_if_dead_spares_an_item_that_was_retried() -> None:
     harness.command(2, "retry", 1)
     assert [harness.command(1, "discard_dead", item) for item in (1, 2, 3)] == [0, 1, 0]
     assert harness.command(1, "discard", 1) == 1
+
+
+@pytest.mark.parametrize("delay", [-0.5, timedelta(days=-1)])
+@pytest.mark.anyio
+async def test_a_job_whose_time_has_passed_is_ready(delay):
+    async with folkmoot.open("memory://") as cluster:
+        jobs = cluster.queue("jobs")
+        await jobs.put(1, delay=delay)
+        async with jobs.take(timeout=0) as task:
+            await task.fail(delay=delay)
+        assert (await jobs.describe()).ready == 1
+        for invalid in (float("nan"), float("-inf"), "-1"):
+            with pytest.raises(folkmoot.UsageError, match="delay="):
+                await jobs.put(1, delay=invalid)
