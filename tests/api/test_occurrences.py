@@ -23,6 +23,14 @@ def test_every_so_many_seconds_means_the_same_moments_everywhere() -> None:
     assert every.last(at("2026-03-01 12:01")) == at("2026-03-01 12:01")
 
 
+@pytest.mark.parametrize("zone", ["Asia/Tokyo", ZoneInfo("Asia/Tokyo"), "Mars/Base", "UTC", UTC])
+def test_an_interval_warns_that_it_ignores_a_zone(zone, caplog):
+    assert (
+        folkmoot.open("memory://").schedule("s", every=86400, timezone=zone).next_due % 86400 == 0
+    )
+    assert ("ignores timezone=" in caplog.text) == (zone not in ("UTC", UTC))
+
+
 def test_cron_knows_time_zones_and_summer_time() -> None:
     cron = Cron("30 2 * * *", "Europe/Berlin")
     assert cron.after(at("2026-01-10 12:00")) == at("2026-01-11 01:30")
