@@ -44,12 +44,21 @@ class Redirection:
     """With `folkmoot_isolate`, finds the server for a `Cluster` while there is no `address`."""
     test_stores: set[str] = attrs.field(factory=set)
     """The addresses and directories that are meant for tests, and need no stand-in."""
+    received: dict[tuple[str, ...], str | None] = attrs.field(factory=dict)
+    """The result of `address_for`, by addresses, for clusters that an isolated process has sent."""
 
     async def address_for(self, cluster: Any) -> str | None:
-        """Return where a starting `Cluster` must connect, or None to use its own URL."""
-        if self.address is None and self.stand_in is not None:
-            return await self.stand_in(cluster)
-        return self.address
+        """Return where a starting `Cluster` must connect, or None to use its own URL.
+
+        A cluster that gets a test's server stops expecting its configured cluster name.
+        """
+        addresses = tuple(cluster._addresses or ())  # noqa: SLF001 - deliberately not public
+        address = self.received.get(addresses, self.address)
+        if address is None and self.stand_in is not None and addresses not in self.received:
+            address = await self.stand_in(cluster)
+        if address is not None or (self.stand_in is not None and cluster.is_embedded):
+            cluster.client.core.connector.addresses.cluster.accept_any_name()
+        return address
 
 
 REDIRECTION = Redirection()

@@ -1,5 +1,6 @@
 """The `folkmoot_isolate` setting, in a pytest run of its own."""
 
+import multiprocessing
 import os
 import subprocess
 import sys
@@ -72,10 +73,62 @@ async def test_simulation(folkmoot_simulation):
     async with folkmoot.open() as cluster:
         assert await cluster.counter("imports").add() == 1
 """
+FILES = {"early.py": APP, "late.py": APP, "conftest.py": "import early", "test_app.py": TESTS}
+
+POOL_APP = """
+import asyncio, folkmoot, folkmoot.sync
+cluster = folkmoot.sync.open("shared://./real")
+count = cluster.counter("count")
+
+def add():
+    return count.add()
+
+def add_async(cluster):
+    async def main():
+        async with cluster:
+            return await cluster.counter("count").add()
+    return asyncio.run(main())
+
+def add_at(url):
+    return add_async(folkmoot.open(url))
+"""
+POOL_TESTS = """
+import copy, multiprocessing, folkmoot, pytest, app
+from concurrent.futures import ProcessPoolExecutor
+
+def new_pool():
+    return ProcessPoolExecutor(1, multiprocessing.get_context(METHOD))
+
+@pytest.fixture(scope="module")
+def pool():
+    with new_pool() as pool:
+        yield pool
+
+def test_pool_that_starts_with_the_fixture(pool, folkmoot_app_cluster):
+    assert pool.submit(app.count.add).result() == 1
+    assert pool.submit(app.add).result() == 2
+    assert folkmoot_app_cluster.counter("count").get() == 2
+
+def test_pool_of_an_earlier_test(pool, folkmoot_app_cluster):
+    assert pool.submit(app.count.add).result() == 1
+    assert pool.submit(app.add_async, folkmoot.open("shared://./real")).result() == 2
+    assert pool.submit(copy.copy, app.count).result().add() == 3
+    assert copy.deepcopy(app.count).add() == 4
+    assert folkmoot_app_cluster.counter("count").get() == 4
+
+def test_without_the_fixture(pool):
+    assert pool.submit(app.count.add).result() == 1
+    with new_pool() as fresh:
+        assert fresh.submit(app.add).result() == 2
+        assert fresh.submit(app.add_at, "memory://").result() == 1
+        if METHOD != "fork":
+            with pytest.raises(folkmoot.UsageError, match="folkmoot_app_cluster"):
+                fresh.submit(app.add_at, "shared://./real/other").result()
+    assert app.count.get() == 2
+"""
 
 
-def run_pytest(directory, settings):
-    files = {"early.py": APP, "late.py": APP, "conftest.py": "import early", "test_app.py": TESTS}
+def run_pytest(directory, settings, files=FILES):
     for name, text in {**files, "pytest.ini": f"[pytest]\n{settings}"}.items():
         (directory / name).write_text(text)
     plugins = "-p", "folkmoot.testing.plugin", "-p", "anyio.pytest_plugin"
@@ -95,3 +148,12 @@ def test_an_unchanged_application_is_isolated(tmp_path):
 
 def test_a_required_url_names_the_setting(tmp_path):
     assert "folkmoot_isolate = true" in run_pytest(tmp_path, "").stderr
+
+
+@pytest.mark.parametrize("method", multiprocessing.get_all_start_methods())
+def test_pools_are_isolated_and_any_cluster_name_is_accepted(tmp_path, monkeypatch, method):
+    monkeypatch.setenv("FOLKMOOT_CLIENT_CLUSTER", "orders")
+    files = {"app.py": POOL_APP, "test_app.py": f"METHOD = {method!r}{POOL_TESTS}"}
+    result = run_pytest(tmp_path, "folkmoot_isolate = true", files)
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert not (tmp_path / "real").exists()

@@ -54,6 +54,10 @@ class OwnCluster:
         self._rollback = ""
         """The error message, once the cluster has lost something that it had acknowledged."""
 
+    def accept_any_name(self) -> None:
+        """Expect no particular cluster name, because a test's server replaces the cluster."""
+        self._expected_name = ""
+
     def check_name(self, address: str, name: object, *, is_check: bool) -> None:
         """Raise RemoteProtocolError unless the server reports the expected cluster name, if any."""
         if self._expected_name in ("", name):
