@@ -4,6 +4,7 @@
 
 from contextlib import suppress
 from functools import partial
+from itertools import product
 from typing import Any
 
 import anyio
@@ -264,8 +265,13 @@ async def work(held: folkmoot.Grant, acts: list[int]) -> None:
             await anyio.sleep(0.05)
 
 
-@pytest.mark.parametrize("trouble", ["paused", "cut off", "cancelled", "out of time", "none"])
-@pytest.mark.parametrize("delay", [0.0005, 0.002, 0.004, 0.008])
+@pytest.mark.parametrize(
+    ("trouble", "delay"),
+    [
+        *product(["paused", "cut off", "cancelled", "out of time"], [0.0005, 0.002, 0.004, 0.008]),
+        ("none", 0),
+    ],
+)
 @pytest.mark.parametrize("is_refused", [True, False])
 def test_a_lock_that_a_transaction_gives_back_is_never_held_twice(
     trouble: str, delay: float, is_refused: bool

@@ -15,6 +15,7 @@ from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.core.scratch import Client, Log
 from tests.tables import TABLES, drawn
+from tests.thorough import scaled
 
 NAMES = [machine.type_name for machine in BUILTIN_MACHINES]
 PAIRS = [*itertools.combinations_with_replacement(NAMES, 2)]
@@ -135,7 +136,7 @@ def test_the_short_way_comes_to_the_same_state(first: str, monkeypatch: pytest.M
 )
 def test_a_draft_refuses_what_its_machine_would(kind: str) -> None:
     done = 0
-    for seed in range(20):
+    for seed in range(scaled(10, 20)):
         twins = Twins((kind, kind), seed)
         reference, types = twins.references[0], twins.logs[0].mux.directory.types
         new = partial(types.new_machine, kind, reference[3])

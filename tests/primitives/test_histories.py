@@ -61,7 +61,13 @@ def test_so_it_is_at_its_bounds(machine: type[Machine], config: dict[str, Any]) 
             check_machine(machine, operations, config, steps=200, seed=seed, twins=Twins)
 
 
-@pytest.mark.parametrize(("machine", "config"), CASES)
+def takes_requests(machine: type[Machine]) -> bool:
+    return any("request" in dict(command.parameters) for command in machine.commands.values())
+
+
+@pytest.mark.parametrize(
+    ("machine", "config"), [one for one in CASES if takes_requests(one.values[0])]
+)
 def test_so_it_is_where_requests_are_some_of_several(
     machine: type[Machine], config: dict[str, Any]
 ) -> None:

@@ -18,7 +18,7 @@ from tests.sim.simulation import clean, simulate
 from tests.sim.trace import SOMETIMES
 from tests.thorough import scaled
 
-SEEDS = scaled(30, 400)
+SEEDS = scaled(20, 400)
 SEEDS_WITH_CHANGES = scaled(10, 60)
 CHUNK = 10
 REPEATED = [3, 17, 66, 141][: scaled(1, 4)]
