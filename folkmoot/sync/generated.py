@@ -3146,15 +3146,15 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
 class Queue(Proxy[_queue.Queue[V]], Generic[V]):
     """A distributed work queue with at-least-once delivery.
 
-    Create one with `cluster.queue(name)`. Each item has one worker at a time, and is delivered
+    Create one with `cluster.queue(name)`. Each job has one worker at a time, and is delivered
     again if that worker fails or its session ends.
 
-    A lost session uses one of the item's attempts, even if the item was still in flight. It uses
+    A lost session uses one of the job's attempts, even if the job was still in flight. It uses
     none if the worker may have been dead before the delivery: if it had been silent for half its
     session timeout, or if the delivery came within one session timeout of a server election that
     the session survived.
 
-    A queue holds 100,000 items unless you set `size=`. It allows 10,000 items in progress and
+    A queue holds 100,000 jobs unless you set `size=`. It allows 10,000 jobs in progress and
     10,000 waiting consumers, and keeps the newest 10,000 dead letters unless you set
     `dead_letters=`.
     """
@@ -3168,17 +3168,17 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         key: str = "",
         **options: Unpack[WriteOptions],
     ) -> int:
-        """Add an item to the queue.
+        """Add a job to the queue.
 
         Args:
-            value: The item's value.
-            priority: Items with a higher priority are delivered first.
-            delay: Seconds before the item can be delivered.
-            key: Items with the same non-empty key are processed one at a time, in order.
+            value: The job's value.
+            priority: Jobs with a higher priority are delivered first.
+            delay: Seconds before the job can be delivered.
+            key: Jobs with the same non-empty key are processed one at a time, in order.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
-            The item's ID.
+            The job's ID.
 
         Raises:
             LimitExceeded: The queue is full.
@@ -3194,13 +3194,13 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         lease: Lease | None = None,
         request_key: str | None = None,
     ) -> Guarded[Task[V]]:
-        """Process the next item in a `with` block.
+        """Process the next job in a `with` block.
 
-        The item is acknowledged if the block succeeds. If the block raises, the item fails as with
+        The job is acknowledged if the block succeeds. If the block raises, the job fails as with
         `Task.fail()`. If the session is lost, the grant's `lost` event is set.
 
         Args:
-            timeout: Seconds to wait for an item. `None` means no limit.
+            timeout: Seconds to wait for a job. `None` means no limit.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
 
@@ -3208,8 +3208,8 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
             A context manager that yields the `Task`.
 
         Raises:
-            TaskTimeout: No item arrived within the timeout.
-            TaskLost: The item was lost before the block ended.
+            TaskTimeout: No job arrived within the timeout.
+            TaskLost: The job was lost before the block ended.
         """
         return Guarded(
             self._cluster,
@@ -3228,7 +3228,7 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         that calls `task.release()`.
 
         Args:
-            function: Called with each `Task`. An exception fails the item.
+            function: Called with each `Task`. An exception fails the job.
             ends_on_error: Propagate the function's exceptions instead of logging them.
         """
         job = call_job(self._cluster, function, if_undecodable=True)
@@ -3273,22 +3273,22 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         request_key: str | None = None,
         keep_place: bool = False,
     ) -> Task[V]:
-        """Take the next item without guarding a block.
+        """Take the next job without guarding a block.
 
-        Prefer `take()`. This item stays in progress until you call `release()`, `fail()` or
+        Prefer `take()`. This job stays in progress until you call `release()`, `fail()` or
         `put_back()`, or the session ends.
 
         Args:
-            timeout: Seconds to wait for an item. `None` means no limit.
+            timeout: Seconds to wait for a job. `None` means no limit.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
             keep_place: With `lease`, stay in the queue after a timeout, for the next call.
 
         Returns:
-            The `Task` for the item.
+            The `Task` for the job.
 
         Raises:
-            TaskTimeout: No item arrived within the timeout.
+            TaskTimeout: No job arrived within the timeout.
         """
         return obtain(
             self._cluster,
@@ -3302,26 +3302,26 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         )
 
     def get(self, *, timeout: Duration | None = None) -> V:
-        """Take the next item and acknowledge it immediately.
+        """Take the next job and acknowledge it immediately.
 
-        Interrupting the call consumes nothing, but the item is lost if the process crashes or is
+        Interrupting the call consumes nothing, but the job is lost if the process crashes or is
         interrupted before using it. `take()` avoids that. The acknowledgement is sent in the
-        background; if the session ends first, the item is delivered again.
+        background; if the session ends first, the job is delivered again.
 
         Args:
-            timeout: Seconds to wait for an item. `None` means no limit.
+            timeout: Seconds to wait for a job. `None` means no limit.
 
         Returns:
-            The item's value.
+            The job's value.
 
         Raises:
-            TaskTimeout: No item arrived within the timeout.
-            WouldBlock: `timeout` is 0 and no item is ready.
+            TaskTimeout: No job arrived within the timeout.
+            WouldBlock: `timeout` is 0 and no job is ready.
         """
         return self._run(lambda: self._async.get(timeout=timeout))
 
     def size(self, **options: Unpack[ReadOptions]) -> int:
-        """Return the number of ready and delayed items.
+        """Return the number of ready and delayed jobs.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
@@ -3329,32 +3329,32 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         return self._run(lambda: self._async.size(**options))
 
     def next(self, count: int = 1, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
-        """Look at the next deliverable items without taking them.
+        """Look at the next deliverable jobs without taking them.
 
         Args:
-            count: Maximum number of items, from 1 to 1,000.
+            count: Maximum number of jobs, from 1 to 1,000.
             **options: Read options: `consistency`, `at_least` and `timeout`.
 
         Returns:
-            The items in delivery order. Large values can shorten the list, but not to zero.
+            The jobs in delivery order. Large values can shorten the list, but not to zero.
         """
         return self._run(lambda: self._async.next(count, **options))
 
     def delayed(
         self, count: int | None = None, **options: Unpack[ReadOptions]
     ) -> list[QueueItem[V]]:
-        """Return the items that wait for a delay or a retry, soonest first.
+        """Return the jobs that wait for a delay or a retry, soonest first.
 
         A long list is read in pages, so it is not an atomic snapshot.
 
         Args:
-            count: Maximum number of items. `None` means all.
+            count: Maximum number of jobs. `None` means all.
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
         return self._run(lambda: self._async.delayed(count, **options))
 
     def dead(self, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
-        """Return all dead-lettered items.
+        """Return all dead-lettered jobs.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
@@ -3362,14 +3362,14 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         return self._run(lambda: self._async.dead(**options))
 
     def retry(self, item: QueueItem[V] | int, **options: Unpack[WriteOptions]) -> bool:
-        """Move a dead-lettered item to the back of the queue and reset its attempts.
+        """Move a dead-lettered job to the back of the queue and reset its attempts.
 
         Args:
-            item: The item or its ID.
+            item: The job or its ID.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
-            Whether the item was among the dead letters.
+            Whether the job was among the dead letters.
         """
         return self._run(lambda: self._async.retry(item, **options))
 
@@ -3380,15 +3380,15 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         if_dead: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int:
-        """Delete an item that is not in progress, or all dead-lettered items.
+        """Delete a job that is not in progress, or all dead-lettered jobs.
 
         Args:
-            item: The item or its ID. `None` selects all dead-lettered items.
-            if_dead: Delete the item only if it is still dead-lettered.
+            item: The job or its ID. `None` selects all dead-lettered jobs.
+            if_dead: Delete the job only if it is still dead-lettered.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
-            The number of items deleted.
+            The number of jobs deleted.
         """
         if is_in_loop():
             return queue_call(
@@ -3406,8 +3406,8 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         """Change the size and attempt limits. `configure()` can also do this.
 
         Args:
-            size: Maximum number of items. `None` keeps the current limit.
-            attempts: Maximum deliveries per item. `None` keeps the current limit.
+            size: Maximum number of jobs. `None` keeps the current limit.
+            attempts: Maximum deliveries per job. `None` keeps the current limit.
             timeout: Seconds to wait for the response. `None` means no limit.
         """
         self._run(lambda: self._async.limit(size=size, attempts=attempts, timeout=timeout))
@@ -3422,12 +3422,12 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
     ) -> None:
         """Change the limits for all clients, until the queue is deleted.
 
-        Existing items stay, even beyond the new size. An item that has used up the new number of
-        attempts is dead-lettered at its next failure. Omitted settings stay as they are.
+        Existing jobs and dead letters stay, even beyond the new limits. A job that has used up the
+        new number of attempts is dead-lettered at its next failure. Omitted settings are unchanged.
 
         Args:
-            size: Maximum number of items.
-            attempts: Maximum deliveries per item, or 0 for no limit.
+            size: Maximum number of jobs.
+            attempts: Maximum deliveries per job, or 0 for no limit.
             dead_letters: Number of dead letters to keep, from 1 to 100,000. At or above that
                 number, each new one deletes the oldest. Needs feature level 6.
             timeout: Seconds to wait for the response. `None` means no limit.
@@ -3449,7 +3449,7 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         return self._run(lambda: self._async.settings(**options))
 
     def describe(self, **options: Unpack[ReadOptions]) -> QueueDescription:
-        """Return the queue's item counts, workers and limits.
+        """Return the queue's job counts, workers and limits.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.

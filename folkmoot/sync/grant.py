@@ -73,7 +73,7 @@ E = TypeVar("E", bound=_held.Entered)
 
 @instead({"async with": "with grant:", "await": "grant.release()"})
 class Grant:
-    """Ownership of a lock, permits, leadership or a queue item, with a fencing token.
+    """Ownership of a lock, permits, leadership or a job, with a fencing token.
 
     `with grant` releases it on exit, and raises `GrantLost` if it was lost. A thread cannot be
     cancelled, so long-running code should use `check()` or `lost`.
@@ -309,7 +309,7 @@ class Task(Grant, Generic[V]):
 
     @property
     def id(self) -> int:
-        """The item's ID, as returned by `Queue.put()`."""
+        """The job's ID, as returned by `Queue.put()`."""
         number: int = self._async.id
         return number
 
@@ -321,29 +321,29 @@ class Task(Grant, Generic[V]):
 
     @property
     def value(self) -> V:
-        """The item's value, or an `Undecodable` if it cannot be decoded."""
+        """The job's value, or an `Undecodable` if it cannot be decoded."""
         return self._async.value
 
     def fail(
         self, *, delay: Duration | None = None, is_hopeless: bool = False, reason: str = ""
     ) -> None:
-        """Schedule the item for a retry, or dead-letter it if no attempts remain.
+        """Schedule the job for a retry, or dead-letter it if no attempts remain.
 
         Args:
             delay: Seconds until the retry. The default is the queue's `retry_delay`, doubled after
                 each attempt until it reaches one hour.
-            is_hopeless: Dead-letter the item immediately.
-            reason: Text stored with a dead-lettered item, truncated to 200 bytes.
+            is_hopeless: Dead-letter the job immediately.
+            reason: Text stored with a dead-lettered job, truncated to 200 bytes.
 
         Raises:
-            NotHeld: The item was already lost.
+            NotHeld: The job was already lost.
         """
         self._cluster.clean_up(
             lambda: self._async.fail(delay=delay, is_hopeless=is_hopeless, reason=reason)
         )
 
     def put_back(self) -> None:
-        """Return the item for immediate redelivery without counting the attempt."""
+        """Return the job for immediate redelivery without counting the attempt."""
         self._cluster.clean_up(self._async.put_back)
 
     async def _before_release(self, caller: Caller, *, has_returned: bool = False) -> None:

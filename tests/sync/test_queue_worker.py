@@ -196,6 +196,18 @@ def test_a_worker_ends_if_its_own_thread_is_refused(jobs, refused_threads):
     worker.close()
 
 
+def test_the_log_names_a_revoked_job_while_it_still_runs(jobs, caplog):
+    begun, logged = threading.Event(), threading.Event()
+    number = jobs.put(1)
+    with jobs.worker(lambda _: (begun.set(), logged.wait(20))):
+        assert begun.wait(20)
+        jobs.revoke(number, "bury")
+        wait_until(lambda: "was lost" in caplog.text)
+        text = caplog.text
+        logged.set()
+    assert f"job {number} from queue 'jobs'" in text
+
+
 PROGRAM = """
 import os, signal, sys, threading, time
 import folkmoot.sync

@@ -101,6 +101,8 @@ class Claim(Request):
     resource: ResourceHandle
     key: int
     call: Call[Any] | None
+    job: int = 0
+    """For a queue: the ID of the job that was delivered, for messages."""
     timed: TimedWait | None = None
     group: Sequence[Claim] = ()
     """While it is acquired together with others: all claims of that call."""
@@ -181,6 +183,8 @@ class Claim(Request):
     @property
     def title(self) -> str:
         """Its name in messages."""
+        if self.job:
+            return f"job {self.job} from queue {self.resource.name!r}"
         cursor = f"{self.cursor!r} of " if self.cursor else ""
         return f"the {self.kind.name} {cursor}{self.resource.name!r}"
 

@@ -47,7 +47,7 @@ class Body(Protocol):
 @internal("guard", "body_ended", "error_of_loss", "is_of", "is_over_by")
 @instead({"with": "async with grant:", "await": "await grant.release()"})
 class Grant:
-    """Ownership of a lock, permits, leadership or a queue item, with a fencing token.
+    """Ownership of a lock, permits, leadership or a job, with a fencing token.
 
     `async with grant` cancels the block if the grant is lost, and releases it on exit.
 

@@ -59,20 +59,20 @@ def _token(answer: Any) -> int:
 
 @lazy_attrs.frozen
 class QueueItem(Generic[V]):
-    """A waiting, delayed or dead-lettered queue item."""
+    """A waiting, delayed or dead-lettered job."""
 
     id: int
     value: V
     attempts: int
     """Number of deliveries so far."""
     reason: str
-    """For a dead-lettered item, the reason for its last failure."""
+    """For a dead-lettered job, the reason for its last failure."""
     delay: float = attrs.field(default=0.0, kw_only=True, eq=False)
-    """For a delayed item, the seconds of log time until it is ready."""
+    """For a delayed job, the seconds of log time until it is ready."""
 
 
 class QueueWorker(tuple[int, str, int]):
-    """An item in progress and its worker: the tuple `(session, client, item)`."""
+    """A job in progress and its worker: the tuple `(session, client, item)`."""
 
     __slots__ = ()  # not a NamedTuple, which `attrs.asdict` cannot copy inside another tuple
 
@@ -88,7 +88,7 @@ class QueueWorker(tuple[int, str, int]):
 
     @property
     def item(self) -> int:
-        """The ID of the item."""
+        """The ID of the job."""
         return self[2]
 
     def __repr__(self) -> str:
@@ -97,21 +97,21 @@ class QueueWorker(tuple[int, str, int]):
 
 @lazy_attrs.frozen
 class QueueDescription:
-    """The item counts, workers and limits of a queue."""
+    """The job counts, workers and limits of a queue."""
 
     ready: int
-    """Items awaiting delivery, including those blocked by an older item with the same key."""
+    """Jobs awaiting delivery, including those blocked by an older job with the same key."""
     delayed: int
     delivered: int
     dead: int
     waiting: int
-    """Number of consumers waiting for an item."""
+    """Number of consumers waiting for a job."""
     delivered_to: tuple[QueueWorker, ...]
-    """The first items in progress, as tuples with the fields `session`, `client` and `item`."""
+    """The first jobs in progress, as tuples with the fields `session`, `client` and `item`."""
     size_max: int
     """The current size limit. See `Queue.configure()`."""
     attempts_max: int
-    """The current limit on deliveries per item."""
+    """The current limit on deliveries per job."""
 
 
 @instead(
@@ -130,15 +130,15 @@ class QueueDescription:
 class Queue(QueueOperator[V], Generic[V]):
     """A distributed work queue with at-least-once delivery.
 
-    Create one with `cluster.queue(name)`. Each item has one worker at a time, and is delivered
+    Create one with `cluster.queue(name)`. Each job has one worker at a time, and is delivered
     again if that worker fails or its session ends.
 
-    A lost session uses one of the item's attempts, even if the item was still in flight. It uses
+    A lost session uses one of the job's attempts, even if the job was still in flight. It uses
     none if the worker may have been dead before the delivery: if it had been silent for half its
     session timeout, or if the delivery came within one session timeout of a server election that
     the session survived.
 
-    A queue holds 100,000 items unless you set `size=`. It allows 10,000 items in progress and
+    A queue holds 100,000 jobs unless you set `size=`. It allows 10,000 jobs in progress and
     10,000 waiting consumers, and keeps the newest 10,000 dead letters unless you set
     `dead_letters=`.
     """
@@ -181,7 +181,9 @@ class Queue(QueueOperator[V], Generic[V]):
         """Validate the settings that are given, and return them by the machine's names."""
         config = {"size": size, "attempts": attempts, "dead_letters": dead_letters}
         found = {
-            name: integer(value, name, 0) for name, value in config.items() if value is not None
+            name: integer(value, name) if name == "dead_letters" else integer(value, name, 0)
+            for name, value in config.items()
+            if value is not None
         }
         QueueMachine(found)
         return found
@@ -195,17 +197,17 @@ class Queue(QueueOperator[V], Generic[V]):
         key: str = "",
         **options: Unpack[WriteOptions],
     ) -> int:
-        """Add an item to the queue.
+        """Add a job to the queue.
 
         Args:
-            value: The item's value.
-            priority: Items with a higher priority are delivered first.
-            delay: Seconds before the item can be delivered.
-            key: Items with the same non-empty key are processed one at a time, in order.
+            value: The job's value.
+            priority: Jobs with a higher priority are delivered first.
+            delay: Seconds before the job can be delivered.
+            key: Jobs with the same non-empty key are processed one at a time, in order.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
-            The item's ID.
+            The job's ID.
 
         Raises:
             LimitExceeded: The queue is full.
@@ -223,13 +225,13 @@ class Queue(QueueOperator[V], Generic[V]):
         lease: Lease | None = None,
         request_key: str | None = None,
     ) -> Guarded[Task[V]]:
-        """Process the next item in an `async with` block.
+        """Process the next job in an `async with` block.
 
-        The item is acknowledged if the block succeeds. If the block raises, the item fails as with
+        The job is acknowledged if the block succeeds. If the block raises, the job fails as with
         `Task.fail()`. If the session is lost, the block is cancelled.
 
         Args:
-            timeout: Seconds to wait for an item. `None` means no limit.
+            timeout: Seconds to wait for a job. `None` means no limit.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
 
@@ -237,8 +239,8 @@ class Queue(QueueOperator[V], Generic[V]):
             An async context manager that yields the `Task`.
 
         Raises:
-            TaskTimeout: No item arrived within the timeout.
-            TaskLost: The item was lost before the block ended.
+            TaskTimeout: No job arrived within the timeout.
+            TaskLost: The job was lost before the block ended.
         """
         return Guarded(
             lambda: self.obtain(timeout=timeout, lease=lease, request_key=request_key),
@@ -255,7 +257,7 @@ class Queue(QueueOperator[V], Generic[V]):
         that calls `task.release()`.
 
         Args:
-            function: Called with each `Task`. An exception fails the item.
+            function: Called with each `Task`. An exception fails the job.
             ends_on_error: Propagate the function's exceptions instead of logging them.
         """
         check_function(function)
@@ -300,22 +302,22 @@ class Queue(QueueOperator[V], Generic[V]):
         request_key: str | None = None,
         keep_place: bool = False,
     ) -> Task[V]:
-        """Take the next item without guarding a block.
+        """Take the next job without guarding a block.
 
-        Prefer `take()`. This item stays in progress until you call `release()`, `fail()` or
+        Prefer `take()`. This job stays in progress until you call `release()`, `fail()` or
         `put_back()`, or the session ends.
 
         Args:
-            timeout: Seconds to wait for an item. `None` means no limit.
+            timeout: Seconds to wait for a job. `None` means no limit.
             lease: Acquire for this lease instead of the session.
             request_key: With `lease`, a name under which the request can be repeated safely.
             keep_place: With `lease`, stay in the queue after a timeout, for the next call.
 
         Returns:
-            The `Task` for the item.
+            The `Task` for the job.
 
         Raises:
-            TaskTimeout: No item arrived within the timeout.
+            TaskTimeout: No job arrived within the timeout.
         """
         request = lease_request(
             self._client, lease, is_exclusive=False, request_key=request_key, keep_place=keep_place
@@ -335,21 +337,21 @@ class Queue(QueueOperator[V], Generic[V]):
         return task
 
     async def get(self, *, timeout: Duration | None = None) -> V:
-        """Take the next item and acknowledge it immediately.
+        """Take the next job and acknowledge it immediately.
 
-        Cancelling the call consumes nothing, but the item is lost if the process crashes or is
+        Cancelling the call consumes nothing, but the job is lost if the process crashes or is
         interrupted before using it. `take()` avoids that. The acknowledgement is sent in the
-        background; if the session ends first, the item is delivered again.
+        background; if the session ends first, the job is delivered again.
 
         Args:
-            timeout: Seconds to wait for an item. `None` means no limit.
+            timeout: Seconds to wait for a job. `None` means no limit.
 
         Returns:
-            The item's value.
+            The job's value.
 
         Raises:
-            TaskTimeout: No item arrived within the timeout.
-            WouldBlock: `timeout` is 0 and no item is ready.
+            TaskTimeout: No job arrived within the timeout.
+            WouldBlock: `timeout` is 0 and no job is ready.
         """
         try:
             task = await self.obtain(timeout=timeout)
@@ -362,7 +364,7 @@ class Queue(QueueOperator[V], Generic[V]):
         return await self._got(task)
 
     async def _got(self, task: Task[V]) -> V:
-        """Acknowledge without waiting: cancelled then, the task would lose an item that is gone."""
+        """Acknowledge without waiting: cancelled then, the task would lose a job that is gone."""
         if self._client.is_ending:
             await task.put_back()
             raise ClosedError(f"{self!r}: the program is exiting, so the item was put back")
@@ -373,7 +375,7 @@ class Queue(QueueOperator[V], Generic[V]):
         return task.value
 
     async def size(self, **options: Unpack[ReadOptions]) -> int:
-        """Return the number of ready and delayed items.
+        """Return the number of ready and delayed jobs.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
@@ -382,14 +384,14 @@ class Queue(QueueOperator[V], Generic[V]):
         return found.ready + found.delayed
 
     async def next(self, count: int = 1, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
-        """Look at the next deliverable items without taking them.
+        """Look at the next deliverable jobs without taking them.
 
         Args:
-            count: Maximum number of items, from 1 to 1,000.
+            count: Maximum number of jobs, from 1 to 1,000.
             **options: Read options: `consistency`, `at_least` and `timeout`.
 
         Returns:
-            The items in delivery order. Large values can shorten the list, but not to zero.
+            The jobs in delivery order. Large values can shorten the list, but not to zero.
         """
         count = integer(count, "count", 1)
         if count > NEXT_MAX:
@@ -400,12 +402,12 @@ class Queue(QueueOperator[V], Generic[V]):
     async def delayed(
         self, count: int | None = None, **options: Unpack[ReadOptions]
     ) -> list[QueueItem[V]]:
-        """Return the items that wait for a delay or a retry, soonest first.
+        """Return the jobs that wait for a delay or a retry, soonest first.
 
         A long list is read in pages, so it is not an atomic snapshot.
 
         Args:
-            count: Maximum number of items. `None` means all.
+            count: Maximum number of jobs. `None` means all.
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
         wanted = SIZE_MAX if count is None else min(integer(count, "count", 1), SIZE_MAX)
@@ -424,7 +426,7 @@ class Queue(QueueOperator[V], Generic[V]):
         return list(found.values())
 
     async def dead(self, **options: Unpack[ReadOptions]) -> list[QueueItem[V]]:
-        """Return all dead-lettered items.
+        """Return all dead-lettered jobs.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
@@ -438,14 +440,14 @@ class Queue(QueueOperator[V], Generic[V]):
             found += [self._item(told) for told in page]
 
     async def retry(self, item: QueueItem[V] | int, **options: Unpack[WriteOptions]) -> bool:
-        """Move a dead-lettered item to the back of the queue and reset its attempts.
+        """Move a dead-lettered job to the back of the queue and reset its attempts.
 
         Args:
-            item: The item or its ID.
+            item: The job or its ID.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
-            Whether the item was among the dead letters.
+            Whether the job was among the dead letters.
         """
         number = item.id if isinstance(item, QueueItem) else integer(item, "item")
         return await self._write(QueueMachine.retry, number, **options)
@@ -457,15 +459,15 @@ class Queue(QueueOperator[V], Generic[V]):
         if_dead: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int:
-        """Delete an item that is not in progress, or all dead-lettered items.
+        """Delete a job that is not in progress, or all dead-lettered jobs.
 
         Args:
-            item: The item or its ID. `None` selects all dead-lettered items.
-            if_dead: Delete the item only if it is still dead-lettered.
+            item: The job or its ID. `None` selects all dead-lettered jobs.
+            if_dead: Delete the job only if it is still dead-lettered.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
-            The number of items deleted.
+            The number of jobs deleted.
         """
         number = item.id if isinstance(item, QueueItem) else item
         if if_dead and number is not None:
@@ -482,8 +484,8 @@ class Queue(QueueOperator[V], Generic[V]):
         """Change the size and attempt limits. `configure()` can also do this.
 
         Args:
-            size: Maximum number of items. `None` keeps the current limit.
-            attempts: Maximum deliveries per item. `None` keeps the current limit.
+            size: Maximum number of jobs. `None` keeps the current limit.
+            attempts: Maximum deliveries per job. `None` keeps the current limit.
             timeout: Seconds to wait for the response. `None` means no limit.
         """
         config = self.configuration(size, attempts)
@@ -501,12 +503,12 @@ class Queue(QueueOperator[V], Generic[V]):
     ) -> None:
         """Change the limits for all clients, until the queue is deleted.
 
-        Existing items stay, even beyond the new size. An item that has used up the new number of
-        attempts is dead-lettered at its next failure. Omitted settings stay as they are.
+        Existing jobs and dead letters stay, even beyond the new limits. A job that has used up the
+        new number of attempts is dead-lettered at its next failure. Omitted settings are unchanged.
 
         Args:
-            size: Maximum number of items.
-            attempts: Maximum deliveries per item, or 0 for no limit.
+            size: Maximum number of jobs.
+            attempts: Maximum deliveries per job, or 0 for no limit.
             dead_letters: Number of dead letters to keep, from 1 to 100,000. At or above that
                 number, each new one deletes the oldest. Needs feature level 6.
             timeout: Seconds to wait for the response. `None` means no limit.
@@ -525,7 +527,7 @@ class Queue(QueueOperator[V], Generic[V]):
         return await read_settings(self._read, options)
 
     async def describe(self, **options: Unpack[ReadOptions]) -> QueueDescription:
-        """Return the queue's item counts, workers and limits.
+        """Return the queue's job counts, workers and limits.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.

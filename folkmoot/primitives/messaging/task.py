@@ -63,15 +63,16 @@ class Task(Grant, Generic[V]):
         self._retry_delay_s = retry_delay_s
         answer = holding.answer if holding.kind.token(holding.answer) else holding.note
         self.id: int = answer[1]
-        """The item's ID, as returned by `Queue.put()`."""
+        """The job's ID, as returned by `Queue.put()`."""
         self.attempt: int = answer[2]
         """The number of this delivery, starting at 1."""
+        holding.job = self.id
         self._values = values
         self._data: bytes | None = answer[3]
 
     @cached_property
     def value(self) -> V:
-        """The item's value, or an `Undecodable` if it cannot be decoded."""
+        """The job's value, or an `Undecodable` if it cannot be decoded."""
         return self._values.decode_among("", self._data or b"")
 
     # In Python 3.11, `cached_property` has one lock for all instances. A thread could hold it while
@@ -81,7 +82,7 @@ class Task(Grant, Generic[V]):
     async def load(self, timeout_s: float | None) -> None:
         """Ask for a value that was too large to come by itself: before the task is handed out.
 
-        Raises TaskTimeout, having given the item back, and TaskLost.
+        Raises TaskTimeout, having given the job back, and TaskLost.
         """
         if self._data is not None:
             return
@@ -168,10 +169,10 @@ class Task(Grant, Generic[V]):
         return f"job {self.id} in queue {self._claim.resource.name!r}, attempt {self.attempt}"
 
     async def release(self) -> None:
-        """Acknowledge the item and remove it from the queue.
+        """Acknowledge the job and remove it from the queue.
 
         Raises:
-            NotHeld: The item was lost before it was acknowledged.
+            NotHeld: The job was lost before it was acknowledged.
         """
         if self._claim.client.transactions and self.held:
             self._claim.client.transactions.note_write(self._claim.resource.target, "release")
@@ -180,21 +181,21 @@ class Task(Grant, Generic[V]):
     async def fail(
         self, *, delay: Duration | None = None, is_hopeless: bool = False, reason: str = ""
     ) -> None:
-        """Schedule the item for a retry, or dead-letter it if no attempts remain.
+        """Schedule the job for a retry, or dead-letter it if no attempts remain.
 
         Args:
             delay: Seconds until the retry. The default is the queue's `retry_delay`, doubled after
                 each attempt until it reaches one hour.
-            is_hopeless: Dead-letter the item immediately.
-            reason: Text stored with a dead-lettered item, truncated to 200 bytes.
+            is_hopeless: Dead-letter the job immediately.
+            reason: Text stored with a dead-lettered job, truncated to 200 bytes.
 
         Raises:
-            NotHeld: The item was already lost.
+            NotHeld: The job was already lost.
         """
         await self._release(self._failure(delay, bool(is_hopeless), reason))
 
     async def put_back(self) -> None:
-        """Return the item for immediate redelivery without counting the attempt."""
+        """Return the job for immediate redelivery without counting the attempt."""
         await self._release(UNUSED)
 
     def _failure(self, delay: Duration | None, is_hopeless: bool, reason: str) -> Outcome:
@@ -204,7 +205,7 @@ class Task(Grant, Generic[V]):
 def failure(
     attempt: int, retry_delay_s: float, delay: Duration | None, is_hopeless: bool, reason: str
 ) -> Outcome:
-    """Return the command that fails this attempt at an item. See `Task.fail()`."""
+    """Return the command that fails this attempt at a job. See `Task.fail()`."""
     if delay is None:
         doubled_s = retry_delay_s * 2.0 ** min(attempt - 1, 60)
         delay_s = max(retry_delay_s, min(doubled_s, RETRY_DELAY_MAX_S))

@@ -312,6 +312,9 @@ async def test_messages_name_the_job_or_the_mistake(jobs):
     for name, value in ("concurrency", 0), ("concurrency", 10**6), ("ttl", 0), ("grace", -1):
         with pytest.raises(folkmoot.UsageError, match=name):
             jobs.worker(sleep, **{name: value})
+    for count in -1, 0, 100_001:
+        with pytest.raises(folkmoot.FolkmootError, match=r"\b1 \w+ 100000"):
+            await jobs.configure(dead_letters=count)
     with pytest.warns(RuntimeWarning, match="never started"):
         jobs.worker(sleep)
     with pytest.raises(folkmoot.TaskTimeout, match="queue 'jobs' has no job ready"):
