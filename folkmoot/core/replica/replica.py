@@ -495,7 +495,10 @@ class Replica:
             self._wants_commit = is_waited_for
             self.raft.set_commit_interest(is_waited_for)
         # The leader waits for the sync: what no client waits for, `settle` applies behind that.
-        if (is_waited_for or not self._defers_apply) and self._is_behind_log:
+        may_apply = (
+            is_waited_for or not self._defers_apply
+        ) and not self.storage_tasks.is_installing
+        if may_apply and self.local.multiplexer.index < self.applicable:
             self._defer_until = now + DEFER_S
             self.applier.apply(self.applicable, now)
             if self.on_applied is not None:
@@ -506,20 +509,13 @@ class Replica:
             answers.turn()
 
     @property
-    def _is_behind_log(self) -> bool:
-        """Whether there is something to apply."""
-        return (
-            self.local.multiplexer.index < self.applicable and not self.storage_tasks.is_installing
-        )
-
-    @property
     def _is_behind(self) -> bool:
         """Whether there is more to do than one turn takes."""
         clients, own = self.clients, self.outstanding
         has_unapplied = self.local.multiplexer.index < self.applicable
         return bool(
             clients.answers.is_behind
-            or (has_unapplied and not self._defers_apply and self._is_behind_log)
+            or (has_unapplied and not self._defers_apply and not self.storage_tasks.is_installing)
             or ((own.waiting or own.first) and self.router.is_behind)
             or (clients.backlog.waiting and clients.backlog.is_due)
         )
