@@ -631,13 +631,14 @@ class Cluster:
         return IdGenerator(self._builtin(name, "id_generator"), block=block)
 
     def rate_limiter(
-        self, name: str, *, rate: int, per: Duration = 1, burst: int | None = None
+        self, name: str, *, rate: float, per: Duration = 1, burst: int | None = None
     ) -> RateLimiter:
         """Return the named rate limiter.
 
         Args:
             name: The resource's name.
-            rate: Number of permits per period.
+            rate: Number of permits per period. A fraction is stored as the next whole number over a
+                longer period, so 0.5 becomes `rate=1, per=2`.
             per: The period in seconds, at least 0.001.
             burst: Maximum number of permits available at once. The default is `rate`.
         """

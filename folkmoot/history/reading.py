@@ -19,7 +19,7 @@ Line = dict[str, Any]
 MALFORMED = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError)
 """What data of the wrong shape raises, here and in the models."""
 _REQUEST_AT = dict.fromkeys(
-    ("acquire", "campaign", "fire", "take", "wait", "wait_for", "enter", "leave"), 0
+    ("acquire", "enqueue", "campaign", "fire", "take", "wait", "wait_for", "enter", "leave"), 0
 ) | {"consume": 1, "resume": 1}
 """For each command that may wait: which argument is the number that its event will name."""
 

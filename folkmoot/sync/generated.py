@@ -3518,21 +3518,21 @@ class RateLimiter(Proxy[_rate_limiter.RateLimiter]):
     """A rate limit shared by all clients. Create one with `cluster.rate_limiter(name, rate=10)`.
 
     A waiter whose process stalls may be late by 0.1 s or by the time that its permits take to
-    accrue, whichever is longer. Beyond that it reserves again. The tolerance doubles with each
+    accrue, whichever is longer. Beyond that it waits again. The tolerance doubles with each
     miss, so a busy process still makes progress.
 
     Such lateness, or a delayed response from the server, can bring calls closer together than the
     rate allows. The long-term rate is not affected.
 
-    A limiter tracks 1,000 gaps left by cancelled reservations. Beyond that, some cancelled permits
-    go unused.
+    Waiters are served in order. One that stalls, or loses its session, rejoins at the back. The
+    queue holds 100,000 waiters, and further callers retry until there is room.
     """
 
     def acquire(self, count: int = 1, *, timeout: Duration | None = None) -> None:
-        """Reserve permits and wait until they are available.
+        """Wait for permits, in order of arrival.
 
-        Interrupting the call refunds the permits, unless a later request is queued behind it. A
-        waiter that misses its turn because the process stalled reserves again, within `timeout`.
+        Interrupting the call leaves the permits to the next waiter. A waiter that misses its turn
+        because the process stalled waits again, within `timeout`.
 
         Args:
             count: Number of permits.
@@ -3540,7 +3540,7 @@ class RateLimiter(Proxy[_rate_limiter.RateLimiter]):
 
         Raises:
             OperationTimeout: The wait would exceed `timeout`. It is raised without waiting, and no
-                permit is used.
+                permit is used. It is also raised if an outage or a lower rate prolongs the wait.
             LimitExceeded: `count` exceeds the burst size.
         """
         self._run(lambda: self._async.acquire(count, timeout=timeout))
@@ -3561,18 +3561,18 @@ class RateLimiter(Proxy[_rate_limiter.RateLimiter]):
     def configure(
         self,
         *,
-        rate: int | None = None,
+        rate: float | None = None,
         per: Duration | None = None,
         burst: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
         """Change the rate for all clients, until the limiter is deleted.
 
-        Waiters keep their reserved times. Used and reserved permits are replenished at the new
-        rate. Omitted settings stay as they are.
+        Queued waiters are served, and used permits are replenished, at the new rate. Omitted
+        settings stay as they are.
 
         Args:
-            rate: Number of permits per period.
+            rate: Number of permits per period. A fraction also needs `per`.
             per: The period in seconds, at least 0.001.
             burst: Maximum number of permits available at once. If omitted, a burst that equals
                 the old rate becomes the new rate.
@@ -3590,6 +3590,9 @@ class RateLimiter(Proxy[_rate_limiter.RateLimiter]):
 
     def describe(self, **options: Unpack[ReadOptions]) -> Any:
         """Return `{"available": n}`, the number of permits available now.
+
+        Log time advances only with entries, so this writes an empty one. A weaker `consistency`
+        saves the write, but can miss the last few seconds' permits on an idle cluster.
 
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
@@ -5176,13 +5179,14 @@ class Cluster(ClusterWithMutexes):
         return IdGenerator(self, lambda cluster: cluster.id_generator(name, block=block))
 
     def rate_limiter(
-        self, name: str, *, rate: int, per: Duration = 1, burst: int | None = None
+        self, name: str, *, rate: float, per: Duration = 1, burst: int | None = None
     ) -> RateLimiter:
         """Return the named rate limiter.
 
         Args:
             name: The resource's name.
-            rate: Number of permits per period.
+            rate: Number of permits per period. A fraction is stored as the next whole number over a
+                longer period, so 0.5 becomes `rate=1, per=2`.
             per: The period in seconds, at least 0.001.
             burst: Maximum number of permits available at once. The default is `rate`.
         """

@@ -352,6 +352,21 @@ async def audit_rate_limiter(turn: Turn) -> None:
     times = turn.world.noted["passed at"]
     is_hasty = any(last - first < 0.02 for first, last in zip(times, times[9:], strict=False))
     turn.demand(not is_hasty or turn.plan.has(OUTAGES, "delete"), "ten have passed at once")
+    # Whatever the program has left behind, a crowd that keeps giving up gets the rate and no more.
+    limiter, simulation = turn.proxy("rate_limiter"), turn.world.simulation
+    await limiter.acquire()
+    start, passed = simulation.time, []
+
+    async def impatient(delay: float) -> None:
+        await asyncio.sleep(delay)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0.06):
+                await limiter.acquire()
+            passed.append(simulation.time - start)
+
+    await asyncio.gather(*(impatient(number / 200) for number in range(100)))
+    turn.demand(len(passed) >= 45, f"only {len(passed)} of 50 permits were used")
+    turn.demand(len(passed) <= 3 + 100 * passed[-1], f"{len(passed)} have passed at once")
 
 
 async def id_generator(turn: Turn) -> None:

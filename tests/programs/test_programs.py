@@ -11,6 +11,7 @@ from folkmoot import Barrier, OperationTimeout, RateLimiter, SortedMap, Topic
 from folkmoot.core.session.resources import Targets
 from folkmoot.primitives.coordination._ephemeral_entry import _Member
 from folkmoot.primitives.grants.claim import Claim
+from folkmoot.primitives.locking._permit_request import PermitRequest
 from folkmoot.primitives.maps.map_replay import ReplayWatch
 from folkmoot.primitives.messaging.queue import Task
 from folkmoot.primitives.watching.subscription import Subscription
@@ -91,6 +92,7 @@ async def _time_out(*_: object, **options: object) -> None:
         (SortedMap, "delete", _answer, "read_own_writes", "cancel", "was read as"),
         (Topic, "publish", _answer, "publish", "cancel", "messages were lost"),
         (RateLimiter, "acquire", _answer, "rate_limiter", "cancel", "passed at once"),
+        (PermitRequest, "leave", _nothing, "rate_limiter", "cancel", "permits were used"),
         (Barrier, "wait", _time_out, "barrier", "cancel", "a timeout is -"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",

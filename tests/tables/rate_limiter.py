@@ -14,6 +14,8 @@ def operations(random: Random, number: int) -> list[Operation]:
     settings = {random.choice(["rate", "per_ms", "burst"]): count}
     return [
         ("acquire", [count, random.choice([None, 0, 5])]),
+        ("enqueue", [random.randrange(1, 5), count, random.choice([None, 5])]),
+        ("withdraw", [random.randrange(1, 5)]),
         ("folkmoot_configure", [settings]),
         ("refund", [count, number]),
     ]
@@ -35,9 +37,15 @@ async def use(cluster: Any, other: Any) -> None:
 
 TABLE = Table(
     operations=operations,
-    frees={"refund"},
-    filling=[("acquire", [1, None])],
-    idle=[("folkmoot_configure", [{}]), ("acquire", [99, None]), ("refund", [1, 9])],
+    frees={"refund", "withdraw"},
+    filling=[("acquire", [1, None]), ("enqueue", [1, 1, None])],
+    idle=[
+        ("folkmoot_configure", [{}]),
+        ("acquire", [99, None]),
+        ("refund", [1, 9]),
+        ("enqueue", [1, 99, None]),
+        ("withdraw", [99]),
+    ],
     configs=[{"rate": 5, "per_ms": 7}, {"rate": 1, "per_ms": 1000, "burst": 3}],
     use=use,
 )

@@ -16,7 +16,13 @@ from tests.upgrade.old_store import on_old_store
 
 pytestmark = pytest.mark.slow
 
-NEW_NAMES = (b"\xa7history", b"\xadhistory_bytes", b"\xacdead_letters", b"\xa6revoke")
+NEW_NAMES = (
+    b"\xa7history",
+    b"\xadhistory_bytes",
+    b"\xacdead_letters",
+    b"\xa6revoke",
+    b"\xa7enqueue",
+)
 """As MessagePack strings, because the message of a refusal may mention them."""
 
 
@@ -41,6 +47,12 @@ async def default_dead_letters(cluster):
     queue = cluster.queue("new", dead_letters=10_000)
     await queue.configure(size=7, dead_letters=10_000)
     assert await queue.settings() == {"size": 7, "attempts": 10}
+
+
+async def wait_for_permits(cluster):
+    limiter, start = cluster.rate_limiter("rate", rate=1), anyio.current_time()
+    await asyncio.gather(*(limiter.acquire() for _ in range(3)))
+    assert anyio.current_time() - start == pytest.approx(2, abs=0.2)
 
 
 def new(cluster):
@@ -139,6 +151,7 @@ CALLS = {
         ResourceTypeError,
         4,
     ),
+    "wait for permits": (wait_for_permits, None, 4),
     "revoke": (revoke, None, 6),
     "revoke an earlier attempt": (lambda c: revoke(c, is_running=False), None, 4),
     "revoke in no queue": (lambda c: c.queue("new").revoke(1), None, 4),

@@ -197,13 +197,14 @@ class Awaited:
             self.waiter.set_exception(self.error)
 
 
-@internal("is_plain", "outlives", "run_out")
+@internal("is_plain", "outlives", "run_out", "warn_caller")
 class Call(Awaited, Command, Generic[R]):
     """A command issued by `ResourceHandle.send()`."""
 
     __slots__ = ("resource", "waiter")
     is_plain: ClassVar[bool] = True
     """Whether it is nothing but its command, so that it can be done together with others."""
+    warn_caller: Callable[[str], None] = staticmethod(warn)
 
     def __init__(
         self,
@@ -290,7 +291,7 @@ class Call(Awaited, Command, Generic[R]):
         note, self.note = self.note, None
         if note and self.target.warns_of(note):
             self.target.note = note
-            warn(self.target.settings_note(note) + _CONFIGURE_ADVICE)
+            self.warn_caller(self.target.settings_note(note) + _CONFIGURE_ADVICE)
 
 
 def check_explicit_codec(target: Target) -> None:

@@ -23,7 +23,7 @@ import sys
 import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping
 from types import FunctionType
-from typing import NoReturn, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from folkmoot.core.errors import UsageError
 from folkmoot.core.lazy_attrs import Deferred
@@ -177,6 +177,20 @@ def warn(text: str, category: type[Warning] = UserWarning) -> None:
     while frame is not None and frame.f_code.co_filename.startswith(_PACKAGE):
         frame, level = frame.f_back, level + 1
     warnings.warn(text, category, stacklevel=level)
+
+
+def warn_here() -> Callable[[str], None]:
+    """Return a `warn` for the program's current line, to be called from any task or thread."""
+    frame: Any = inspect.currentframe()
+    while frame.f_back is not None and frame.f_code.co_filename.startswith(_PACKAGE):
+        frame = frame.f_back
+    path, line, names = frame.f_code.co_filename, frame.f_lineno, frame.f_globals
+
+    def warn_there(text: str) -> None:
+        seen = names.setdefault("__warningregistry__", {})
+        warnings.warn_explicit(text, UserWarning, path, line, names.get("__name__", path), seen)
+
+    return warn_there
 
 
 def left_elsewhere(title: str) -> UsageError:

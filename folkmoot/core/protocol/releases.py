@@ -41,7 +41,12 @@ RELEASES = {
     ),
     6: Release(
         "0.7.0",
-        ("the ages of running jobs", "revoking a running job", "the dead_letters setting"),
+        (
+            "the ages of running jobs",
+            "revoking a running job",
+            "the dead_letters setting",
+            "cancelled or dead waiters do not slow a rate limiter",
+        ),
         (("queue", 3), ("semaphore", 2)),
     ),
 }

@@ -35,7 +35,7 @@ COMMANDS = {
         *("put", "take", "withdraw", "ack", "nack", "retry", "discard", "discard_dead"),
         *("revoke", "limit", "folkmoot_configure"),
     },
-    "rate_limiter": {"acquire", "refund", "folkmoot_configure"},
+    "rate_limiter": {"acquire", "enqueue", "withdraw", "refund", "folkmoot_configure"},
     "read_write_lock": _GRANT | {"acquire", "downgrade", "evict"},
     "registry": _GROUP,
     "schedule": _GRANT | {"fire", "begin", "forget"},

@@ -211,6 +211,10 @@ def rate_limiter(resource: Resource) -> Iterator[Part]:
     for call in resource.effective("acquire"):
         if type(call.output) is tuple:
             part.add(call, _reserve, call.args[0] if resource.is_new else 0, call.output[1])
+    for call in resource.effective("enqueue"):
+        grant = call.event or call
+        if type(grant.output) is tuple and len(grant.output) > 1:
+            part.add(grant, _reserve, call.args[1] if resource.is_new else 0, grant.output[1])
     for call in resource.effective("folkmoot_configure"):
         given, defaults = call.args[0], {"rate": 1, "per_ms": 1000}
         changes = [(name, given[name] or defaults[name]) for name in defaults if name in given]

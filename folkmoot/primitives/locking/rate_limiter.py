@@ -9,65 +9,62 @@ The machine behind it is in `rate_limiter_machine.py`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Unpack
+import math
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Unpack, cast
+from weakref import WeakKeyDictionary
 
 import anyio.lowlevel
-from anyio import get_cancelled_exc_class
 
-from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline
-from folkmoot.core.client.resource import Call
-from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline, Retry
+from folkmoot.core.diagnostics.usage_hints import instead, warn_here
 from folkmoot.core.errors import (
+    BadCommand,
+    FolkmootError,
     OperationTimeout,
     OutcomeUnknown,
+    ResourceDeleted,
     Unavailable,
     UsageError,
     WouldBlock,
 )
+from folkmoot.core.protocol.client_frames import REQUIRE
 from folkmoot.core.runtime.loop_clock import loop_clock
-from folkmoot.core.types import Duration, integer, seconds
+from folkmoot.core.types import Consistency, Duration, integer, level, seconds
 from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.base.settings import read_settings, write_settings
+from folkmoot.primitives.locking._permit_request import PermitRequest
 from folkmoot.primitives.locking.rate_limiter_machine import COUNT_MAX, RateLimiterMachine
 
 if TYPE_CHECKING:
-    from folkmoot.core.client.client import ResourceHandle
+    from folkmoot.core.client.client import Client, ResourceHandle
 
 LATENESS_S = 0.1
 """A waiter may always wake this late and keep its reservation, however high the rate."""
+FULL_RETRY_S = 5.0
+"""The longest pause before a caller tries a full queue again."""
+UPGRADE_RETRY_S = 60.0
+_no_queue_until: WeakKeyDictionary[object, float] = WeakKeyDictionary()
+"""For each client whose cluster has refused `enqueue`, when to try it again."""
 
 
-class _Acquiring(Call[Any]):
-    """An `acquire` that gives back what it has taken, or will take, if nobody wants it any more."""
+def _is_fractional(rate: object) -> bool:
+    return isinstance(rate, float) and not rate.is_integer()
 
-    __slots__ = ("_count", "_has_ended", "_is_left")
-    is_plain = False
 
-    def __init__(self, resource: ResourceHandle, count: int, most_ms: int | None) -> None:
-        super().__init__(resource, RateLimiterMachine.acquire.__name__, (count, most_ms), None)
-        self._count = count
-        self._has_ended = self._is_left = False
-
-    def leave(self) -> None:
-        """Want it no more."""
-        self._is_left = True
-        if self._has_ended:
-            self._refund()
-        else:
-            self.resource.client.core.pipeline.withdraw(self)
-
-    def finished(self) -> None:
-        """The answer is there."""
-        super().finished()
-        self._has_ended = True
-        if self._is_left:
-            self._refund()
-
-    def _refund(self) -> None:
-        if self.error is None and type(self.value) is not int:
-            place = self.value[1]
-            self.resource.undo(RateLimiterMachine.refund, self._count, place)
+def _whole_rate(rate: Any, per_s: float) -> tuple[int, int]:
+    """Return whole permits and milliseconds. A fraction is rounded up, over a longer period."""
+    if not isinstance(rate, float):
+        return integer(rate, "rate", 1), round(per_s * 1000)
+    if not 1 / COUNT_MAX <= rate <= COUNT_MAX:
+        raise UsageError(f"rate={rate!r}: expected a number from 1/{COUNT_MAX} to {COUNT_MAX}")
+    if rate.is_integer():
+        return int(rate), round(per_s * 1000)
+    exact_ms = round(per_s * 1000 * math.ceil(rate) / rate, 6)
+    if math.ceil(exact_ms) > 1.01 * exact_ms:
+        raise UsageError(f"rate={rate!r}: per={per_s:g} is too short for a fraction; scale both up")
+    return math.ceil(rate), math.ceil(exact_ms)
 
 
 @instead(
@@ -82,34 +79,39 @@ class RateLimiter(Proxy):
     """A rate limit shared by all clients. Create one with `cluster.rate_limiter(name, rate=10)`.
 
     A waiter whose process stalls may be late by 0.1 s or by the time that its permits take to
-    accrue, whichever is longer. Beyond that it reserves again. The tolerance doubles with each
+    accrue, whichever is longer. Beyond that it waits again. The tolerance doubles with each
     miss, so a busy process still makes progress.
 
     Such lateness, or a delayed response from the server, can bring calls closer together than the
     rate allows. The long-term rate is not affected.
 
-    A limiter tracks 1,000 gaps left by cancelled reservations. Beyond that, some cancelled permits
-    go unused.
+    Waiters are served in order. One that stalls, or loses its session, rejoins at the back. The
+    queue holds 100,000 waiters, and further callers retry until there is room.
     """
 
+    def __init__(self, resource: ResourceHandle) -> None:
+        super().__init__(resource)
+        self._warn = warn_here()  # `acquire()` is often a task of its own, without a caller
+
     @staticmethod
-    def configuration(rate: int, per: Duration = 1, burst: int | None = None) -> dict[str, int]:
+    def configuration(rate: float, per: Duration = 1, burst: int | None = None) -> dict[str, int]:
         """Return what a limiter is made with that lets so many pass per time."""
         if seconds(per, "per") < 0.001:
             raise UsageError(f"per={per!r}: the period must be at least 0.001 seconds")
+        rate, per_ms = _whole_rate(rate, seconds(per, "per"))
         config = {
-            "rate": integer(rate, "rate", 1),
-            "per_ms": round(seconds(per, "per") * 1000),
+            "rate": rate,
+            "per_ms": per_ms,
             "burst": rate if burst is None else integer(burst, "burst", 1),
         }
         RateLimiterMachine(config)
         return config
 
     async def acquire(self, count: int = 1, *, timeout: Duration | None = None) -> None:
-        """Reserve permits and wait until they are available.
+        """Wait for permits, in order of arrival.
 
-        Cancelling the call refunds the permits, unless a later request is queued behind it. A
-        waiter that misses its turn because the process stalled reserves again, within `timeout`.
+        Cancelling the call leaves the permits to the next waiter. A waiter that misses its turn
+        because the process stalled waits again, within `timeout`.
 
         Args:
             count: Number of permits.
@@ -117,7 +119,7 @@ class RateLimiter(Proxy):
 
         Raises:
             OperationTimeout: The wait would exceed `timeout`. It is raised without waiting, and no
-                permit is used.
+                permit is used. It is also raised if an outage or a lower rate prolongs the wait.
             LimitExceeded: `count` exceeds the burst size.
         """
         wait_s = await self._acquire(count, timeout)
@@ -159,24 +161,60 @@ class RateLimiter(Proxy):
         if most_ms == 0:
             timeout = self._client.config.connect_timeout_s  # it does ask the cluster
         count, leniency = integer(count, "count", 1), 1
+        retry: Retry | None = None  # an accepted caller outlasts its session and a deletion
+        resource = self._resource
         while True:
-            call = _Acquiring(self._resource, count, most_ms)
-            self._client.issue(call)
+            if retry is not None and (old := resource.target).deleted:
+                client = cast("Client", self._client)
+                resource = client.resource(old.name, old.type_name, 1, old.config)
+            queues = most_ms != 0 and _no_queue_until.get(self._client, -math.inf) <= loop_clock()()
+            queues &= not resource.target.deleted  # such a handle receives no events
+            request = PermitRequest(resource, count, most_ms, self._warn, queues=queues)
+            call = request.call
             try:
                 await call.waiter.wait() if timeout is None else await call.wait(timeout)
                 answer = await call.wait()
-                if type(answer) is int:
+                if type(answer) is not int:
+                    retry = Retry(self._client, deadline, also=(ResourceDeleted,))
+                    if await self._take_turn(request, count, leniency, deadline):
+                        return 0.0
+                    if request.reservation is not None:
+                        leniency *= 2  # an event loop that always lags must not starve its waiters
+                    request.leave(is_usable=False)
+                elif most_ms is not None and answer > most_ms:
                     return answer / 1000
-                accrual_s = answer[2] / 1000 if answer[2:] else count * self._interval_s()
-                if await self._sleep(answer[0] / 1000) <= leniency * max(LATENESS_S, accrual_s):
-                    return 0.0
-            except get_cancelled_exc_class():
-                call.leave()
-                raise
-            call.leave()
-            leniency *= 2  # an event loop that always lags must not starve its waiters
-            if (remaining_s := deadline.seconds()) is not None:
+                else:
+                    await self._client.sleep(min(answer / 2000, FULL_RETRY_S))
+            except BaseException as error:
+                request.leave()
+                if queues and isinstance(error, BadCommand) and "'enqueue'" in str(error):
+                    _no_queue_until[self._client] = loop_clock()() + UPGRADE_RETRY_S
+                elif retry is not None and isinstance(error, FolkmootError):
+                    await retry.after(error)
+                else:
+                    raise
+            if most_ms and (remaining_s := deadline.seconds()) is not None:
                 most_ms, timeout = round(remaining_s * 1000), max(remaining_s, LAST_ANSWER_S)
+
+    async def _take_turn(
+        self, request: PermitRequest, count: int, leniency: int, deadline: Deadline
+    ) -> bool:
+        """Wait until an accepted request's permits are due. Return false if it missed them."""
+        remaining_s = deadline.seconds()
+        patience = Deadline(None if remaining_s is None else remaining_s + LAST_ANSWER_S)
+        message = f"rate limiter {self.name!r}: no permit arrived within the timeout"
+        with patience.limit(message, self._client):
+            await request.decided.wait()
+            if request.reservation is None:
+                return False
+            wait_ms, _, accrual_ms, granted_at = request.reservation
+            accrual_s = count * self._interval_s() if accrual_ms is None else accrual_ms / 1000
+            tolerance_s = leniency * max(LATENESS_S, accrual_s)
+            if await request.is_late(tolerance_s):
+                return False
+        if granted_at is not None and not wait_ms:
+            return True
+        return await self._sleep(wait_ms / 1000) <= tolerance_s
 
     def _interval_s(self) -> float:
         """Return the time between permits, according to this client's settings."""
@@ -196,23 +234,25 @@ class RateLimiter(Proxy):
     async def configure(
         self,
         *,
-        rate: int | None = None,
+        rate: float | None = None,
         per: Duration | None = None,
         burst: int | None = None,
         timeout: Duration | None = None,
     ) -> None:
         """Change the rate for all clients, until the limiter is deleted.
 
-        Waiters keep their reserved times. Used and reserved permits are replenished at the new
-        rate. Omitted settings stay as they are.
+        Queued waiters are served, and used permits are replenished, at the new rate. Omitted
+        settings stay as they are.
 
         Args:
-            rate: Number of permits per period.
+            rate: Number of permits per period. A fraction also needs `per`.
             per: The period in seconds, at least 0.001.
             burst: Maximum number of permits available at once. If omitted, a burst that equals
                 the old rate becomes the new rate.
             timeout: Seconds to wait for the response. `None` means no limit.
         """
+        if per is None and _is_fractional(rate):
+            raise UsageError(f"rate={rate!r}: pass the period with a fractional rate, as in per=1")
         # The most permissive values stand in for omitted ones; the server checks the combination.
         valid = self.configuration(
             COUNT_MAX if rate is None else rate, 0.001 if per is None else per, burst
@@ -233,8 +273,16 @@ class RateLimiter(Proxy):
     async def describe(self, **options: Unpack[ReadOptions]) -> Any:
         """Return `{"available": n}`, the number of permits available now.
 
+        Log time advances only with entries, so this writes an empty one. A weaker `consistency`
+        saves the write, but can miss the last few seconds' permits on an idle cluster.
+
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
+        if level(options.get("consistency", Consistency.LINEARIZABLE)) is Consistency.LINEARIZABLE:
+            deadline = Deadline(options.get("timeout"))
+            with suppress(FolkmootError):  # the read reports whatever also prevents reading
+                await self._client.directory.send(REQUIRE).wait(deadline.seconds())
+            options["timeout"] = deadline.seconds()
         found, _ = await self._read(RateLimiterMachine.describe, **options)
         return found

@@ -5,10 +5,19 @@ Pure: no I/O, no clock, no randomness. `rate_limiter.py` is the other half.
 Each permit takes `interval` of log time. `_next` is when all that were given out are used up, if
 one is used per interval; it may lie `burst` intervals ahead. (This is known as GCRA.)
 
-    commands   acquire(count, most_ms) -> [how many ms to wait, place]; or nothing was taken, and it
-                                          is the ms alone, which are more than most_ms
+From feature level 6, callers wait in a queue and get their permits only when these are due, so a
+waiter that leaves costs nothing. Earlier levels and clients reserve ahead with `acquire`. Permits
+that were handed out return only by `refund`, never at the end of a session, whose process may still
+use them.
+
+    commands   acquire(count, most_ms) -> [ms to wait, place]; or the ms alone, if they exceed
+                                          most_ms and nothing was taken
+               enqueue(request, count, most_ms) -> the same, or [log time] if it is queued
+               withdraw(request) -> [log time, whether it was queued]
                refund(count, place)
     queries    describe()
+    events     done [request, ms to wait, place, ms to accrue, log time, whether to confirm]
+               absent [request]
 
 Once configured, `acquire` appends the ms that its permits take to accrue, because the client's own
 settings may be outdated.
@@ -20,9 +29,10 @@ from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar, TypedDict
 
 from folkmoot.core.errors import ConfigError, LimitExceeded
-from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
-from folkmoot.core.state.signature import Between, Milliseconds
+from folkmoot.core.state.machine import Context, QueryContext, command, frees, needs_level, query
+from folkmoot.core.state.signature import Between, Milliseconds, Request
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
+from folkmoot.primitives.locking._permit_queue import PermitQueue
 
 COUNT_MAX = 1 << 30
 Count = Annotated[int, Between(1, COUNT_MAX)]
@@ -32,6 +42,17 @@ LONGEST = 1 << 58
 RETURNED_MAX = 1000
 SCALE = 1000
 """Log time is counted in microseconds here, so that 1000 and more per second can be told apart."""
+QUEUE_LEVEL = 6
+QUEUED_MAX = 100_000
+"""Waiters of one limiter. Further callers are told the wait, and try again."""
+SERVED_MAX = 1000
+"""Waiters that one call serves. The deadline continues with the rest."""
+CONFIRM_MS = 3000
+"""A session that leaves a grant unconfirmed for this long gets no more: it may be dead."""
+CATCH_UP_MS = 50
+"""A deadline can fire this late without lowering the rate."""
+WAITER_BYTES = 24
+GRANTED, ABSENT = "done", "absent"
 
 
 class RateLimiterState(TypedDict):
@@ -58,6 +79,7 @@ class RateLimiterMachine(ConfigurableMachine):
         self._per = config.get("per_ms", 1000) * SCALE
         self._burst: int = config.get("burst", self._rate)
         self._next = 0
+        self._queue = PermitQueue()
         self._returned: dict[int, int] = {}
         """Stretches of time that were given back while others stood behind them: end -> begin.
         Those that touch are joined.
@@ -70,19 +92,48 @@ class RateLimiterMachine(ConfigurableMachine):
         self, context: Context, count: Count, most_ms: Milliseconds | None
     ) -> tuple[int, int] | tuple[int, int, int] | int:
         """Take permits, which are free in so many milliseconds, unless that is too long."""
-        if count > self._burst:
-            raise LimitExceeded(f"{count} at once are more than the burst of {self._burst}")
-        now = context.time * SCALE
-        after = max(self._next, now) + count * self._per // self._rate
-        wait_ms = max(0, -(-(after - now - self._burst * self._per // self._rate) // SCALE))
+        wait_ms = self._wait_behind_queue(context, count)
         if most_ms is not None and wait_ms > most_ms:
             return wait_ms
-        if after - now > LONGEST:
-            raise LimitExceeded("as many wait as can pass in years")
-        self._set(context, after)
+        self._accept(context, count)
+        self._serve(context, in_advance=True)  # or reservations would starve the queue
+        wait_ms = self._wait_ms(context, count)
+        self._next = max(self._next, context.time * SCALE) + self._accrual(count)
+        self._schedule(context)
         if self.folkmoot_is_configured:
-            return wait_ms, after, count * self._per // self._rate // SCALE
-        return wait_ms, after
+            return wait_ms, self._next, self._accrual(count) // SCALE
+        return wait_ms, self._next
+
+    @command
+    @needs_level(QUEUE_LEVEL)
+    def enqueue(
+        self, context: Context, request: Request, count: Count, most_ms: Milliseconds | None
+    ) -> tuple[int, ...] | int:
+        """Take permits that are available, or join the queue unless the wait is too long."""
+        wait_ms = self._wait_behind_queue(context, count)
+        if not wait_ms:
+            return self.acquire(context, count, 0)
+        if (most_ms is not None and wait_ms > most_ms) or len(self._queue) >= QUEUED_MAX:
+            return wait_ms
+        self._accept(context, count)
+        self._queue.add(context.session, request, count)
+        self._queue.unconfirmed.pop(context.session, None)
+        self._schedule(context)
+        return (context.time,)
+
+    @command
+    @frees
+    @needs_level(QUEUE_LEVEL)
+    def withdraw(self, context: Context, request: int) -> tuple[int, bool]:
+        """Remove a request if it is queued, confirm the session's grants, and return the time."""
+        queue, session = self._queue, context.session
+        was_queued = request in queue.requests_of(session)
+        if was_queued or session in queue.unconfirmed:
+            context.accept()
+            queue.remove(session, request)
+            queue.unconfirmed.pop(session, None)
+            self._schedule(context)
+        return context.time, was_queued
 
     @command
     @frees
@@ -109,7 +160,8 @@ class RateLimiterMachine(ConfigurableMachine):
     def describe(self, context: QueryContext) -> RateLimiterState:
         """Return how many are free now."""
         ahead = max(0, self._next - context.time * SCALE)
-        return {"available": max(0, self._burst - -(-ahead * self._rate // self._per))}
+        used = -(-ahead * self._rate // self._per)
+        return {"available": max(0, self._burst - used - self._queue.permits)}
 
     def folkmoot_config(self) -> dict[str, int]:
         """Return the settings in effect."""
@@ -133,25 +185,99 @@ class RateLimiterMachine(ConfigurableMachine):
             ahead = (self._next - now) * rate * self._per // (per * self._rate)
             self._returned = {}
             self._set(context, now + min(ahead, LONGEST))
+        elif self._queue:
+            self._schedule(context)
 
     def on_deadline(self, context: Context, key: str) -> None:
-        """All that were given out are used up: it is as new."""
-        self._next, self._returned = 0, {}
+        """Serve the waiters that are due. Without waiters, the whole burst is available again."""
+        if self._queue:
+            self._serve(context)
+            self._schedule(context)
+        else:
+            self._next, self._returned = 0, {}
+
+    def session_ended(self, context: Context, session: int) -> None:
+        """Remove the session's waiters."""
+        if requests := sorted(self._queue.requests_of(session)):
+            context.worked(len(requests))
+            for request in requests:
+                self._queue.remove(session, request)
+            self._schedule(context)
+
+    @property
+    def snapshot_bytes(self) -> int:
+        """The size of the queue."""
+        return WAITER_BYTES * len(self._queue)
 
     def idle(self) -> bool:
         """Say whether it is as new."""
-        return not (self._next or self._returned or self.folkmoot_is_configured)
+        return not (self._next or self._returned or self._queue or self.folkmoot_is_configured)
 
     def snapshot(self) -> Any:
-        """Return the time, and what was given back."""
-        return self.folkmoot_wrap([self._next, sorted(self._returned.items())])
+        """Return the time, the refunded stretches, and the queue."""
+        returned = sorted(self._returned.items())
+        return self.folkmoot_wrap([self._next, returned, *self._queue.snapshot()])
 
     def restore(self, data: Any) -> None:
         """Take what `snapshot` gave."""
-        self._next, returned = self.folkmoot_unwrap(data)
+        self._next, returned, *queue = self.folkmoot_unwrap(data)
         self._returned = dict(returned)
+        self._queue.restore(queue)
+
+    def _accrual(self, count: int) -> int:
+        return int(count * self._per // self._rate)
+
+    def _ahead(self, context: Context, count: int) -> int:
+        """Return how far ahead `_next` would be after this many more permits."""
+        return max(0, self._next - context.time * SCALE) + self._accrual(count)
+
+    def _wait_ms(self, context: Context, count: int) -> int:
+        return max(0, -(-(self._ahead(context, count) - self._accrual(self._burst)) // SCALE))
+
+    def _wait_behind_queue(self, context: Context, count: int) -> int:
+        if count > self._burst:
+            raise LimitExceeded(f"{count} at once are more than the burst of {self._burst}")
+        return min(self._wait_ms(context, self._queue.permits + count), LONGEST)
+
+    def _accept(self, context: Context, count: int) -> None:
+        if self._ahead(context, self._queue.permits + count) > LONGEST:
+            raise LimitExceeded("as many wait as can pass in years")
+        context.accept()
+
+    def _due_ms(self) -> int:
+        """Return when the first waiter is due, or without one, when the burst is replenished."""
+        due = self._next
+        if self._queue:
+            count = min(self._queue.first()[2], self._burst)  # the burst may have been lowered
+            due += self._accrual(count) - self._accrual(self._burst)
+        return max(0, -(-due // SCALE))
+
+    def _serve(self, context: Context, *, in_advance: bool = False) -> None:
+        queue, now = self._queue, context.time
+        for _ in range(min(len(queue), SERVED_MAX)):
+            wait_ms = max(0, self._due_ms() - now)
+            if wait_ms and not in_advance:
+                break
+            session, request, count = queue.first()
+            is_absent = now - queue.unconfirmed.get(session, now) > CONFIRM_MS
+            queue.remove(session, request)
+            context.worked(1)
+            if is_absent or not context.lives(session):
+                context.publish(session, ABSENT, [request], keep=True)
+                continue
+            must_confirm = bool(queue.requests_of(session)) and session not in queue.unconfirmed
+            if must_confirm:
+                queue.unconfirmed[session] = now
+            accrual = min(self._accrual(count), LONGEST)
+            start = max(self._next, (now - CATCH_UP_MS) * SCALE)
+            self._next = min(start + accrual, now * SCALE + LONGEST)
+            grant = [request, wait_ms, self._next, accrual // SCALE, now, must_confirm]
+            context.publish(session, GRANTED, grant, keep=True)
+
+    def _schedule(self, context: Context) -> None:
+        context.set_deadline(_FREE, self._due_ms())
 
     def _set(self, context: Context, when: int) -> None:
         context.accept()
         self._next = max(0, when)
-        context.set_deadline(_FREE, -(-self._next // SCALE))
+        self._schedule(context)

@@ -1,0 +1,57 @@
+"""The waiters of a rate limiter, in order of arrival.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import Any
+
+
+class PermitQueue:
+    """Requests for permits, and the sessions that have yet to confirm a grant."""
+
+    def __init__(self) -> None:
+        self._counts: OrderedDict[tuple[int, int], int] = OrderedDict()
+        self._requests: dict[int, set[int]] = {}
+        self.permits = 0
+        """The total that all waiters have requested."""
+        self.unconfirmed: dict[int, int] = {}
+        """For a session that has waiters, the log time of its oldest unconfirmed grant."""
+
+    def __len__(self) -> int:
+        return len(self._counts)
+
+    def first(self) -> tuple[int, int, int]:
+        """Return the oldest waiter's session, request number and permit count."""
+        (session, request), count = next(iter(self._counts.items()))
+        return session, request, count
+
+    def requests_of(self, session: int) -> set[int]:
+        return self._requests.get(session, set())
+
+    def add(self, session: int, request: int, count: int) -> None:
+        self.remove(session, request)
+        self._counts[session, request] = count
+        self._requests.setdefault(session, set()).add(request)
+        self.permits += count
+
+    def remove(self, session: int, request: int) -> None:
+        self.permits -= self._counts.pop((session, request), 0)
+        requests = self.requests_of(session)
+        requests.discard(request)
+        if not requests:
+            self._requests.pop(session, None)
+            self.unconfirmed.pop(session, None)
+
+    def snapshot(self) -> list[Any]:
+        """Return fields to append to the limiter's. An empty queue keeps the older format."""
+        waiters = [[*key, count] for key, count in self._counts.items()]
+        return [waiters, sorted(self.unconfirmed.items())] if waiters else []
+
+    def restore(self, fields: list[Any]) -> None:
+        waiters, unconfirmed = fields or ([], [])
+        for waiter in waiters:
+            self.add(*waiter)
+        self.unconfirmed = dict(unconfirmed)

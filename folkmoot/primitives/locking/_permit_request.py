@@ -1,0 +1,172 @@
+"""One attempt to get permits from a rate limiter.
+
+Under overload, the oldest waiter is the one that is about to give up, so a grant often crosses its
+cancellation. A refund would go to the next waiter, which is just as close to giving up. An unwanted
+grant therefore passes directly to this client's oldest waiter, and is refunded if there is none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from folkmoot.core.client.resource import Call, ResourceHandle, Undo
+from folkmoot.core.protocol.choice import next_request
+from folkmoot.core.runtime.loop_clock import loop_clock
+from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.core.session.requests import CLOSED, Ending, Request
+from folkmoot.primitives.locking.rate_limiter_machine import ABSENT, GRANTED, RateLimiterMachine
+
+
+class Reservation(NamedTuple):
+    """Permits that belong to this client."""
+
+    wait_ms: int
+    place: int
+    accrual_ms: int | None = None
+    granted_at: int | None = None
+    """The log time, if they came from the queue."""
+
+
+class _Asking(Call[Any]):
+    __slots__ = ("on_answer", "warn_caller")
+    is_plain = False
+    on_answer: Callable[[], None] | None
+
+    def finished(self) -> None:
+        super().finished()
+        notify, self.on_answer = self.on_answer, None  # a cycle would keep the resource open
+        if notify is not None:
+            notify()
+
+
+class _Withdrawal(Undo):
+    __slots__ = ("request",)
+    request: Request
+
+    def finished(self) -> None:
+        super().finished()
+        if self.error is not None or self.value[1]:  # otherwise its event may be on the way
+            self.resource.client.requests.remove(self.request)
+
+
+class PermitRequest(Request):
+    """Sends `enqueue` or `acquire`, and stays in the request table while a grant can arrive."""
+
+    resource: ResourceHandle
+    call: _Asking
+
+    def __init__(
+        self,
+        resource: ResourceHandle,
+        count: int,
+        most_ms: int | None,
+        warn: Callable[[str], None],
+        *,
+        queues: bool,
+    ) -> None:
+        client = resource.client
+        self.resource, self._requests, self._count = resource, client.requests, count
+        self.reservation: Reservation | None = None
+        self.decided: Waiter[None] = Waiter()
+        """Completes with a reservation, or without one if the request has lost its place."""
+        self._is_left = False
+        self._queued_at: int | None = None
+        if queues:
+            self.key = next_request(client.numbers, client.requests.keys_of(resource))
+            self._sent_at = loop_clock()()
+            name = RateLimiterMachine.enqueue.__name__
+            self.call = _Asking(resource, name, (self.key, count, most_ms), None)
+        else:
+            name = RateLimiterMachine.acquire.__name__
+            self.call = _Asking(resource, name, (count, most_ms), None)
+        self.call.on_answer, self.call.warn_caller = self._answered, warn
+        client.issue(self.call)
+        if queues:
+            self._requests.add(self)
+
+    async def is_late(self, tolerance_s: float) -> bool:
+        """Return whether a grant from the queue is too old to use, as it is after a stall."""
+        granted_at = self.reservation and self.reservation.granted_at
+        if granted_at is None or self._queued_at is None:
+            return False
+        now = loop_clock()
+        asked_at = now()
+        if asked_at - self._sent_at - (granted_at - self._queued_at) / 1000 <= tolerance_s:
+            return False
+        # A slow network looks the same from here, and so does an election, which pauses log time.
+        log_time: int = (await self.undo().wait())[0]
+        return (log_time - granted_at) / 1000 - (now() - asked_at) > tolerance_s
+
+    def leave(self, *, is_usable: bool = True) -> None:
+        """Give up the request, and any permits that it has received or will receive."""
+        self._is_left = True
+        reservation, self.reservation = self.reservation, None
+        if reservation is not None:
+            (self._pass_on if is_usable else self._refund)(reservation)
+        elif not self.call.answered and self._drop_unsent():
+            self.call.on_answer = None
+            self._requests.remove(self)
+        elif self.is_open:
+            self.undo()
+
+    def _drop_unsent(self) -> bool:
+        """Withdraw the command unless it was sent. A timeout may have done so already."""
+        return self.resource.client.core.pipeline.withdraw(self.call) or not self.call.sequence
+
+    def undo(self) -> Undo:
+        """Leave the queue. This also confirms the session's grants, and returns the log time."""
+        call = _Withdrawal(self.resource, RateLimiterMachine.withdraw.__name__, (self.key,), None)
+        call.request = self
+        return call.issue()
+
+    def on_event(self, index: int, kind: str, payload: Any) -> None:
+        if kind == GRANTED:
+            _, *fields, must_confirm = payload
+            self._requests.remove(self)
+            if must_confirm:
+                self.undo()
+            self._receive(Reservation(*fields))
+        elif kind == ABSENT:
+            self._requests.remove(self)
+            self.decided.set_result(None)
+
+    def on_end(self, ending: Ending) -> None:
+        if ending.cause == CLOSED:
+            self.decided.set_exception(ending.error(f"rate limiter {self.resource.name!r}"))
+        else:
+            self.decided.set_result(None)
+
+    def _answered(self) -> None:
+        if self.call.error is not None or type(self.call.value) is int:
+            self._requests.remove(self)
+        elif len(self.call.value) == 1:
+            [self._queued_at] = self.call.value
+        else:
+            self._requests.remove(self)
+            self._receive(Reservation(*self.call.value))
+
+    def _receive(self, reservation: Reservation) -> None:
+        if self._is_left or self.decided.done:
+            self._pass_on(reservation)
+        else:
+            self.reservation = reservation
+            self.decided.set_result(None)
+
+    def inherit(self, reservation: Reservation, count: int) -> bool:
+        """Take another request's grant and leave the queue, if this one waits for that count."""
+        if self._is_left or self.decided.done or self._queued_at is None or count != self._count:
+            return False
+        self._receive(reservation)
+        self.undo()
+        return True
+
+    def _pass_on(self, reservation: Reservation) -> None:
+        if reservation.granted_at is not None and not reservation.wait_ms:
+            for other in self._requests.of(self.resource):
+                if isinstance(other, PermitRequest) and other.inherit(reservation, self._count):
+                    return
+        self._refund(reservation)
+
+    def _refund(self, reservation: Reservation) -> None:
+        self.resource.undo(RateLimiterMachine.refund, self._count, reservation.place)
