@@ -767,6 +767,7 @@ class Cluster:
             type: The type of the values. By default, any value that the codec supports.
             codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
             **retention: Retention limits: `count` (messages), `bytes` and `age` (seconds).
+                `remove_idle=True` removes the topic once it is empty and unused.
         """
         config = Topic.configuration(**retention)
         resource = self._builtin(name, "topic", config=config)

@@ -4668,7 +4668,8 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
     Create one with `cluster.topic(name)`. All readers see messages in the same order.
 
     A topic allows 10,000 cursors and 10,000 waiting consumers. Cursors retain at most 100,000
-    messages, or `count` if that is higher.
+    messages, `bytes` / 256, or `count`, whichever is highest. A topic that has had a message is
+    never removed automatically, unless it was created with `remove_idle=True`.
 
     Deleting a topic or cursor raises `ResourceDeleted` in its readers. But a subscriber that is
     between sessions continues with the next topic of that name, and a consumer that is just
@@ -5314,6 +5315,7 @@ class Cluster(ClusterWithMutexes):
             type: The type of the values. By default, any value that the codec supports.
             codec: A built-in codec's name or a `Codec`. By default, the recorded one, or msgpack.
             **retention: Retention limits: `count` (messages), `bytes` and `age` (seconds).
+                `remove_idle=True` removes the topic once it is empty and unused.
         """
         return Topic(self, lambda cluster: cluster.topic(name, type, codec=codec, **retention))
 

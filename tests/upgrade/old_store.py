@@ -18,7 +18,9 @@ def announce_level(patch, level):
     patch.setattr(machine, "PROGRAM_LEVEL", level)
     for kind in BUILTIN_MACHINES:
         if kind.type_version > 1:
-            patch.setattr(kind, "type_version", dict(RELEASES[level].machines)[kind.type_name])
+            patch.setattr(
+                kind, "type_version", dict(RELEASES[level].machines).get(kind.type_name, 1)
+            )
 
 
 class OldStore:

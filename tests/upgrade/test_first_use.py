@@ -17,6 +17,7 @@ from tests.upgrade.old_store import on_old_store
 pytestmark = pytest.mark.slow
 
 NEW_NAMES = (
+    b"\xabremove_idle",
     b"\xa7history",
     b"\xadhistory_bytes",
     b"\xacdead_letters",
@@ -159,6 +160,8 @@ CALLS = {
     "dead letters for an old queue": (lambda c: c.queue("jobs", dead_letters=5).put(1), Warning, 4),
     "configure dead letters": (lambda c: c.queue("jobs").configure(dead_letters=5), None, 6),
     "default dead letters": (default_dead_letters, None, 4),
+    "removable topic": (lambda c: c.topic("t", age=60, remove_idle=True).publish(1), None, 6),
+    "permanent topic": (lambda c: c.topic("t", age=60, remove_idle=False).publish(1), None, 4),
     "two features": (
         lambda c: transact(c, (new(c).set, "k", 1), (c.queue("q", dead_letters=5).put, 1)),
         None,

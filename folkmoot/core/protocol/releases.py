@@ -42,12 +42,13 @@ RELEASES = {
     6: Release(
         "0.7.0",
         (
+            "topics report restores, hold more for cursors, and accept remove_idle",
             "the ages of running jobs",
             "revoking a running job",
             "the dead_letters setting",
             "cancelled or dead waiters do not slow a rate limiter",
         ),
-        (("queue", 3), ("semaphore", 2)),
+        (("queue", 3), ("semaphore", 2), ("topic", 2)),
     ),
 }
 

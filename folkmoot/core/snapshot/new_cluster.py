@@ -45,6 +45,8 @@ BUMP = 1_000_000_000
 RECOVERY_BUMP = 300_000_000
 """For `folkmoot recover`: after three of these, BUMP still suffices for an older backup."""
 BUMP_MAX = 1 << 48
+DISCARDED_LEVEL = 6
+"""From this level, the core record lists the revisions that each bump has skipped."""
 
 
 @lazy_attrs.frozen
@@ -88,8 +90,15 @@ def beginning(
     level = level_of(state.levels, PROGRAM)
     calls = state.directory.level_rules.calls_at(level, calls_of(state.directory.calls()))
     configuration = attrs.evolve(Configuration.bootstrap(members), levels=state.levels, calls=calls)
+    discarded = [[point.index, first.index]] if level >= DISCARDED_LEVEL else []
     core = encode_core(
-        first.index, state.time, state.sessions, state.epoch, state.levels, state.unix_offset
+        first.index,
+        state.time,
+        state.sessions,
+        state.epoch,
+        state.levels,
+        state.unix_offset,
+        discarded,
     )
     records: dict[RecordKey, bytes] = {
         (RecordKind.CORE, 0): core,

@@ -123,6 +123,11 @@ class ListingContext(ReadContext):
 
     __slots__ = ()
 
+    @property
+    def folkmoot_discarded(self) -> list[list[int]]:
+        """The revisions that restores have discarded. For built-in machines."""
+        return self._sessions.discarded
+
     def client_name(self, session: int) -> str:
         """Also name a session or lease that has ended early, and still has its grants."""
         left = self._sessions.leaving.get(session)

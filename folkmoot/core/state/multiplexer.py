@@ -431,6 +431,7 @@ class Multiplexer:
                 *self.sessions.policy.as_data(),
                 *[pack(lease.snapshot()) for lease in self.sessions.leases],
                 *lease_clock_data(self.sessions),
+                *self.sessions.discarded,
             ]
         )
 

@@ -15,7 +15,7 @@ resources.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import attrs
@@ -43,6 +43,7 @@ from folkmoot.transport.codec import is_dict_of, pack, unpack
 
 _BROKEN_FIELDS = 9
 """A broken resource's record has the fault behind the fields of the others, which are empty."""
+_DISCARDED = "discarded"
 CORE_VERSION = 1
 """Of all records: the core's comes first and says it."""
 
@@ -162,6 +163,9 @@ class Restore:
         check_known(self.levels, self._directory.types.levels, where)
         self.unix_offset = more[1] if len(more) > 1 else None
         policy = more[2:]
+        if policy[-2:-1] == [_DISCARDED]:
+            *policy, _, ranges = policy
+            self._sessions.discarded = [[int(after), int(upto)] for after, upto in ranges]
         if policy and type(policy[-1]) is list:  # the last field of a policy is a dict
             self._sessions.leases.clock = LeaseClock(*policy.pop())
         self._sessions.policy = Policy.of(policy)
@@ -287,10 +291,13 @@ def encode_core(
     epoch: int,
     levels: Levels,
     unix_offset: int | None,
+    discarded: Sequence[list[int]] = (),
 ) -> bytes:
-    """Make the record of the core."""
+    """Make the record of the core. A restore passes the revisions that it has `discarded`."""
     fields = [CORE_VERSION, index, time, sessions.floor, epoch, levels, unix_offset]
-    return pack([*fields, *sessions.policy.as_data(), *lease_clock_data(sessions)])
+    ranges = [*sessions.discarded, *discarded]
+    restores = [_DISCARDED, ranges] if ranges else []
+    return pack([*fields, *sessions.policy.as_data(), *lease_clock_data(sessions), *restores])
 
 
 def lease_clock_data(sessions: SessionTable) -> list[list[object]]:

@@ -93,6 +93,9 @@ class SessionTable:
         """The living and leaving sessions that have a witness."""
         self.blocked = BlockedTasks()
         """The tasks of all living sessions that hold something while they wait."""
+        self.discarded: list[list[int]] = []
+        """[after, upto] for each restore from level 6: revisions that clients of the earlier
+        cluster may have seen, and that this one never had."""
         self.policy = Policy()
         """What each identity may do."""
         self.by_identity: dict[str, dict[Session, None]] = {}

@@ -73,7 +73,10 @@ class _Messages:
             return present, encode_event("ready", present, {})
         if position > present:
             return present, encode_event("resync", present, {})
-        newest, chunk = (await self._topic.describe()).newest, bytearray()
+        # Unlike `describe()`, this floor covers a position that a restore has discarded.
+        resource = self._topic.cluster.client.resource(self._topic.name, "topic", 1, {})
+        (floor, head, _), _ = await resource.query("read", position.revision, 1)
+        newest, chunk = max(floor, head), bytearray()
         async with self._topic.subscribe(since=position.revision) as messages:
             while messages.revision < newest:
                 if len(chunk) >= _REPLAY_BYTES:

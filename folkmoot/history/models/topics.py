@@ -86,7 +86,9 @@ def topic(resource: Resource) -> Iterator[Part]:
     for call in resource.effective("publish"):
         messages.add(call, _publish, call.output)
     for call in resource.effective("read"):
-        messages.add(call, _read, call.output[1], published.agrees_with(call))
+        floor, head, _ = call.output
+        if floor < head or 1 not in resource.settings("remove_idle", 0):  # or it may be a new one
+            messages.add(call, _read, head, published.agrees_with(call))
     cursors: dict[str, Part] = {}
     for call in resource.effective("consume", "resume", "acknowledge", "delete_cursor"):
         cursor = cursors.setdefault(call.args[0], Part(f"cursor {call.args[0]!r}", [Cursor()]))

@@ -3,7 +3,7 @@
 WHAT IT PROMISES. A message that was answered is in the log once; its REVISION is the index of its
 entry, and all subscribers get all messages in that order, each once. RETAINED are the newest
 `count` and, beyond those, what some cursor has not acknowledged yet; all of it within `bytes`,
-HELD_MAX messages and, if configured, an age on log time. Who subscribes with `since=`, falls
+a limit on their number and, if configured, an age on log time. Who subscribes with `since=`, falls
 behind, or loses its session goes on from where it was as far as they reach. Where they do not, the
 reader gets a Resync that names the gap. A slow reader slows no other.
 
@@ -72,6 +72,8 @@ class TopicRetention(TypedDict, total=False):
     bytes: int
     age: Duration
     """Seconds of log time."""
+    remove_idle: bool
+    """Remove the topic once `age` has emptied it, if it has no cursor and nobody has it open."""
 
 
 @instead({"ack": "async with topic.cursor(name) as messages:"})
@@ -107,7 +109,8 @@ class TopicDescription:
     """The size, retention settings and readers of a topic."""
 
     newest: int
-    """Revision of the newest message, or 0 if none was ever published."""
+    """Revision of the newest message, or 0 if none was ever published. With `remove_idle`, this
+    and `floor` start at the revision before the topic's first use."""
     floor: int
     """Revision of the newest discarded message, or 0 if none was discarded."""
     retained: int
@@ -148,7 +151,8 @@ class Topic(Proxy, Generic[V]):
     Create one with `cluster.topic(name)`. All readers see messages in the same order.
 
     A topic allows 10,000 cursors and 10,000 waiting consumers. Cursors retain at most 100,000
-    messages, or `count` if that is higher.
+    messages, `bytes` / 256, or `count`, whichever is highest. A topic that has had a message is
+    never removed automatically, unless it was created with `remove_idle=True`.
 
     Deleting a topic or cursor raises `ResourceDeleted` in its readers. But a subscriber that is
     between sessions continues with the next topic of that name, and a consumer that is just
@@ -176,6 +180,7 @@ class Topic(Proxy, Generic[V]):
         count: int | None = None,
         bytes: int | None = None,  # noqa: A002
         age: Duration | None = None,
+        remove_idle: bool = False,
     ) -> dict[str, int]:
         """Return what a topic is made with that retains so much (None: the default)."""
         age_ms = None if age is None else round(seconds(age, "age") * 1000)
@@ -184,6 +189,12 @@ class Topic(Proxy, Generic[V]):
         for name, value in config.items():
             if type(value) is not int:
                 raise ConfigError(f"topic {name}={value!r}: expected an integer without a unit")
+        if type(remove_idle) is not bool:
+            raise ConfigError(f"topic remove_idle={remove_idle!r}: expected True or False")
+        if remove_idle:
+            if age is None:
+                raise ConfigError("topic remove_idle=True: also pass age=, or it never empties")
+            config["remove_idle"] = 1
         TopicMachine(config)
         return config
 
@@ -511,6 +522,7 @@ class Consumer(Generic[V]):
         """The cursor has existed: if it does not after a lost session, it was deleted."""
         self._read = 0  # the last one delivered
         self._done = 0  # the last one that may be acknowledged
+        self._gap_end = 0
         self._acknowledged = 0
         self._acknowledgement: Call[int] | None = None
 
@@ -582,6 +594,7 @@ class Consumer(Generic[V]):
                     guard.leave()
                 self._read = self._reader.position
                 if isinstance(item, Gap):
+                    self._gap_end = item.upto
                     return Resync(item, item.upto)
                 return Delivery(item.value, item.revision, item.time, self, claim.token)
         raise StopAsyncIteration
@@ -599,7 +612,13 @@ class Consumer(Generic[V]):
         claim = self._held()
         if token is not None and token != claim.token:
             raise NotHeld(f"{claim.title} was lost before revision {revision} was acknowledged")
-        await self._resource.command(TopicMachine.acknowledge, self._name, claim.token, revision)
+        try:
+            await self._resource.command(
+                TopicMachine.acknowledge, self._name, claim.token, revision
+            )
+        except BadCommand:
+            if revision != self._gap_end:  # the gap of a restore can end above the newest message
+                raise
         self._acknowledged = max(self._acknowledged, revision)
 
     def __repr__(self) -> str:
@@ -622,14 +641,21 @@ class Consumer(Generic[V]):
         before = self._claim
         if before is not None and before.ending is not None and before.ending.cause == "deleted":
             raise ResourceDeleted(f"{before.title} was deleted")
+        present = None
         if self._since == 0 and before is None:  # all that is retained: the rest is no gap
             (self._since, _, _), _ = await self._resource.query(TopicMachine.read, 0, 1)
+        elif type(self._since) is int and before is None:
+            _, revision = await self._resource.query(TopicMachine.read, self._since, 1)
+            if self._since > revision:  # it comes from another store, and must not be stored
+                self._since = present = revision
         self._claim = claim = await self._obtain()
         token, acknowledged = claim.answer
         at = acknowledged if token else claim.note
         self._acknowledged = self._read = self._done = at
         self._acknowledgement = None
         self._reader.restart(at)
+        if at == present:
+            self._reader.report_gap(at)
 
     async def _obtain(self) -> Claim:
         """Wait for the cursor, over as many sessions as it takes."""

@@ -6,8 +6,9 @@ says what a user may rely on.
 Messages are opaque bytes. A message's REVISION is the index of its entry. What
 stays RETAINED is the newest `count` of them, for late readers, and before those all that some
 cursor has not acknowledged: these are HELD. Nothing of it is beyond `bytes`, the age, if one is
-configured, or HELD_MAX: those bound what a topic takes, whatever subscribers and cursors do.
-`floor` is the revision of the newest message that has gone.
+configured, or `_held_max`: those bound what a topic takes, whatever subscribers and cursors do.
+`floor` is the revision of the newest message that has gone. A topic with `remove_idle` may have had
+a predecessor, so its head and floor start just below the entry that first uses it.
 
 A CURSOR is a name and the revision up to which its messages are acknowledged. One consumer at a
 time holds it (see `base/grant_queue.py`); others wait, on standby. It holds also while no
@@ -36,11 +37,12 @@ from typing import Annotated, Any, ClassVar, Self, TypedDict
 import attrs
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded, NotHeld
+from folkmoot.core.errors import BadCommand, ConditionFailed, ConfigError, LimitExceeded, NotHeld
 from folkmoot.core.protocol.confirmation import ABSENT
 from folkmoot.core.state.machine import (
     ITEM_BYTES,
     Context,
+    LevelRule,
     QueryContext,
     RestoreContext,
     Retention,
@@ -62,6 +64,10 @@ AGE_MAX_MS = 10 * 365 * 24 * 3600 * 1000
 HELD_MAX = 100_000
 """Messages that are retained at most while cursors hold, where `count` is not more: what a message
 costs beside its bytes is bounded, too. The oldest goes, and its reader is told of a gap."""
+HELD_COST_BYTES = 256
+"""From version 2, cursors hold one message per this many of `bytes`, if that exceeds HELD_MAX."""
+RELEASED_MAX = 100_000
+"""From version 2, the messages that one command drops. The rest are trimmed in steps."""
 CURSORS_MAX = 10_000
 """Cursors of one topic; one more is answered with LimitExceeded. Delete those not needed."""
 CursorName = Annotated[str, Size(512, least=1)]
@@ -83,6 +89,7 @@ class Limits:
     """Kept even if all cursors have acknowledged them; what cursors hold comes on top."""
     bytes: int = BYTES_DEFAULT
     age_ms: int | None = None
+    remove_idle: int | None = None
 
 
 class TopicState(TypedDict):
@@ -106,29 +113,39 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
     """The replicated state of one topic.
 
     - After every entry the retained messages keep to the configured bytes. There are more than
-      `count` only while a cursor has not acknowledged the oldest, and never more than HELD_MAX
-      then.
+      `count` only while a cursor has not acknowledged the oldest, and never more than
+      `_held_max` then.
     - Where an age is set, the deadline is that of the oldest retained message, and there is none
       without one.
-    - The exception to both is `_is_trimming`: after retention shrinks, the excess is dropped in
+    - The exception to both is `_is_trimming`: a large excess is dropped in
       steps of AGED_MAX, and the deadline stays overdue until the last step.
     """
 
     type_name = "topic"
+    type_version = 2
     can_be_tried = True
     configuration: ClassVar[Mapping[str, object]] = {
         "count": Annotated[int, Between(1, COUNT_MAX)],
         "bytes": Annotated[int, Between(1, BYTES_MAX)],
         "age_ms": Annotated[int, Between(1, AGE_MAX_MS)],
+        "remove_idle": Annotated[int, Between(1, 1)],
+    }
+    folkmoot_setting_rules: ClassVar[Mapping[str, LevelRule]] = {
+        "remove_idle": LevelRule(6, "the remove_idle setting")
     }
     retention = Retention.ENTRIES
     is_proven = True  # in tests/core/state/test_owned_items.py; it saves a seventh of a command
+
+    def __init_subclass__(cls) -> None:
+        # A custom machine's version rises by itself, so inheriting 2 would end the rollback.
+        if next(one for one in cls.__mro__ if "type_version" in vars(one)) is TopicMachine:
+            cls.type_version = 1
+        super().__init_subclass__()
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         """Take `count`, `bytes` and `age_ms`: how many messages are retained, and how long."""
         super().__init__(config)
         self._limits = Limits(**config)
-        self._held_max = max(HELD_MAX - self._limits.count, 0)
         self._messages = Retained()
         self._is_trimming = False
         self._tokens, self._waiting = Tokens(), Waiting()
@@ -145,6 +162,8 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         messages, limits, revision = self._messages, self._limits, context.index
         context.accept()
         context.retain()
+        if not messages.head:
+            self._begin(context)
         messages.append((revision, context.time, message))
         if len(messages) == 1:
             self._set_age(context)
@@ -173,6 +192,9 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
             found = Cursor(self._messages.head if since is None else since, grants)
         claim = found.grants.claim(context, request, None)
         if is_new and claim is not None:
+            self._begin(context)
+            if self._limits.remove_idle and not found.acknowledged:
+                found.acknowledged = self._messages.floor
             self._cursors.add(cursor, found)
         return self._claims(context.session, found, claim)
 
@@ -239,10 +261,17 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
 
     @query
     def read(self, context: QueryContext, after: int, limit: int) -> tuple[int, int, list[Message]]:
-        """Return (floor, head, the oldest retained messages above `after`), as one page."""
+        """Return (floor, head, the oldest retained messages above `after`), as one page.
+
+        If a restore discarded `after`, the floor is at least the revision of that restore.
+        """
         messages = self._messages
         limit = max(1, min(limit, PAGE_MESSAGES_MAX))
-        return messages.floor, messages.head, messages.after(after, limit)
+        floor = messages.floor
+        for begin, end in getattr(context, "folkmoot_discarded", ()):  # a test harness has none
+            if begin < after < end:
+                floor = max(floor, end)
+        return floor, messages.head, messages.after(after, limit)
 
     @query
     def tail(
@@ -282,6 +311,10 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
             "cursor_count": len(self._cursors),
         }
 
+    def folkmoot_subscribed(self, context: Context) -> None:
+        """Note the first use."""
+        self._begin(context)
+
     def folkmoot_config(self) -> dict[str, int]:
         """Return the settings in effect."""
         return attrs.asdict(self._limits, filter=lambda _, value: value is not None)
@@ -289,11 +322,11 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
     def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
         """Adopt settings."""
         self._limits = Limits(**config)
-        self._held_max = max(HELD_MAX - self._limits.count, 0)
 
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
         """Change the retention, and start dropping the messages beyond it."""
-        config = self.folkmoot_validate(TopicMachine, changes)
+        kind = _only_at_creation if changes.get("remove_idle") is not None else TopicMachine
+        config = self.folkmoot_validate(kind, changes)
         context.accept()
         self.folkmoot_load_config(config)
         self._trim(context)
@@ -368,10 +401,11 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         return all(name in ("publish", "acknowledge") for name, _ in commands)
 
     def idle(self) -> bool:
-        """Say whether nothing was ever published, and there is no subscription or cursor."""
+        """Say whether it has no subscription or cursor, and no past that it must remember."""
         if self.folkmoot_is_configured:
             return False
-        return not (self._messages.head or self._subscriptions or self._cursors)
+        has_past = len(self._messages) if self._limits.remove_idle else self._messages.head
+        return not (has_past or self._subscriptions or self._cursors)
 
     def snapshot(self) -> list[object]:
         """Return the remainder, messages and subscriptions."""
@@ -412,6 +446,19 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         if age_ms is not None and len(self._messages) == 1:
             context.set_deadline(_AGE, context.time + age_ms)
 
+    def _begin(self, context: Context) -> None:
+        """At the first use of a removable topic, make all earlier positions a gap."""
+        if self._limits.remove_idle and not self._messages.head:
+            self._messages.restore(context.index - 1, context.index - 1)
+
+    def _is_version_2(self, context: Context) -> bool:
+        """The version of a subclass is its own, and says nothing about the topic's."""
+        return context.version >= 2 and self.type_name == TopicMachine.type_name
+
+    def _held_max(self, context: Context) -> int:
+        by_size = self._limits.bytes // HELD_COST_BYTES if self._is_version_2(context) else 0
+        return max(HELD_MAX, by_size)
+
     def _claims(self, session: int, cursor: Cursor, claim: Claim | None) -> tuple[int, int]:
         """Note a new claim, and answer it; there is none where its session wants it no more."""
         if claim is None:
@@ -447,11 +494,18 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         above = count - limits.count
         while above > 0 or messages.size_bytes > limits.bytes:
             is_held = lowest is not None and messages.oldest[0] > lowest
-            if is_held and above <= self._held_max and messages.size_bytes <= limits.bytes:
+            if (
+                is_held
+                and messages.size_bytes <= limits.bytes
+                and len(messages) <= self._held_max(context)
+            ):
                 break  # and all behind it is held, too
             context.supersede(messages.drop_oldest())
             above -= 1
             if self._is_trimming and count - len(messages) == AGED_MAX:
+                break
+            if count - len(messages) == RELEASED_MAX and self._is_version_2(context):
+                self._is_trimming = bool(messages)
                 break
         if messages.floor != before:
             context.worked(count - len(messages))
@@ -466,6 +520,10 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
             context.set_deadline(_AGE, messages.oldest[1] + age_ms)
         else:
             context.clear_deadline(_AGE)
+
+
+def _only_at_creation(config: Changes) -> TopicMachine:
+    raise ConfigError("remove_idle cannot be configured")
 
 
 def _describe(context: QueryContext, name: str, cursor: Cursor) -> tuple[str, int, int, str, int]:

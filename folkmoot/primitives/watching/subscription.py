@@ -42,7 +42,10 @@ PAGE_MESSAGES = 256
 
 @lazy_attrs.frozen
 class Gap:
-    """Messages that are no longer retained: those with `after < revision <= upto`."""
+    """Messages that are no longer retained: those with `after < revision <= upto`.
+
+    For a position that is ahead of the store, `after` is 0 and `upto` is the current revision.
+    """
 
     after: int
     upto: int
@@ -126,6 +129,10 @@ class Subscription(Reader[Raw, M | Gap]):
         self._drop_buffer()
         self._restarts += 1
 
+    def report_gap(self, upto: int) -> None:
+        """Forget the position, and report everything up to a revision as missed."""
+        self._position, self._lost_upto = 0, upto
+
     def _connect(self) -> SubscribeRequest:
         return _MessagesRequest(self._resource, self)
 
@@ -173,7 +180,7 @@ class Subscription(Reader[Raw, M | Gap]):
         if not self._buffer:
             await self._begin()
         position, upto, restarts = self.position, self._missed_upto, self._restarts
-        if upto <= position:
+        if upto <= position or self._lost_upto > position:
             return
         (floor, head, page), _ = await self._resource.query(
             TopicMachine.read,
@@ -199,6 +206,8 @@ class Subscription(Reader[Raw, M | Gap]):
             since = await self._resume() or 0
             self._latest = max(self._latest, since)
             self._missed_upto = max(self._missed_upto, since)
+            if 0 < since < self.position:  # the position comes from another store
+                self.report_gap(since)
         if self._position is None:
             self._position = self._missed_upto
 

@@ -149,6 +149,7 @@ def test_its_state_is_the_old_one_with_all_sessions_ended() -> None:
     content = content_for(backup, 1, old.configs)
     expected = state_of(backup)
     assert len(expected.sessions) == 1
+    expected.sessions.discarded = [[expected.index, content.point.index]]
     expected.index = content.point.index
     assert [group.kind for group in content.batch.groups] == [Kind.RESTORED]
     expected.apply(content.batch)

@@ -52,7 +52,7 @@ async def test_settings_survive_idleness_and_a_restart(tmp_path):
 @pytest.mark.parametrize("kind", SETTINGS)
 def test_settings_survive_a_snapshot_and_invalid_changes(kind):
     harness = MachineHarness(MACHINES[kind])
-    wanted = dict.fromkeys(MACHINES[kind].configuration.keys() - {"low"}, 7)
+    wanted = dict.fromkeys(MACHINES[kind].configuration.keys() - {"low", "remove_idle"}, 7)
     configure(harness, **wanted)
     for changes in [{"unknown": 1}, *({min(wanted): bad} for bad in ("1", 1.5, [], 1 << 63))]:
         with pytest.raises(folkmoot.BadCommand):

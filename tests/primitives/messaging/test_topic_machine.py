@@ -34,6 +34,7 @@ class TopicAgainstLists(RuleBasedStateMachine):
     def start(self, config: dict[str, int], held_max: int) -> None:
         self.patch = pytest.MonkeyPatch()
         self.patch.setattr(topic_machine, "HELD_MAX", held_max)
+        self.patch.setattr(topic_machine, "HELD_COST_BYTES", topic_machine.BYTES_MAX)
         self.topic = Twins(TopicMachine, config)
         self.count = config.get("count", 1000)
         self.count_max = max(self.count, held_max)
@@ -239,10 +240,29 @@ def test_the_default_retention_is_bounded() -> None:
     assert len(topic.log.live) == view["retained"]
 
 
+def test_subclass_keeps_version_1():
+    assert type("Feed", (TopicMachine,), {"type_name": "feed"}).type_version == 1
+
+
+def test_cursors_hold_more_with_more_bytes_and_release_it_in_steps(monkeypatch):
+    for name in ("HELD_MAX", "RELEASED_MAX", "AGED_MAX"):
+        monkeypatch.setattr(topic_machine, name, 4)
+    topic = Twins(TopicMachine, {"count": 1, "bytes": 20 * 256})
+    topic.command(1, "consume", "away", 1)
+    for _ in range(25):
+        topic.command(1, "publish", b"")
+    assert topic.query(1, "describe")["retained"] == 20
+    topic.command(1, "delete_cursor", "away")
+    assert topic.query(1, "describe")["retained"] > 1
+    for _ in range(5):
+        topic.advance(1)
+    assert topic.query(1, "describe")["retained"] == 1
+
+
 def test_what_cursors_hold_is_bounded_in_number(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(topic_machine, "HELD_MAX", 4)
     for count, retained in ((2, 4), (4, 4), (6, 6)):
-        topic = Harness(TopicMachine, {"count": count})
+        topic = Harness(TopicMachine, {"count": count, "bytes": 1000})
         topic.command(1, "consume", "away", 1)
         for _ in range(9):
             topic.command(1, "publish", b"")
