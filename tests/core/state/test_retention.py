@@ -243,6 +243,8 @@ def unheld(patch: pytest.MonkeyPatch) -> None:
 
     original = TopicMachine.restore_remainder
     patch.setattr(TopicMachine, "restore_remainder", restore)
+    # Among all the types, a restored topic with a lagging cursor is too rare to rely on.
+    patch.setattr("tests.core.histories.MACHINES", (TopicMachine,) * 3)
 
 
 def nothing(*_: Any) -> None: ...
