@@ -726,7 +726,7 @@ class Cluster:
             raise UsageError(
                 f"schedule({name!r}, {cron!r}, every={every!r}): pass cron or every, not both"
             )
-        if every is not None and timezone is not None and str(timezone) != "UTC":
+        if every is not None and str(timezone or "UTC") != "UTC":
             self._client.warn(
                 f"schedule {name!r} ignores timezone={timezone!r}, because every= counts from the "
                 "Unix epoch: for a local time, pass a cron expression such as '0 0 * * *'"
