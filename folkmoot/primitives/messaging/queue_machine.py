@@ -171,7 +171,7 @@ class QueueMachine(ConfigurableMachine):
         super().__init__(config)
         self._size: int = config.get("size", SIZE_DEFAULT)
         self._attempts: int = config.get("attempts", ATTEMPTS_DEFAULT)
-        self._dead_max: int = config.get("dead_letters", DEAD_MAX)
+        self._dead_setting: int | None = config.get("dead_letters")
         self._limits = self._size, self._attempts
         self._is_pinned = False
         """Whether `limit` has set a value, which would be lost if the queue were removed."""
@@ -499,10 +499,14 @@ class QueueMachine(ConfigurableMachine):
         config = {"size": self._size, "attempts": self._attempts}
         return config if self._dead_max == DEAD_MAX else {**config, "dead_letters": self._dead_max}
 
+    @property
+    def _dead_max(self) -> int:
+        return self._dead_setting or DEAD_MAX
+
     def folkmoot_load_config(self, config: Mapping[str, int]) -> None:
         """Adopt settings."""
         self._size, self._attempts = config["size"], config["attempts"]
-        self._dead_max = config.get("dead_letters", DEAD_MAX)
+        self._dead_setting = config.get("dead_letters")
 
     def folkmoot_reconfigure(self, context: Context, changes: Changes) -> None:
         """Set the limits for future puts and failures. Existing items stay."""
