@@ -38,7 +38,7 @@ def test_a_proven_machine_supersedes_only_what_it_owns(
         remove(self, index, ordinal)
 
     monkeypatch.setattr(OwnedItems, "remove", counted)
-    for seed in range(30):
+    for seed in range(36):
         history = History(seed)
         history.kinds = [kind.type_name]
         history.run(30)
