@@ -50,12 +50,7 @@ class StandaloneNode(Node):
     _server_type = _StandaloneServer
 
     def __init__(self, config: NodeConfig, *, machines: Sequence[type[Machine]]) -> None:
-        config = attrs.evolve(
-            config,
-            peer_address=_advertised(config.peer_listen, DEFAULT_PEER_PORT),
-            client_address=_advertised(config.client_listen, DEFAULT_PORT),
-        )
-        super().__init__(config, machines=machines)
+        super().__init__(with_default_addresses(config), machines=machines)
         self._layout = Layout(str(Path(config.data_dir or "").absolute()))
         self._info = attrs.evolve(ServerInfo.of(machines, config.storage.keyring), background=False)
 
@@ -102,6 +97,15 @@ class StandaloneNode(Node):
             loggers.server.warning("serving TCP only, not shared://: %s", error)
             return False
         return True
+
+
+def with_default_addresses(config: NodeConfig) -> NodeConfig:
+    """Return the settings that a standalone server runs with."""
+    return attrs.evolve(
+        config,
+        peer_address=_advertised(config.peer_listen, DEFAULT_PEER_PORT),
+        client_address=_advertised(config.client_listen, DEFAULT_PORT),
+    )
 
 
 def _advertised(listen: str, default_port: int) -> str:

@@ -140,3 +140,15 @@ def permission_advice(denied: Path, root: Path) -> str:
     if is_inside:
         return f"{problem}: run as that user, or run `chown -R {me} {where}` as root"
     return f"{problem}: choose a directory that uid {me} can write to"
+
+
+def secret_advice(denied: Path) -> str:
+    """Explain how to let this process, but not every user, read a file."""
+    if sys.platform == "win32":
+        return f"allow {current_user()} to read it"
+    nearest = next(one for one in (denied, *denied.absolute().parents) if os.path.exists(one))
+    where, mode = shlex.quote(str(nearest)), "750" if nearest.is_dir() else "640"
+    return (
+        f"{nearest} belongs to uid {nearest.stat().st_uid}, and this process runs as "
+        f"{current_user()}: run `chgrp {os.getegid()} {where} && chmod {mode} {where}` as root"
+    )

@@ -30,6 +30,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.config import TlsConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, RemoteProtocolError, UsageError
+from folkmoot.system.ownership import secret_advice
 
 logger = loggers.transport
 
@@ -196,7 +197,7 @@ class Credentials:
     def _read(self) -> Trust:
         try:
             for path in self._files:
-                path.stat()  # OpenSSL does not say which one is missing
+                path.open("rb").close()  # OpenSSL does not say which one is missing or unreadable
             client = self._new_context(ssl.PROTOCOL_TLS_CLIENT)
             server = self._new_context(ssl.PROTOCOL_TLS_SERVER)
             anonymous = self._new_context(ssl.PROTOCOL_TLS_SERVER)
@@ -210,6 +211,11 @@ class Credentials:
                 f"missing file {error.filename}: use a directory created by `folkmoot certs "
                 "issue`, such as certs/node-1. A client with FOLKMOOT_TLS_TOKEN needs only ca.crt"
             ) from None
+        except PermissionError as error:
+            raise ConfigError(
+                f"the certificates in {self._directory} cannot be used: {why(error)}; "
+                f"{secret_advice(Path(error.filename or self._directory))}"
+            ) from error
         except (OSError, ValueError, RemoteProtocolError) as error:
             raise ConfigError(
                 f"the certificates in {self._directory} cannot be used: {why(error)}"

@@ -98,10 +98,19 @@ class MemberView:
         return self._since_start("last_contact_s") > SILENCE_MAX_S
 
     @property
+    def is_blocked(self) -> bool:
+        """Whether its disk or its network keeps it from storing entries."""
+        return bool(self.is_stalled or self.is_cut_off or self.storage.get("full"))
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether it lacks too much of the log to take another member's place."""
+        return (self.lag or 0) > LAG_MAX or bool(self.snapshot)
+
+    @property
     def is_storing(self) -> bool:
         """Whether it responds and stores the leader's entries, so that a quorum can rely on it."""
-        is_blocked = self.is_stalled or self.is_cut_off or self.storage.get("full")
-        return self.status is not None and not is_blocked and not self.awaits_leader
+        return self.status is not None and not self.is_blocked and not self.awaits_leader
 
     def _since_start(self, field: str) -> float:
         """Return a duration that the leader reports, without the time before a restart."""
@@ -310,8 +319,16 @@ class ClusterView:
         has_dead_link = any(voters.keys() & one.dead_links.keys() for one in voters.values())
         if has_dead_link or not all(one.is_storing for one in self.members):
             return "degraded"
-        is_behind = any((one.lag or 0) > LAG_MAX or one.snapshot for one in self.members)
-        return "catching up" if is_behind else "healthy"
+        return "catching up" if any(one.is_behind for one in self.members) else "healthy"
+
+    def why_unhealthy(self, node_id: int) -> str:
+        """Return what is wrong with one member; empty if nothing is. Raises UsageError."""
+        one = self.member(node_id)
+        if one.shortage:
+            return one.shortage
+        if not one.is_storing or one.is_behind or one.is_drained or one.dead_links:
+            return "; ".join([one.state, *dict.fromkeys(one.dead_links.values())])
+        return "" if self.leader else "the cluster has no leader"
 
     def as_data(self) -> dict[str, Any]:
         """The stable shape in JSON."""

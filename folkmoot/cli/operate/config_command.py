@@ -61,6 +61,7 @@ def validate(options: Options, file: str) -> None:
     """Validate a configuration file.
 
     Applies the current environment, and prints the node and cluster that the file describes.
+    `folkmoot server --check` also checks the files and addresses that it names.
     """
     options.config = file
     loaded = options.load()

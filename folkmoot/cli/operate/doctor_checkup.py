@@ -60,8 +60,7 @@ class Checkup:
             self._is_server = own is not None and own.subject.startswith(NODE)
             anyio.run(self._ask, _addresses(options, server), options.timeout_or(STATUS_TIMEOUT_S))
         except FolkmootError as error:
-            is_silent = isinstance(error, ConnectionLost) and not _TURNED_AWAY.search(str(error))
-            is_early = server is not None and is_silent
+            is_early = server is not None and is_silence(error)
             text = f"not started yet? {error}" if is_early else str(error)
             advice = (
                 "Check the addresses and the certificate. To diagnose a host, pass its server's "
@@ -148,6 +147,11 @@ class Checkup:
         if timeouts := {at: f"{one['election_timeout_s']:g} s" for at, one in rafts.items()}:
             advice = "Use the same raft.election_timeout_s on all members: leases rely on it."
             yield diagnosis.of_agreement("election timeout", timeouts, advice)
+
+
+def is_silence(error: FolkmootError) -> bool:
+    """Whether a request failed because no server is running, and not because one refused it."""
+    return isinstance(error, ConnectionLost) and not _TURNED_AWAY.search(str(error))
 
 
 async def _of_queues(view: ClusterView, timeout_s: float) -> list[Finding]:

@@ -1,7 +1,8 @@
-"""What `folkmoot doctor` tries on the machine of a server. It takes no lock, and leaves no file."""
+"""The tests of a server's host, for `doctor` and `server --check`. They lock and leave nothing."""
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import socket
@@ -9,6 +10,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -18,11 +20,16 @@ import anyio
 from folkmoot.cli.local.processes import why_taken
 from folkmoot.cli.storage.log import holder_of
 from folkmoot.core.config import NodeConfig
-from folkmoot.core.errors import FolkmootError
+from folkmoot.core.errors import FolkmootError, StorageError
 from folkmoot.core.server.self_report import host_facts, settings_of
-from folkmoot.core.storage import manifest
+from folkmoot.core.snapshot.bootstrap import Bootstrap
+from folkmoot.core.storage import applied_file, hard_state, manifest, rescue_folder
 from folkmoot.core.storage.files import DirectoryFiles
-from folkmoot.core.storage.keyring import Keyring
+from folkmoot.core.storage.keyring import KeyMissing, Keyring
+from folkmoot.core.storage.live_copy import current_manifest
+from folkmoot.core.storage.segment import Segment
+from folkmoot.core.storage.snapshot_file import read_header
+from folkmoot.core.storage.stored_snapshot import file_names
 from folkmoot.node import check_plain_text
 from folkmoot.system import clocks, disk, ownership, volumes
 from folkmoot.system.descriptors import raise_limit, room_for_links
@@ -34,6 +41,10 @@ from folkmoot.views.problems import State
 
 SYNCS, SYNCS_S = 200, 1.0
 """The test of the disk ends after so many, or so long."""
+_Tests = dict[str, Callable[[NodeConfig], Iterator[Finding]]]
+_OTHER_DIRECTORY = (
+    "Mount or specify the correct data_dir. If it is lost, use --join with an empty one."
+)
 
 
 def examine(
@@ -46,7 +57,7 @@ def examine(
     yield from diagnosis.of_settings(settings_of(config))
     yield from diagnosis.of_host(host_facts())
     yield from _clock()
-    tests: dict[str, Callable[[NodeConfig], Iterator[Finding]]] = {
+    tests: _Tests = {
         "data directory": _disk,
         "certificate": _certificate,
         "keyring": _keyring,
@@ -55,7 +66,26 @@ def examine(
     }
     if not is_running:  # else the server has the ports, and limits of its own
         tests |= {"ports": _ports, "descriptors": _descriptors}
-        tests["identity"] = lambda config: _identity(config, status)
+        tests["identity"] = lambda config: chain(_holder(config), _identity(config, status))
+    yield from _run(tests, config)
+
+
+def obstacles(config: NodeConfig, status: Mapping[str, Any]) -> list[Finding]:
+    """Return only the findings that would prevent a start, after the running server has stopped."""
+    is_running = bool(holder_of(Path(config.data_dir or "")))
+    tests: _Tests = {
+        "data directory": _directory,
+        "certificate": _credentials,
+        "keyring": _keyring,
+        "audit trail": _audit,
+        "addresses": _addresses,
+        "ports": partial(_ports, may_be_in_use=is_running),
+        "identity": partial(_identity, status=status),
+    }
+    return [one for one in _run(tests, config) if one.state is State.CRITICAL]
+
+
+def _run(tests: _Tests, config: NodeConfig) -> Iterator[Finding]:
     for topic, test in tests.items():
         try:
             yield from test(config)
@@ -94,22 +124,28 @@ def _audit(config: NodeConfig) -> Iterator[Finding]:
         yield Finding(State.OK, "audit trail", config.audit.directory)
 
 
+def _holder(config: NodeConfig) -> Iterator[Finding]:
+    if holder := holder_of(directory := Path(config.data_dir or "")):
+        text = f"{directory} is held by {holder}, which does not answer as this member"
+        yield judged("identity", text, _OTHER_DIRECTORY, fails=True)
+
+
 def _identity(config: NodeConfig, status: Mapping[str, Any]) -> Iterator[Finding]:
     """Find a data directory or a certificate that is not this member's."""
     directory, address = Path(config.data_dir or ""), config.member().peer_address
-    advice = "Mount or specify the correct data_dir. If it is lost, use --join with an empty one."
-    wrong = partial(judged, "identity", advice=advice, fails=True)
-    if holder := holder_of(directory):
-        yield wrong(f"{directory} is held by {holder}, which does not answer as this member")
+    wrong = partial(judged, "identity", advice=_OTHER_DIRECTORY, fails=True)
     found = None
     if (directory / manifest.NAME).exists():
-        found = manifest.load_manifest(DirectoryFiles(directory)).identity
+        found = current_manifest(DirectoryFiles(directory)).identity
     if found is None or found.is_blank:
         if status.get("cluster_id") and not config.join.addresses:
             yield wrong(f"the cluster already exists, but {directory} is new")
         return
     if status.get("cluster_id") and found.cluster_id.hex() not in ("", status["cluster_id"]):
         yield wrong(f"{directory} belongs to another cluster")
+    name = Bootstrap.decode(found.bootstrap).cluster
+    if name is not None and config.cluster not in (name, NodeConfig().cluster):
+        yield wrong(f"{directory} belongs to cluster {name!r}, not {config.cluster!r}")
     if any(one.node_id == found.node_id and one.peer_address != address for one in config.members):
         yield wrong(f"{directory} belongs to member {found.node_id}")
     known = {one["node_id"]: one.get("certificate") for one in status.get("members", ())}
@@ -120,12 +156,33 @@ def _identity(config: NodeConfig, status: Mapping[str, Any]) -> Iterator[Finding
         )
 
 
-def _disk(config: NodeConfig) -> Iterator[Finding]:
+def _directory(config: NodeConfig) -> Iterator[Finding]:
     wanted = Path(config.data_dir or "").resolve()
-    place = _writable(wanted)
+    try:
+        place = _writable(wanted)
+        for path in _stored_files(wanted):
+            if not os.access(path, os.R_OK | os.W_OK) and path.exists():
+                raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
+    except PermissionError as error:
+        advice = ownership.permission_advice(Path(error.filename), wanted)
+        raise StorageError(f"{error.filename}: {cause_of(error)}; {advice}") from None
     yield Finding(
         State.OK, "data directory", f"{wanted}{'' if place == wanted else ' will be made'}"
     )
+
+
+def _stored_files(directory: Path) -> Iterator[Path]:
+    """Yield the files that a server opens. A volume may have others, such as lost+found."""
+    for name in "LOCK", manifest.NAME, hard_state.NAME, applied_file.NAME:
+        yield directory / name
+    if (directory / manifest.NAME).exists():
+        for name in rescue_folder.listed_files(current_manifest(DirectoryFiles(directory))):
+            yield from ((directory / name).parent, directory / name)
+
+
+def _disk(config: NodeConfig) -> Iterator[Finding]:
+    yield from _directory(config)
+    place = _writable(Path(config.data_dir or "").resolve())
     yield diagnosis.of_file_system(volumes.file_system(place))
     yield diagnosis.of_space(shutil.disk_usage(place).free, config.storage.reserve_bytes)
     times_ms: list[float] = []
@@ -144,14 +201,38 @@ def _certificate(config: NodeConfig) -> Iterator[Finding]:
         yield diagnosis.of_certificate(credentials.current().ends_at - time.time())  # noqa: TID251
         if ownership.is_open_to_all((key := Path(config.tls.directory, KEY)).stat().st_mode):
             yield judged("certificate", "all users may read its key", f"chmod o= {key}", warns=True)
-    elif not config.tls.insecure:
+    else:
+        yield from _credentials(config)
+
+
+def _credentials(config: NodeConfig) -> Iterator[Finding]:
+    if credentials_in(config.tls, of_server=True) is None and not config.tls.insecure:
         anyio.run(check_plain_text, config)
         yield Finding(State.OK, "certificate", "none, and it listens on loopback only")
 
 
 def _keyring(config: NodeConfig) -> Iterator[Finding]:
+    keyring, directory = Keyring.load(config.storage.keyring), Path(config.data_dir or "")
+    if os.access(directory / manifest.NAME, os.R_OK):
+        _check_keys(DirectoryFiles(directory, keyring))
     if config.storage.keyring:
-        yield Finding(State.OK, "keyring", f"key {Keyring.load(config.storage.keyring).current_id}")
+        yield Finding(State.OK, "keyring", f"key {keyring.current_id}")
+
+
+def _check_keys(files: DirectoryFiles) -> None:
+    """Read each file's header. Raises KeyMissing."""
+    found = current_manifest(files)
+    reads: list[Callable[[], object]] = [
+        *(partial(Segment.load, files, one, 0, 0) for one in found.segments),
+        *(partial(read_header, files, name) for name in file_names(found.files)),
+    ]
+    for read in reads:
+        try:
+            read()
+        except KeyMissing:
+            raise
+        except StorageError:  # a running server may have compacted the file away
+            continue
 
 
 def _addresses(config: NodeConfig) -> Iterator[Finding]:
@@ -165,7 +246,7 @@ def _addresses(config: NodeConfig) -> Iterator[Finding]:
                 yield judged("addresses", f"{address}: {cause_of(error)}", advice, warns=True)
 
 
-def _ports(config: NodeConfig) -> Iterator[Finding]:
+def _ports(config: NodeConfig, *, may_be_in_use: bool = False) -> Iterator[Finding]:
     own = config.member()
     addresses = {
         "client_listen": config.client_listen or own.client_address,
@@ -175,7 +256,8 @@ def _ports(config: NodeConfig) -> Iterator[Finding]:
     for setting, address in addresses.items():
         if address:
             error = why_taken(address)
-            trouble = cause_of(error) if error else ""
+            is_expected = error is None or (may_be_in_use and error.errno == errno.EADDRINUSE)
+            trouble = cause_of(error) if error and not is_expected else ""
             if [*addresses.values()].count(address) > 1:
                 trouble = "it is given twice"
             advice = (

@@ -24,8 +24,9 @@ POLL_S = 0.1
 @click.command(cls=CliCommand)
 @click.argument("node", type=Whole(min=1))
 @click.option("--undo", is_flag=True, help="Let the member serve clients and lead again.")
+@click.option("--if-safe", is_flag=True, help="Fail if stopping NODE would cost the quorum.")
 @click.pass_obj
-def drain(options: Options, node: int, undo: bool) -> int:
+def drain(options: Options, node: int, undo: bool, if_safe: bool) -> int:
     """Move clients and leadership off the member NODE before maintenance.
 
     Waits until its clients have moved to other members. They keep their sessions and locks. The
@@ -34,11 +35,16 @@ def drain(options: Options, node: int, undo: bool) -> int:
     Then reports whether NODE may be stopped: a majority of the voters must have stored a new
     entry without it.
 
-    It waits 3 s for that, or a longer --timeout. It exits with 0 either way, so scripts should test
-    may_stop in --json.
+    It waits 3 s for that, or a longer --timeout. It exits with 0 either way, and --json has the
+    result as may_stop. Scripts should pass --if-safe, which exits with 69 and leaves the member
+    as it was if it must not be stopped. With that option, NODE may already be down.
     """
     from folkmoot.cli.common import running
 
+    if undo and if_safe:
+        raise click.UsageError("--if-safe cannot be used with --undo")
+    if if_safe:
+        return running.run(lambda signals: _drain_if_safe(options, node))
     return running.run(lambda signals: _drain(options, node, undo=undo))
 
 
@@ -49,9 +55,7 @@ async def _drain(options: Options, node: int, *, undo: bool) -> int:
     member = view.member(node)
     if member.status is None:
         raise ConnectionLost(f"member {node} at {member.client_address}: {member.trouble}")
-    voters = [one for one in view.members if one.voter]
-    # A drained member does not count, because it may be stopped too.
-    others = [one for one in voters if one.status and one is not member and not one.is_drained]
+    others = _other_voters(view, member)
     if member.voter and not undo and not any(one.is_storing for one in others):
         raise Unavailable(f"cannot drain member {node}: no other voter is up and accepting clients")
     await _set_drained(options, member, is_drained=not undo)
@@ -59,19 +63,56 @@ async def _drain(options: Options, node: int, *, undo: bool) -> int:
     if undo:
         options.out.show({"node_id": node, "drained": False}, f"member {node} serves again")
         return ExitCode.OK
-    quorum = len(voters) // 2 + 1
-    left = await _confirmed(options, view, others, quorum) if member.voter else []
-    may_stop = len(left) >= quorum or not member.voter
-    text = f"member {node} is drained: it may be stopped"
-    if not may_stop:
-        text = (
-            f"member {node} is drained. DO NOT stop it: of {len(voters)} voters only {left} "
-            "would be left, which is not a majority"
-        )
-        if stalled := [one.node_id for one in others if one.node_id not in left]:
-            text += f". {stalled} did not store a new entry: run `folkmoot doctor`"
-    options.out.show({"node_id": node, "drained": True, "may_stop": may_stop}, text)
+    risk = await _risk_of_stopping(options, view, member)
+    advice = f". DO NOT stop it: {risk}" if risk else ": it may be stopped"
+    result = {"node_id": node, "drained": True, "may_stop": not risk}
+    options.out.show(result, f"member {node} is drained{advice}")
     return ExitCode.OK
+
+
+async def _drain_if_safe(options: Options, node: int) -> int:
+    from folkmoot.cli.common.members import survey
+
+    view = await survey(options, ASK_TIMEOUT_S)
+    member = view.member(node)
+    is_up = member.status is not None
+    risk = await _risk_of_stopping(options, view, member)
+    if is_up and not risk:
+        await _set_drained(options, member, is_drained=True)
+        # Meanwhile, a member may have failed, or another operator may have drained one.
+        risk = await _risk_of_stopping(options, await survey(options, ASK_TIMEOUT_S), member)
+        if risk and not member.is_drained:
+            await _set_drained(options, member, is_drained=False)
+        options.applied = "no" if risk else "yes"
+    if risk:
+        states = "".join(f"; member {one.node_id} is {one.state}" for one in view.members)
+        raise Unavailable(
+            f"member {node} must not be stopped: {risk}{states}. Restore the other members first"
+        )
+    text = f"member {node} is {'drained' if is_up else 'down'}: it may be stopped"
+    options.out.show({"node_id": node, "drained": is_up, "may_stop": True}, text)
+    return ExitCode.OK
+
+
+def _other_voters(view: ClusterView, member: MemberView) -> list[MemberView]:
+    """Return the running ones. A drained member does not count, because it may be stopped too."""
+    running = [one for one in view.members if one.voter and one.status and not one.is_drained]
+    return [one for one in running if one.node_id != member.node_id]
+
+
+async def _risk_of_stopping(options: Options, view: ClusterView, member: MemberView) -> str:
+    """Explain why the quorum needs a member; empty if it does not."""
+    if not member.voter:
+        return ""
+    voters, others = sum(one.voter for one in view.members), _other_voters(view, member)
+    quorum = voters // 2 + 1
+    left = await _confirmed(options, view, others, quorum)
+    if len(left) >= quorum:
+        return ""
+    risk = f"of {voters} voters only {left} would be left, which is not a majority"
+    if stalled := [one.node_id for one in others if one.node_id not in left]:
+        risk += f". {stalled} did not store a new entry: run `folkmoot doctor`"
+    return risk
 
 
 async def _set_drained(options: Options, member: MemberView, *, is_drained: bool) -> None:
@@ -117,7 +158,8 @@ async def _confirmed(
         if len(confirmed) >= quorum:
             group.cancel_scope.cancel()
 
-    storing = [one for one in members if one.is_storing]
+    # Just after a leadership transfer, a member may not have acknowledged the new leader yet.
+    storing = [one for one in members if not one.is_blocked]
     if len(storing) < quorum:
         return [one.node_id for one in storing]
     limit_s = options.at_least(STALL_S)

@@ -6,6 +6,7 @@ the newcomer caught up. To stop looking (Ctrl-C) does not undo the change, which
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 POLL_S = 0.2
 ASK_TIMEOUT_S = 1.0
 ASK_AGAIN_S = 0.02
+WAIT_S = 60.0
+HEALTHY_FOR_S = 2.0
 COLUMNS = {
     "node_id": "node",
     "part": "part",
@@ -72,6 +75,21 @@ def ls(options: Options) -> int:
     from folkmoot.cli.common import running
 
     return running.run(lambda signals: _ls(options))
+
+
+@member.command()
+@node_argument
+@click.pass_obj
+def wait(options: Options, node: int) -> int:
+    """Wait until the member NODE is healthy, as after a restart.
+
+    For 2 s, it must follow the leader, be up to date and not drained, reach the running members,
+    and have enough disk space and memory. Other members may be down. After --timeout, which is
+    60 s by default here, it exits with 69 and the reason.
+    """
+    from folkmoot.cli.common import running
+
+    return running.run(lambda signals: _wait_until_healthy(options, node))
 
 
 @member.command()
@@ -392,6 +410,33 @@ def _rows(view: ClusterView) -> list[dict[str, Any]]:
         {**one.row(), "part": one.part, "state": one.state, "entry": _entry(view)}
         for one in view.members
     ]
+
+
+async def _wait_until_healthy(options: Options, node: int) -> int:
+    import anyio
+
+    from folkmoot.api.url import addresses_of
+    from folkmoot.cli.common.members import STATUS_TIMEOUT_S, look
+
+    limit_s = options.timeout_or(WAIT_S)
+    deadline, healthy_since = anyio.current_time() + limit_s, math.inf
+    while True:
+        try:
+            view = await look(addresses_of(options.url), timeout_s=STATUS_TIMEOUT_S)
+            is_founded = any(one.voter for one in view.members)
+            problem = view.why_unhealthy(node) if is_founded else "the cluster has not formed"
+        except ConnectionLost as error:
+            problem = str(error)
+        now = anyio.current_time()
+        healthy_since = math.inf if problem else min(healthy_since, now)
+        if now >= healthy_since + HEALTHY_FOR_S:
+            return _show(options, view)
+        if problem and now >= deadline:
+            raise Unavailable(
+                f"member {node} is not healthy after {limit_s:g} s: {problem}. Read its log, and "
+                "stop no other member until it has recovered"
+            )
+        await anyio.sleep(POLL_S)
 
 
 async def _ls(options: Options) -> int:

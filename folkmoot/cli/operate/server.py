@@ -24,7 +24,7 @@ from folkmoot.cli.common.machines import load_machine, machine_option
 from folkmoot.cli.common.options import CliCommand, Options
 from folkmoot.core.budget.host import default_memory_reserve
 from folkmoot.core.server.garbage_collector import collect_rarely, keep_giving_back, set_aside
-from folkmoot.system import interrupts, processes
+from folkmoot.system import interrupts, processes, systemd
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -93,6 +93,7 @@ def server_options(command: Callable[..., object]) -> Callable[..., object]:
 
 @click.command(cls=CliCommand)
 @server_options
+@click.option("--check", "only_check", is_flag=True, help="Check the configuration, and exit.")
 @click.option("--stop-with-stdin", is_flag=True, hidden=True)
 @click.pass_obj
 def server(
@@ -100,6 +101,7 @@ def server(
     /,
     machines: tuple[str, ...],
     log_level: str,
+    only_check: bool,
     stop_with_stdin: bool,
     **given: Any,
 ) -> int:
@@ -128,6 +130,14 @@ def server(
     losing acknowledged writes. --machine takes a module that is installed or in the current
     directory.
 
+    --check starts and changes nothing, and works while the server runs. Run it as the server's
+    user. It checks the settings, state machine imports, listen addresses, the data directory's
+    permissions, identity and keys, and that running members accept the certificate. It exits with
+    2 for a wrong setting, and with 73 for any other problem.
+
+    In a systemd unit with Type=notify, the start completes when the server has recovered its data
+    and is listening, with or without a leader.
+
     The leader abandons a join that makes no progress for a minute, and the new server then exits
     with an error (after two minutes if it cannot reach a --join address). The leader logs the
     reason, and `folkmoot status --json` shows it under configuration.news until the leader changes.
@@ -153,7 +163,13 @@ def server(
     from folkmoot.system.descriptors import raise_limit
 
     config = server_config(options, standalone=True, **given)
+    if only_check:
+        from folkmoot.cli.operate.server_check import check_server
+
+        check_server(options, config, [load_machine(text) for text in machines])
+        return ExitCode.OK
     if stop_with_stdin:
+        os.environ.pop(systemd.VARIABLE, None)  # the unit belongs to the parent process
         threading.Thread(target=_stop_with_stdin, daemon=True).start()
     raise_limit()
     # A log collector that stalls must not stop the server.
@@ -168,6 +184,8 @@ def server(
                 cancel_on_signal, serve, *arguments, backend_options={"use_uvloop": has_uvloop()}
             )
         except Exception as error:  # noqa: BLE001 - told here, where telling cannot hold up the exit
+            if failure := failure_of(error):
+                systemd.notify(failure.message)
             return report(error, as_json=options.json, debug=options.debug)
 
 
@@ -318,14 +336,15 @@ async def serve(
     from folkmoot.shared.standalone import StandaloneNode
 
     collect_rarely()
+    systemd.notify("recovering its data, or joining")
     node = (StandaloneNode if config.is_embedded else Node)(config, machines=machines)
     try:
         async with _shown(node), node, anyio.create_task_group() as tasks:
             set_aside()
             _log_start(node)
-            tasks.start_soon(_log_changes, node)
             tasks.start_soon(keep_giving_back)
             tasks.start_soon(_stop_on_signal, node, outputs)
+            tasks.start_soon(_report_changes, node)
             await node.wait_stopped()
             tasks.cancel_scope.cancel()
     except Exception as error:
@@ -421,16 +440,19 @@ def _log_start(node: Node) -> None:
     )
 
 
-async def _log_changes(node: Node) -> None:
-    """Log when the role, the term or the leader changes."""
+async def _report_changes(node: Node) -> None:
+    """Report the start to systemd, then each change of role, term or leader, also to the log."""
     import anyio
 
+    if systemd.VARIABLE in os.environ:
+        await anyio.to_thread.run_sync(lambda: systemd.notify("started", is_ready=True))
     before: dict[str, object] = {}
     while True:
         status = node.status()
         now = {key: status[key] for key in ("role", "term", "leader")}
         if now != before:
             log.info("%s", _standing(**now))
+            systemd.notify(_standing(**now))
             before = now
         await anyio.sleep(WATCH_INTERVAL_S)
 

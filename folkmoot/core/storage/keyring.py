@@ -28,7 +28,7 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import ConfigError, StorageError, UsageError
 from folkmoot.core.storage.cipher import KEY_ID_BYTES, PLAIN, SALT_BYTES, AesCipher, Cipher, derive
-from folkmoot.system.ownership import is_open_to_all
+from folkmoot.system.ownership import is_open_to_all, secret_advice
 
 KEY_BYTES = 32
 
@@ -166,6 +166,10 @@ def _read_keys(path: Path) -> list[Key]:
     try:
         lines = path.read_text(encoding="ascii", errors="replace").splitlines()
         mode = stat.S_IMODE(path.stat().st_mode)
+    except PermissionError as error:
+        raise ConfigError(
+            f"the keyring {path} cannot be read: {error.strerror}; {secret_advice(path)}"
+        ) from None
     except OSError as error:
         raise ConfigError(
             f"the keyring {path} cannot be read: {error.strerror}; copy the cluster's keyring "

@@ -6,8 +6,9 @@ import pytest
 from folkmoot.cli.common import members
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.operate import drain
-from folkmoot.core.errors import BadCommand
+from folkmoot.core.errors import BadCommand, Unavailable
 from folkmoot.testing import simulate
+from folkmoot.views.members import merge
 from tests.core.members import STEP_S
 from tests.core.replica.membership.test_changes import cluster
 from tests.core.replica.membership.test_progress import fill, followers, hang, view
@@ -23,8 +24,9 @@ from tests.core.replica.membership.test_progress import fill, followers, hang, v
     ],
 )
 @pytest.mark.parametrize("leads", [False, True])
+@pytest.mark.parametrize("if_safe", [False, True])
 def test_only_members_that_store_a_new_entry_count(
-    fault, is_old, advice, leads, monkeypatch, capsys
+    fault, is_old, advice, leads, if_safe, monkeypatch, capsys
 ):
     world = cluster()
     world.run(1)
@@ -34,7 +36,8 @@ def test_only_members_that_store_a_new_entry_count(
     assert view(world).health == "healthy", "nothing was written since the fault"
 
     async def survey(*_):
-        return view(world)
+        answers = [(str(one), world[one].replica.report.status(world.now)) for one in (1, 2, 3)]
+        return merge(answers[0][1]["members"], answers)  # also during a leadership transfer
 
     async def ask_member(member, operation, *arguments, timeout_s):
         replica = world[member.node_id].replica
@@ -51,12 +54,22 @@ def test_only_members_that_store_a_new_entry_count(
     async def story(_):
         async with anyio.create_task_group() as group:
             group.start_soon(run_servers)
-            await drain._drain(Options(), world.leader_id if leads else other, undo=False)
+            node = world.leader_id if leads else other
+            if not if_safe:
+                await drain._drain(Options(), node, undo=False)
+            elif not fault:
+                await drain._drain_if_safe(Options(), node)
+            else:
+                with pytest.raises(Unavailable, match="must not be stopped"):
+                    await drain._drain_if_safe(Options(), node)
             group.cancel_scope.cancel()
 
     monkeypatch.setattr(members, "survey", survey)
     monkeypatch.setattr(members, "ask_member", ask_member)
     simulate(story, seed=1)
     printed = capsys.readouterr()
+    if if_safe and fault:
+        assert not any(one.is_drained for one in view(world).members)
+        return
     assert advice in printed.out
     assert ("waiting for leadership to move" in printed.err) == leads

@@ -1,0 +1,63 @@
+"""`folkmoot server --check`: what would keep a server from starting, or from rejoining.
+
+Unlike `doctor`, it ignores risks and the cluster's health, so it passes during an outage.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import anyio
+
+from folkmoot.cli.common.exits import CannotStart
+from folkmoot.cli.common.members import STATUS_TIMEOUT_S, look
+from folkmoot.cli.common.options import Options
+from folkmoot.cli.operate import doctor_host
+from folkmoot.cli.operate.doctor_checkup import is_silence
+from folkmoot.core.config import NodeConfig
+from folkmoot.core.errors import FolkmootError
+from folkmoot.core.state.machine import Machine, Registry
+from folkmoot.primitives import BUILTIN_MACHINES
+from folkmoot.shared.standalone import with_default_addresses
+
+
+def check_server(options: Options, config: NodeConfig, machines: Sequence[type[Machine]]) -> None:
+    """Report success, or raise CannotStart with every obstacle. Changes nothing."""
+    Registry.of([*BUILTIN_MACHINES, *machines])  # rejects conflicting machines
+    if config.is_embedded:
+        config = with_default_addresses(config)
+    status: Mapping[str, Any] = {}
+    refusal = ""
+    options.tls_directory = config.tls.directory
+    try:
+        status = anyio.run(_ask_others, config, options.timeout_or(STATUS_TIMEOUT_S))
+    except FolkmootError as error:
+        refusal = "" if is_silence(error) else str(error)
+    obstacles = [
+        f"{one.topic}: {one.text}. {one.advice}".rstrip()
+        for one in doctor_host.obstacles(config, status)
+    ]
+    if obstacles:
+        raise CannotStart(f"the server would not start. {' '.join(obstacles)}")
+    if refusal:
+        raise CannotStart(
+            f"the other members would not accept this server: {refusal}. Check their addresses, "
+            "and use a certificate from this cluster's CA"
+        )
+    text = "the configuration is valid"
+    if _other_members(config) and not status:
+        text += ", but no other member responded to confirm it"
+    options.out.show({"valid": True, "cluster_reached": bool(status)}, text)
+
+
+def _other_members(config: NodeConfig) -> list[str]:
+    """Omit this member: if it is running, it has reloaded the certificate and accepts it."""
+    found = [one.client_address for one in config.members]
+    found += [one.strip() for one in config.join.addresses.split(",") if one]
+    return [one for one in found if one != config.member().client_address]
+
+
+async def _ask_others(config: NodeConfig, timeout_s: float) -> Mapping[str, Any]:
+    others = _other_members(config)
+    return (await look(others, timeout_s=timeout_s)).best if others else {}
