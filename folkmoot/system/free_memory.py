@@ -5,7 +5,7 @@ a second and every few MiB written (core/replica/space_monitor.py). It is the le
 leave:
 
     the address space of the process    ulimit -v, less what is mapped
-    each control group that it is in    memory.max, less what is used and is no cache of files
+    each control group that it is in    its limit, less what is used apart from cached files
     the machine                         MemAvailable
 
 What the process itself has free is added (`Heap`). Python seldom gives back what was deleted, but
@@ -24,6 +24,8 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from folkmoot.system.cgroups import MemoryGroups, read_text
+
 PAGE_BYTES = mmap.PAGESIZE
 PAUSE_FACTOR = 100
 """Counting what the process has free takes at most one part in so many of the time: 15 ms for each
@@ -40,7 +42,7 @@ class FreeMemory:
         """What the process itself has free is counted where the system leaves less than this."""
         self._plenty_bytes = plenty_bytes
         self._proc = root / "proc"
-        self._groups = root / "sys/fs/cgroup"
+        self._groups = MemoryGroups(root)
         self._heap = Heap()
         self._own_bytes = 0
         self._count_at = 0.0
@@ -50,7 +52,8 @@ class FreeMemory:
         if sys.platform != "linux":  # the others grow their swap space on demand
             return None
         left = min(
-            [*self._of_address_space(), *self._of_groups(), *self._of_machine()], default=None
+            [*self._of_address_space(), *self._groups.free_bytes(), *self._of_machine()],
+            default=None,
         )
         if left is None or left >= self._plenty_bytes:
             return left
@@ -60,7 +63,7 @@ class FreeMemory:
     def _own(self) -> int:
         begun = time.monotonic()
         if begun >= self._count_at:
-            _, resident, shared, *_ = _read(self._proc / "self/statm").split()
+            _, resident, shared, *_ = read_text(self._proc / "self/statm").split()
             self._own_bytes = self._heap.free((int(resident) - int(shared)) * PAGE_BYTES)
             ended = time.monotonic()
             self._count_at = ended + PAUSE_FACTOR * (ended - begun)
@@ -72,43 +75,14 @@ class FreeMemory:
         import resource
 
         limit, _ = resource.getrlimit(resource.RLIMIT_AS)
-        mapped = _read(self._proc / "self/statm").split()
+        mapped = read_text(self._proc / "self/statm").split()
         if limit != resource.RLIM_INFINITY and mapped:
             yield limit - int(mapped[0]) * PAGE_BYTES
 
-    def _of_groups(self) -> Iterator[int]:
-        """Of its group and all above it. In a container they may seem to lie elsewhere, but the
-        container's own is at the root then.
-        """
-        for line in _read(self._proc / "self/cgroup").splitlines():
-            if line.startswith("0::/"):
-                group = self._groups / line[4:]
-                for one in (group, *group.parents):
-                    limit = _read(one / "memory.max").strip()
-                    if limit.isdecimal():
-                        yield int(limit) - _used(one)
-                    if one == self._groups:
-                        break
-
     def _of_machine(self) -> Iterator[int]:
-        for line in _read(self._proc / "meminfo").splitlines():
+        for line in read_text(self._proc / "meminfo").splitlines():
             if line.startswith("MemAvailable:"):
                 yield int(line.split()[1]) << 10
-
-
-def _used(group: Path) -> int:
-    """Bytes that a control group cannot give up: files that are cached count as used, too."""
-    stat = dict(line.split(maxsplit=1) for line in _read(group / "memory.stat").splitlines())
-    cached = int(stat.get("inactive_file", 0)) + int(stat.get("active_file", 0))
-    return int(_read(group / "memory.current") or 0) - cached
-
-
-def _read(path: Path) -> str:
-    """What is in a file; nothing where there is none, as on other systems than Linux."""
-    try:
-        return path.read_text()
-    except OSError:
-        return ""
 
 
 # --- the process itself ---------------------------------------------------------------------------

@@ -81,6 +81,39 @@ def test_in_a_container_its_own_group_is_at_the_root(system: System) -> None:
     assert system.look() == 200
 
 
+@pytest.mark.parametrize(
+    ("mount", "groups", "free"),
+    [
+        # Each group has a limit, the lowest limit that applies to it, and its usage.
+        ("/ /sys/fs/cgroup/memory", {"a/b": (None, None, 50)}, 900),
+        ("/ /sys/fs/cgroup/memory", {"a/b": (200, 200, 50)}, 150),
+        ("/ /sys/fs/cgroup/memory", {"a/b": (None, 600, 50), "a": (600, 600, 500)}, 100),
+        ("/a/b /sys/fs/cgroup/memory", {"": (200, 200, 50)}, 150),
+        ("/a/b /sys/fs/cgroup/memory", {"": (None, 300, 50)}, 250),
+        ("/a /sys/fs/cgroup/memory", {"b": (200, 200, 50), "": (600, 600, 70)}, 150),
+        (r"/ /my\040groups", {"a/b": (200, 200, 50)}, 150),
+    ],
+    ids=["none", "own", "parent", "container", "hidden parent", "nested", "mounted elsewhere"],
+)
+def test_version_1_limits(system, mount, groups, free):
+    system.write("proc/self/cgroup", "5:pids:/other\n4:cpu,memory:/a/b\n0::/\n")
+    system.write("proc/self/mountinfo", f"40 36 0:36 {mount} rw - cgroup cgroup rw,cpu,memory\n")
+    top = mount.split()[1][1:].replace(r"\040", " ")
+    for path, sizes in groups.items():
+        limit, lowest, used = (2**63 - 4096 if one is None else one * MIB for one in sizes)
+        stat = f"inactive_file 0\ntotal_inactive_file {MIB}\nhierarchical_memory_limit {lowest}"
+        files = {"limit_in_bytes": limit, "usage_in_bytes": used + MIB, "stat": stat}
+        for name, text in files.items():
+            system.write(f"{top}/{path}/memory.{name}", f"{text}\n")
+    assert system.look() == free
+
+
+def test_version_2_mounted_beside_version_1(system):
+    system.write("proc/self/mountinfo", "4 3 0:4 / /sys/fs/cgroup/unified rw - cgroup2 none rw\n")
+    system.group("/unified/apps", str(600 * MIB), used=500)
+    assert system.look() == 100
+
+
 def test_where_little_is_left_what_the_process_has_free_is_added(system: System) -> None:
     """Else a server that was low once would stay so: Python keeps what was deleted."""
     assert system.look(plenty_mib=900) == 900
