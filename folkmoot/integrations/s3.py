@@ -4,7 +4,8 @@
         put(boto3.client("s3"), "bucket", "report.pdf", pdf, held)
 
 The token is stored in the object's metadata. `put()` checks it, writes with `If-Match`, and retries
-if the object changed in between. The store must support conditional writes, as AWS does.
+if the object changed in between. The store must support conditional writes, as AWS does. The caller
+needs the permissions `s3:GetObject` and `s3:PutObject`, but not `s3:ListBucket`.
 
 **Each token must write distinct bytes**, for example by including the token. S3 distinguishes
 versions only by content, so if old content returns under a higher token, a paused writer can
@@ -32,7 +33,11 @@ ATTEMPTS = 20
 _ACCESS = ("SSECustomer", "RequestPayer", "ExpectedBucketOwner")
 """How the arguments begin that reading the object needs as well."""
 _ABSENT = {"404", "NoSuchKey", "NotFound"}
-_CHANGED = {"412", "PreconditionFailed", "409", "ConditionalRequestConflict"}
+_DENIED = {"403", "AccessDenied", "Forbidden"}
+_MISMATCH = {"412", "PreconditionFailed"}
+_CONFLICT = {"409", "Conflict", "ConditionalRequestConflict", "OperationAborted"}
+_DENIALS_MAX = 3
+"""An object that keeps a write from creating it counts as unreadable after this many reads."""
 
 
 def put(client: Any, bucket: str, key: str, body: bytes, grant: Fence | int, **more: Any) -> None:
@@ -60,39 +65,59 @@ def put(client: Any, bucket: str, key: str, body: bytes, grant: Fence | int, **m
     etag = hashlib.md5(body, usedforsecurity=False).hexdigest()[:_ETAG_DIGITS]
     metadata = {**_lower_case(more.pop("Metadata", {})), KEY: str(token)}
     access = {name: value for name, value in more.items() if name.startswith(_ACCESS)}
+    denials = 0
     for _ in range(ATTEMPTS):
         condition: dict[str, str] = {"IfNoneMatch": "*"}
         metadata.pop(EARLIER, None)
         try:
             found = client.head_object(Bucket=bucket, Key=key, **access)
         except ClientError as error:
-            if error.response["Error"]["Code"] not in _ABSENT:
+            # Without s3:ListBucket, a missing key is denied too. A conditional write tells which.
+            denials = denials + 1 if _code(error) in _DENIED else 0
+            if denials >= _DENIALS_MAX or _code(error) not in _ABSENT | _DENIED:
+                _explain(error, bucket, key)
                 raise
         else:
-            found["Metadata"] = _lower_case(found["Metadata"])
-            greatest = int(found["Metadata"].get(KEY, 0))
-            if token < greatest:
-                raise Fenced(f"{bucket}/{key}: token {greatest} has written it, above {token}")
-            versions = _versions(found, greatest)
-            if versions.get(etag, token) != token:
-                raise UsageError(
-                    f"{bucket}/{key} has had these very bytes, by token {versions[etag]}, and S3 "
-                    "could not tell a new version from that: let them contain the token, or use "
-                    "another key"
-                )
-            earlier = [f"{one}:{by}" for one, by in versions.items() if one != etag]
-            metadata[EARLIER] = ",".join(earlier[1 - VERSIONS :])
-            condition = {"IfMatch": found["ETag"]}
+            metadata[EARLIER] = _check_version(found, f"{bucket}/{key}", token, etag)
+            condition, denials = {"IfMatch": found["ETag"]}, 0
         try:
             client.put_object(
                 Bucket=bucket, Key=key, Body=body, Metadata=metadata, **condition, **more
             )
         except ClientError as error:
-            if error.response["Error"]["Code"] not in _CHANGED:
+            if _code(error) in _CONFLICT or ("IfMatch" in condition and _code(error) in _ABSENT):
+                denials = 0  # it may have been deleted
+            elif _code(error) not in _MISMATCH:
+                _explain(error, bucket, key)
                 raise
         else:
             return
     raise ConditionFailed(f"{bucket}/{key}: others wrote it on {ATTEMPTS} attempts")
+
+
+def _code(error: Any) -> str:
+    return str(error.response["Error"]["Code"])
+
+
+def _explain(error: Exception, bucket: str, key: str) -> None:
+    if _code(error) in _DENIED:
+        error.add_note(f"s3.put() needs s3:GetObject and s3:PutObject on {bucket}/{key}")
+
+
+def _check_version(found: dict[str, Any], name: str, token: int, etag: str) -> str:
+    """Raise unless this write may replace `found`. Return the new value of `EARLIER`."""
+    found["Metadata"] = _lower_case(found["Metadata"])
+    greatest = int(found["Metadata"].get(KEY, 0))
+    if token < greatest:
+        raise Fenced(f"{name}: token {greatest} has written it, above {token}")
+    versions = _versions(found, greatest)
+    if versions.get(etag, token) != token:
+        raise UsageError(
+            f"{name} has had these very bytes, by token {versions[etag]}, and S3 could not tell a "
+            "new version from that: let them contain the token, or use another key"
+        )
+    earlier = [f"{one}:{by}" for one, by in versions.items() if one != etag]
+    return ",".join(earlier[1 - VERSIONS :])
 
 
 def _lower_case(metadata: dict[str, str]) -> dict[str, str]:

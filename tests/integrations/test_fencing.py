@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from contextvars import copy_context
 from pathlib import Path
 from types import SimpleNamespace
@@ -333,6 +334,48 @@ def test_the_fork_of_a_writer_that_dies_does_not_keep_a_file_locked(tmp_path: Pa
 # S3
 
 
+@pytest.mark.parametrize(
+    ("answers", "outcome"),
+    [
+        # HEAD and PUT alternate. A number is the token of an existing object.
+        (["404", "OK"], None),
+        (["403", "OK"], None),
+        (["403", "PreconditionFailed", 3, "OK"], None),
+        (["403", "PreconditionFailed", 9], "token 9"),
+        (["403", "PreconditionFailed", "403", "OK"], None),
+        (["403", "PreconditionFailed"] * 2 + ["403"], "s3:GetObject"),
+        (["403", "ConditionalRequestConflict"] * 4 + ["403", "OK"], None),
+        (["403", "AccessDenied"], "s3:PutObject"),
+        (["404", "NoSuchBucket"], "NoSuchBucket"),
+        ([3, "NoSuchKey", "404", "OK"], None),
+        ([3, "NoSuchKey", 9], "token 9"),
+        ([3, "ConditionalRequestConflict", 4, "OK"], None),
+        ([3, "PreconditionFailed"] * s3.ATTEMPTS, "20 attempts"),
+        ([3, "NotImplemented"], "NotImplemented"),
+        (["500"], "500"),
+    ],
+)
+def test_each_answer_to_a_conditional_write(answers, outcome):
+    from botocore.exceptions import ClientError
+
+    given = []
+
+    def respond(**request):
+        given.append(answer := answers[len(given)])
+        assert ("Body" in request) == (len(given) % 2 == 0)
+        if "Body" in request:
+            expected = (f"e{given[-2]}", None) if isinstance(given[-2], int) else (None, "*")
+            assert (request.get("IfMatch"), request.get("IfNoneMatch")) == expected
+        if isinstance(answer, str) and answer != "OK":
+            raise ClientError({"Error": {"Code": answer}}, "request")
+        return {"ETag": f"e{answer}", "Metadata": {s3.KEY: str(answer)}}
+
+    errors = ClientError, folkmoot.FolkmootError
+    with pytest.raises(errors, match=outcome) if outcome else nullcontext():
+        s3.put(SimpleNamespace(head_object=respond, put_object=respond), "bucket", "key", b"5", 5)
+    assert given == answers
+
+
 @pytest.fixture(params=[str.lower, str.title], ids=["directly", "behind a proxy"])
 def bucket(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Iterator[Any]:
     """Reproduces stale tokens that passed where a proxy had capitalised the headers."""
@@ -345,6 +388,7 @@ def bucket(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> I
 
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
         monkeypatch.setenv(name, "testing")
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     with moto.mock_aws():
         client = boto3.client("s3", region_name="us-east-1")
         client.create_bucket(Bucket="bucket")
