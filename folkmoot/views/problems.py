@@ -61,7 +61,8 @@ MEASURES = {
     ),
     "slowest_sync": Measure(
         "took {:,} ms for its slowest sync in the last 5 minutes",
-        "Look for other users of its disk, a throttled volume, or errors in the kernel log.",
+        "Look for other users of its disk, a throttled volume, or errors in the kernel log. On "
+        "shared://, this also counts time for which the server was paused.",
         {State.WARNING: 2000},
         topic="slowest sync",
     ),
@@ -143,13 +144,19 @@ def _faults(view: ClusterView) -> Iterator[Problem]:
     if view.leader is None:
         said = view.best.get("leader")
         text = f"the leader, member {said}, does not answer" if said else "no leader"
-        yield State.CRITICAL, text, "Start a majority of the voters, and let them reach each other."
+        advice = "Start a majority of the voters, and let them reach each other."
+        if view.has_majority:
+            advice = (
+                "A majority is running, so an election should finish within seconds. If this "
+                "persists, check the members' logs and the network between them."
+            )
+        yield State.CRITICAL, text, advice
     elif all(one.is_drained or _is_cut_off(one) for one in up):
         yield State.CRITICAL, "no member accepts clients", "Run `folkmoot drain NODE --undo`."
     if view.is_stalled:
         stalled = [one.node_id for one in view.members if one.voter and one.is_stalled]
         text = f"writes cannot complete: the voters {stalled} store nothing"
-        yield State.CRITICAL, text, "Check whether they are down, or their disks hang or are full."
+        yield State.CRITICAL, text, "Check whether they are down or paused, then check their disks."
     for one in up:
         if one.shortage:
             is_cause = view.shortage == "disk low" and one.storage.get("low")
@@ -229,12 +236,23 @@ def readings_of(view: ClusterView) -> Iterator[Reading]:
             yield Reading(name, 0, int(sum(known)))
     for member in view.members:
         for name, value in _of_member(member):
-            yield Reading(name, member.node_id, max(int(value), 0))
+            advice = _stall_advice(member) if name == "stalled" else ""
+            yield Reading(name, member.node_id, max(int(value), 0), advice=advice)
         if member.status is not None and member.sync_ms is not None:
             timeout_s = member.status.get("election_timeout_s", RaftConfig().election_timeout_s)
             limits = {State.CRITICAL: 1000 * timeout_s / 2}
             advice = _transfer_advice(view, member.sync_ms) if member is view.leader else ""
             yield Reading("sync", member.node_id, int(member.sync_ms), limits, advice)
+
+
+def _stall_advice(member: MemberView) -> str:
+    """Point away from the disk if only the leader sees the stall, as it does after a pause."""
+    if member.shortage or member.storage.get("stalled_s", STALL_S) >= STALL_S / 2:
+        return ""
+    return (
+        "It reports no storage delay, so it may have been paused, overloaded or cut off. Stop no "
+        "other member until it has caught up."
+    )
 
 
 def _transfer_advice(view: ClusterView, leader_ms: float) -> str:

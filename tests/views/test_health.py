@@ -1,8 +1,10 @@
 """`check` and `doctor` judge the same measurements in the same way."""
 
+import attrs
 import pytest
 
 from folkmoot.cli.operate.check import with_limits
+from folkmoot.cli.operate.status import render
 from folkmoot.views import diagnosis
 from folkmoot.views.members import merge
 from folkmoot.views.problems import MEASURES, State, problems_of
@@ -101,3 +103,30 @@ def test_doctor_names_the_timeouts_until_they_are_set(facts, session_s, settings
     assert finding.state == bool(settings)
     assert finding.advice.count(" = ") == len(settings)
     assert all(one in finding.advice for one in settings)
+
+
+@pytest.mark.parametrize("running", [1, 2, 3])
+def test_starting_voters_is_advised_only_if_too_few_are_running(running):
+    found = attrs.evolve(view((1,) * running, leader=None), leader=None)
+    state, text, advice = problems_of(found, MEASURES)[0]
+    assert (state, text) == (State.CRITICAL, "no leader")
+    assert ("Start a majority" in advice) == (running == 1)
+
+
+@pytest.mark.parametrize("own_s", [0, 1.25, 9])
+def test_a_stall_is_blamed_on_the_disk_only_if_the_member_waits_for_it(own_s):
+    found = view()
+    found.member(2).seen_by_leader["stalled_s"] = 9
+    found.member(2).storage["stalled_s"] = own_s
+    ((_, text, advice),) = problems_of(found, MEASURES)
+    assert text == "member 2 has stored nothing for 9 s"
+    assert ("disk" in advice) == (own_s == 9)
+
+
+def test_the_status_headline_names_a_follower_that_is_low_on_disk():
+    found = view(sessions=0, resources=0)
+    found.member(2).storage["low"] = True
+    headline = render(found).renderables[0].plain
+    assert "disk low on node 2" in headline
+    assert "healthy" not in headline
+    assert found.as_data()["health"] == "healthy", "scripts rely on this"

@@ -262,7 +262,7 @@ def render(
     best = view.best
     parts: list[tuple[str, str]] = [
         (f"{best.get('cluster', '?')}", "bold"),
-        (view.health, f"bold {_HEALTH[view.health]}"),
+        _headline(view),
         (f"{view.up} of {len(view.members)} up", ""),
     ]
     if view.leader is not None:
@@ -284,6 +284,14 @@ def render(
     catching_up = bars(view.members)
     space = [Text()] if catching_up else []
     return Group(line, Text(), _table(view, with_trouble), *space, *catching_up)
+
+
+def _headline(view: ClusterView) -> tuple[str, str]:
+    """Return the cluster's health and its style. `health` omits a shortage that stops no write."""
+    short = [f"{one.shortage} on node {one.node_id}" for one in view.members if one.shortage]
+    if short and view.health == "healthy":
+        return ", ".join(short), "bold yellow"
+    return view.health, f"bold {_HEALTH[view.health]}"
 
 
 def _table(view: ClusterView, with_trouble: bool) -> RenderableType:
