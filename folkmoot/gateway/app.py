@@ -1,5 +1,6 @@
 """Assembles the routes, probes and middleware."""
 
+import math
 from typing import Any
 
 from fastapi import FastAPI, Request, Response
@@ -52,6 +53,11 @@ _METRICS = """\
 # TYPE folkmoot_certificate_reload_failed gauge
 folkmoot_certificate_reload_failed {}
 """
+_EXPIRY_METRIC = """\
+# HELP folkmoot_certificate_expiry_timestamp_seconds Earliest expiry of the HTTPS chain or a CA.
+# TYPE folkmoot_certificate_expiry_timestamp_seconds gauge
+folkmoot_certificate_expiry_timestamp_seconds {:.0f}
+"""
 
 
 class _Api(FastAPI):
@@ -101,7 +107,10 @@ def create_app(gateway: Gateway, reachability: Reachability | None) -> ASGIApp:
         for one in gateway.certificates:
             one.current()  # notices new files before the next connection does
         has_failed = any(one.has_reload_failed for one in gateway.certificates)
-        return Response(_METRICS.format(int(has_failed)), media_type="text/plain; version=0.0.4")
+        text = _METRICS.format(int(has_failed))
+        if ends := [one.ends_at for one in gateway.certificates if math.isfinite(one.ends_at)]:
+            text += _EXPIRY_METRIC.format(min(ends))
+        return Response(text, media_type="text/plain; version=0.0.4")
 
     app = Admission(api, _DISPATCHER, gateway)
     if origins := gateway.settings.allowed_origins:

@@ -14,6 +14,10 @@ class Reloaded(Protocol):
 
     has_reload_failed: bool
 
+    @property
+    def ends_at(self) -> float:
+        """When the first certificate in use expires, in Unix seconds."""
+
     def current(self) -> object:
         """Reload the files if they have changed."""
 

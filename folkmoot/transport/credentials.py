@@ -162,6 +162,12 @@ class Credentials:
         """Who this process is: "node/1"; empty without a certificate."""
         return self._trust.subject
 
+    @property
+    def ends_at(self) -> float:
+        """When the certificate in use or an authority expires, in Unix seconds."""
+        trust = self._trust
+        return min(trust.ends_at, max(trust.authorities_end_at, default=math.inf))
+
     def current(self) -> Trust:
         """Return what is in use, after reading the files again if they have changed."""
         seen, now = _versions_of(self._files), time.monotonic()
@@ -249,6 +255,8 @@ class HttpsCertificate:
         self._files = certificate, key
         self._seen = _versions_of(map(Path, self._files))
         self.context = self._current = self._read()
+        self.ends_at = _end_of_chain(certificate)
+        """When the chain in use expires, in Unix seconds. Infinite if that is unknown."""
         self.context.sni_callback = self._on_handshake
         self.has_reload_failed = False
         """Whether the files were unusable when `current` last read them."""
@@ -259,6 +267,7 @@ class HttpsCertificate:
             self._seen = seen
             try:
                 self._current, self.has_reload_failed = self._read(), False
+                self.ends_at = _end_of_chain(self._files[0])
             except ConfigError as error:
                 self.has_reload_failed = True
                 logger.error("%s; the previous certificate stays in use", error)
@@ -277,6 +286,19 @@ class HttpsCertificate:
                 "PEM certificate and its unencrypted key"
             ) from error
         return context
+
+
+def _end_of_chain(file: str) -> float:
+    """Ignore issuers that have already expired: chains carry them for old clients."""
+    from cryptography import x509
+
+    try:
+        chain = x509.load_pem_x509_certificates(Path(file).read_bytes())
+    except (OSError, ValueError, x509.InvalidVersion) as error:  # OpenSSL accepts more
+        logger.warning("cannot read the expiry of %s, so /metrics omits it: %s", file, error)
+        return math.inf
+    own, *issuers = (one.not_valid_after_utc.timestamp() for one in chain)
+    return min([own, *(at for at in issuers if at > _now())])
 
 
 def _versions_of(paths: Iterable[Path]) -> list[tuple[int, ...]]:

@@ -199,20 +199,25 @@ async def test_https_certificate_is_reloaded(tmp_path):
             assert await client.ok("GET counters/c") == {"value": 1}
 
 
-async def test_a_failed_certificate_reload_is_a_metric(tmp_path):
+async def test_certificate_expiry_and_a_failed_reload_are_metrics(tmp_path):
     async def metric():
         response = await api.get(f"{api.gateway.address}/metrics", headers={"Host": "pod.test"})
-        (family,) = text_string_to_metric_families(response.text)
+        family, expiry = text_string_to_metric_families(response.text)
         assert family.name == "folkmoot_certificate_reload_failed"
-        return family.samples[0].value
+        assert expiry.name == "folkmoot_certificate_expiry_timestamp_seconds"
+        days = round((expiry.samples[0].value - issued.stat().st_mtime) / 86_400)
+        return family.samples[0].value, days
 
     certificates.make_authority(tmp_path, "ours")
-    issued, _ = certificates.issue(tmp_path, "node", "1", hosts=["127.0.0.1"])
+    issued, _ = certificates.issue(tmp_path, "node", "1", hosts=["127.0.0.1"], days=9)
     key = issued / "tls.key"
     async with running(https_cert=f"{issued}/tls.crt", https_key=str(key)) as api:
-        assert await metric() == 0
+        assert await metric() == (0, 9)
         good = key.read_bytes()
         key.write_bytes(good[:40])
-        assert await metric() == 1
+        assert await metric() == (1, 9)
         key.write_bytes(good)
-        assert await metric() == 0
+        assert await metric() == (0, 9)
+        renewed, _ = certificates.issue(tmp_path, "node", "2", hosts=["127.0.0.1"], days=30)
+        shutil.copytree(renewed, issued, dirs_exist_ok=True)
+        assert await metric() == (0, 30)
