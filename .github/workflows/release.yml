@@ -24,7 +24,7 @@ jobs:
         run: make dist-check PYTHON=python
       - name: Check that the tag names this version
         run: test -f "dist/folkmoot-${GITHUB_REF_NAME#v}-py3-none-any.whl"
-      - uses: actions/upload-artifact@v5
+      - uses: actions/upload-artifact@v6
         with:
           name: packages
           path: dist/
@@ -42,7 +42,7 @@ jobs:
           docker build --tag "folkmoot:$GITHUB_REF_NAME" .
           docker run --rm "folkmoot:$GITHUB_REF_NAME" --version
           docker save --output image.tar "folkmoot:$GITHUB_REF_NAME"
-      - uses: actions/upload-artifact@v5
+      - uses: actions/upload-artifact@v6
         with:
           name: image
           path: image.tar
@@ -59,7 +59,7 @@ jobs:
         with:
           python-version: "3.11"
       - run: make docs PYTHON=python
-      - uses: actions/upload-artifact@v5
+      - uses: actions/upload-artifact@v6
         with:
           name: docs
           path: site/
@@ -81,7 +81,7 @@ jobs:
           mkdir dist
           npm pack ./clients/typescript --pack-destination dist
           git archive --prefix=folkmoot-go/ --output dist/folkmoot-go.tar.gz HEAD:clients/go
-      - uses: actions/upload-artifact@v5
+      - uses: actions/upload-artifact@v6
         with:
           name: clients
           path: dist/
