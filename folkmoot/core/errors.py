@@ -477,7 +477,7 @@ class StorageFull(StorageError):
     nothing commits until you free some. A server stops only if another program takes the space in
     the moment between its check and its write.
 
-    Available memory is the lowest of what the host, the cgroup (v2, counting cached files as free)
+    Available memory is the lowest of what the host, its cgroups (counting cached files as free)
     and `ulimit -v` allow.
     """
 
