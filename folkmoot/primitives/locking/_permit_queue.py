@@ -19,6 +19,8 @@ class PermitQueue:
         """The total that all waiters have requested."""
         self.unconfirmed: dict[int, int] = {}
         """For a session that has waiters, the log time of its oldest unconfirmed grant."""
+        self.promised_until = 0
+        """The log time of the latest timeout that was accepted since the queue was last empty."""
 
     def __len__(self) -> int:
         return len(self._counts)
@@ -39,6 +41,8 @@ class PermitQueue:
 
     def remove(self, session: int, request: int) -> None:
         self.permits -= self._counts.pop((session, request), 0)
+        if not self._counts:
+            self.promised_until = 0
         requests = self.requests_of(session)
         requests.discard(request)
         if not requests:
@@ -48,10 +52,12 @@ class PermitQueue:
     def snapshot(self) -> list[Any]:
         """Return fields to append to the limiter's. An empty queue keeps the older format."""
         waiters = [[*key, count] for key, count in self._counts.items()]
-        return [waiters, sorted(self.unconfirmed.items())] if waiters else []
+        promise = [self.promised_until] if self.promised_until else []
+        return [waiters, sorted(self.unconfirmed.items()), *promise] if waiters else []
 
     def restore(self, fields: list[Any]) -> None:
-        waiters, unconfirmed = fields or ([], [])
+        waiters, unconfirmed, *promise = fields or ([], [])
         for waiter in waiters:
             self.add(*waiter)
         self.unconfirmed = dict(unconfirmed)
+        self.promised_until = promise[0] if promise else 0

@@ -119,7 +119,7 @@ class RateLimiter(Proxy):
 
         Raises:
             OperationTimeout: The wait would exceed `timeout`. It is raised without waiting, and no
-                permit is used. It is also raised if an outage or a lower rate prolongs the wait.
+                permit is used. It is also raised if an outage or a stall prolongs the wait.
             LimitExceeded: `count` exceeds the burst size.
         """
         wait_s = await self._acquire(count, timeout)
@@ -241,8 +241,9 @@ class RateLimiter(Proxy):
     ) -> None:
         """Change the rate for all clients, until the limiter is deleted.
 
-        Queued waiters are served, and used permits are replenished, at the new rate. Omitted
-        settings stay as they are.
+        Queued waiters are served, and used permits are replenished, at the new rate. If that is
+        lower, up to 1,000 waiters keep their times so that accepted timeouts hold. Omitted settings
+        stay as they are.
 
         Args:
             rate: Number of permits per period. A fraction also needs `per`.

@@ -25,6 +25,7 @@ settings may be outdated.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar, TypedDict
 
@@ -96,7 +97,7 @@ class RateLimiterMachine(ConfigurableMachine):
         if most_ms is not None and wait_ms > most_ms:
             return wait_ms
         self._accept(context, count)
-        self._serve(context, in_advance=True)  # or reservations would starve the queue
+        self._serve(context, until=math.inf)  # or reservations would starve the queue
         wait_ms = self._wait_ms(context, count)
         self._next = max(self._next, context.time * SCALE) + self._accrual(count)
         self._schedule(context)
@@ -117,6 +118,8 @@ class RateLimiterMachine(ConfigurableMachine):
             return wait_ms
         self._accept(context, count)
         self._queue.add(context.session, request, count)
+        if most_ms is not None:
+            self._queue.promised_until = max(self._queue.promised_until, context.time + most_ms)
         self._queue.unconfirmed.pop(context.session, None)
         self._schedule(context)
         return (context.time,)
@@ -179,13 +182,16 @@ class RateLimiterMachine(ConfigurableMachine):
         rate, per = self._rate, self._per
         config = self.folkmoot_validate(RateLimiterMachine, changes)
         context.accept()
+        had_waiters = bool(self._queue)
+        if config["rate"] * per < rate * config["per_ms"] * SCALE or config["burst"] < self._burst:
+            self._serve(context, until=self._queue.promised_until)  # accepted timeouts still hold
         self.folkmoot_load_config(config)
         now = context.time * SCALE
         if self._next > now and rate * self._per != per * self._rate:
             ahead = (self._next - now) * rate * self._per // (per * self._rate)
             self._returned = {}
             self._set(context, now + min(ahead, LONGEST))
-        elif self._queue:
+        elif had_waiters:
             self._schedule(context)
 
     def on_deadline(self, context: Context, key: str) -> None:
@@ -252,11 +258,12 @@ class RateLimiterMachine(ConfigurableMachine):
             due += self._accrual(count) - self._accrual(self._burst)
         return max(0, -(-due // SCALE))
 
-    def _serve(self, context: Context, *, in_advance: bool = False) -> None:
+    def _serve(self, context: Context, *, until: float = 0) -> None:
+        """Serve the waiters that are due, and give reservations to those due by `until`."""
         queue, now = self._queue, context.time
         for _ in range(min(len(queue), SERVED_MAX)):
             wait_ms = max(0, self._due_ms() - now)
-            if wait_ms and not in_advance:
+            if wait_ms and now + wait_ms > until:
                 break
             session, request, count = queue.first()
             is_absent = now - queue.unconfirmed.get(session, now) > CONFIRM_MS

@@ -143,3 +143,24 @@ def test_warning_about_an_ignored_rate_names_the_program(tmp_path):
         with pytest.warns(UserWarning, match="rate") as caught:
             new.rate_limiter("r", rate=5, per=3600).acquire()
     assert caught[0].filename == __file__
+
+
+def test_a_lower_rate_keeps_accepted_timeouts():
+    async def program():
+        async with folkmoot.open() as cluster:
+            limiter = cluster.rate_limiter("r", rate=1)
+            await limiter.acquire()
+            began = anyio.current_time()
+            async with anyio.create_task_group() as tasks:
+                for _ in range(3):
+                    tasks.start_soon(partial(limiter.acquire, timeout=4))
+                await anyio.sleep(0.5)
+                await limiter.configure(per=60)
+            assert anyio.current_time() - began == pytest.approx(3, abs=0.2)
+            with pytest.raises(folkmoot.OperationTimeout):
+                await limiter.acquire(timeout=180)  # those permits accrue at the new rate
+
+    async def main(simulation):
+        await simulation.start(program)
+
+    simulate(main)
