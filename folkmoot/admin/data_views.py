@@ -9,6 +9,8 @@ from folkmoot.admin.data_values import Encoding, encoding_of
 from folkmoot.admin.page_data import PARTIES_MAX, Parameters
 from folkmoot.admin.questions import Conversation
 
+PENDING_MAX = 10
+
 
 async def entries(talk: Conversation, given: Parameters) -> object:
     """Return one page of a resource's data, or None if there is none to browse."""
@@ -35,6 +37,7 @@ async def entries(talk: Conversation, given: Parameters) -> object:
         "rows": rows,
         "next": page.next,
         "running": await _running(source, encoding) if source.type == "queue" else {},
+        "pending": await _pending(source, encoding) if source.type == "queue" else None,
     }
 
 
@@ -45,6 +48,20 @@ async def _running(queue: Source, encoding: Encoding) -> dict[int, object]:
     for _, job, value, _, key, *_ in rows:
         found[job] = {"key": key, **encoding.preview(value)}
         await lowlevel.checkpoint()
+    return found
+
+
+async def _pending(queue: Source, encoding: Encoding) -> dict[str, list[object]]:
+    """Return the first jobs that can be delivered, and the first delayed ones."""
+    ready = await queue.talk.read(queue.id, "next", PENDING_MAX)
+    _, delayed = await queue.talk.read(queue.id, "delayed", 0, 0, PENDING_MAX)
+    now_ms = queue.talk.server.replica.local.estimated_log_time()
+    found: dict[str, list[object]] = {"ready": [], "delayed": []}
+    for state, rows in ("ready", [(now_ms, one) for one in ready]), ("delayed", delayed):
+        for due_ms, (job, value, attempts, _) in rows:
+            row = {"job": job, "attempts": attempts, "seconds": max(0, due_ms - now_ms) / 1000}
+            found[state].append(row | encoding.preview(value))
+            await lowlevel.checkpoint()
     return found
 
 

@@ -302,8 +302,21 @@ async def _described(talk: Conversation, row: list[Any], most: int) -> dict[str,
     found |= {"facts": facts} | _parties(
         kind, answer, talk.server.replica.local.estimated_log_time(), most
     )
+    if kind == "schedule":
+        found["last_due"] = answer["fired_ms"] / 1000
+    elif kind == "topic" and "retention" in answer:
+        found |= _topic(answer, most)
     _note_owners(talk, [*found["holders"], *found["waiters"]])
     return found
+
+
+def _topic(answer: dict[str, Any], most: int) -> dict[str, object]:
+    """Describe what a topic retains, and the cursors that are furthest behind."""
+    fields = "name", "acknowledged", "session", "client", "waiting"
+    cursors = [dict(zip(fields, row, strict=True)) for row in answer["cursors"][:most]]
+    counts = {"messages": "retained", "subscribers": "subscribers", "cursors": "cursor_count"}
+    facts = {label: answer[key] for label, key in counts.items()}
+    return {"facts": facts, "topic": answer | {"cursors": cursors}}
 
 
 def _note_owners(talk: Conversation, parties: list[dict[str, Any]]) -> None:

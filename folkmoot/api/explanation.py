@@ -31,6 +31,7 @@ _LEASE_ENDS = {
     "rights revoked": "the lease ended because a permission that it was using was revoked",
     "restored": "the cluster was restored from a backup, which ends all leases",
 }
+_OF_SCHEDULES = {"granted": "started a run", "released": "ended its run"}
 _OF_QUEUES = ("returned", "dead-lettered", "retried", "discarded")
 _LATELY = 0.7
 """Of a timeout: a living client is heard of sooner than that, and one that gives up later."""
@@ -209,7 +210,7 @@ def explanation(name: str, told: Mapping[str, Any]) -> Explanation:
     sessions = {fields[0]: LostSession.of(fields) for fields in told["sessions"]}
     held = {fields[3] for fields in told["happenings"] if fields[2] == "lost"}
     found = [
-        _happening(fields, sessions)
+        _happening(fields, sessions, told["type"])
         for fields in told["happenings"]
         if fields[2] != "left" or fields[3] not in held
     ]
@@ -230,10 +231,12 @@ def _leaders(told: Iterable[list[int]]) -> list[Happening]:
     ]
 
 
-def _happening(fields: list[Any], sessions: Mapping[int, LostSession]) -> Happening:
+def _happening(fields: list[Any], sessions: Mapping[int, LostSession], kind: str) -> Happening:
     time, index, what, session, client, token, waited_ms, why, by = fields
     who = _short(client) or (f"session {session}" if session else "")
     text = _sentence(what, who, token, waited_ms / 1000, why, _short(by))
+    if kind == "schedule" and what in _OF_SCHEDULES:
+        text = f"{who} {_OF_SCHEDULES[what]} (token {token})"
     ended, is_lease = sessions.get(session), names_lease(client, session)
     if what in ("lost", "left"):
         owner = "the lease" if is_lease else "its session"

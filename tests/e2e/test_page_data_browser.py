@@ -121,6 +121,28 @@ def test_search_paging_and_other_types(scene, cluster, tmp_path):
     check_running_jobs(scene, queue, tmp_path)
 
 
+def test_waiting_jobs_topics_and_schedules(scene, cluster, tmp_path):
+    cluster.queue("post").put("soon")
+    cluster.queue("post").put("later", delay=3600)
+    scene.go("resource?name=post")
+    expect(scene.part("Next jobs")).to_contain_text("soon")
+    expect(scene.part("Delayed jobs")).to_contain_text("later")
+    check_layout(scene.page, tmp_path / "waiting")
+
+    cluster.topic("news", age=3600).publish("hello")
+    with cluster.topic("news").cursor("billing", since=0):
+        scene.go("resource?name=news")
+        expect(scene.part("Topic")).to_contain_text("billing")
+        check_layout(scene.page, tmp_path / "cursors")
+
+    with pytest.raises(ZeroDivisionError):
+        cluster.schedule("report", every=0.1).run(lambda _: 1 / 0, ends_on_error=True)
+    scene.go("resource?name=report")
+    expect(scene.part("Schedule")).to_contain_text("Last due")
+    expect(scene.part("History")).to_contain_text("started a run")
+    check_layout(scene.page, tmp_path / "schedule")
+
+
 def check_running_jobs(scene, queue, tmp_path):
     jobs = scene.part("Jobs")
     for number in range(3):
