@@ -24,7 +24,7 @@ import attrs
 
 _GENERATED = (
     *("__init__", "__repr__", "__getstate__", "__setstate__", "__replace__", "__match_args__"),
-    *("__attrs_attrs__", "__attrs_props__", "__setattr__"),
+    *("__attrs_attrs__", "__setattr__"),
 )
 _ABSENT = object()
 
@@ -51,6 +51,17 @@ class Deferred:
         for decorate in self.decorators:
             member = decorate(member)
         return member
+
+
+class _DeferredProperties(Deferred):
+    """`attrs.inspect()` reads the class's dict, which does not call `__get__`."""
+
+    __slots__ = ()
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):  # `abc` probes every member of a new class
+            raise AttributeError(name)
+        return getattr(self.member(), name)
 
 
 class _Completion:
@@ -105,6 +116,7 @@ def _define(body: type | None = None, /, **options: Any) -> Any:
         body.__bases__,
         {
             **{name: Deferred(completion, name) for name in generated},
+            "__attrs_props__": _DeferredProperties(completion, "__attrs_props__"),
             **{name: member for name, member in vars(body).items() if name not in omitted},
             "__qualname__": body.__qualname__,
             "__slots__": tuple(name for name in slots if name not in inherited),

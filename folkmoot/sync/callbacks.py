@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, overload
 
-from folkmoot.core.client.background import CLOSED
+from folkmoot.core.client.background import CLOSED, is_stopped_by_close
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.driver import SessionDriver
 from folkmoot.core.diagnostics import loggers
@@ -174,7 +174,8 @@ class Callback(Background[_Delivery]):
             has_ended = session.state is ConnectionState.CLOSED or session.cluster.client.has_ended
             if isinstance(error, CLOSED) and has_ended:
                 raise  # the end of the cluster has stopped the function
-            self._log(error)
+            if not is_stopped_by_close(session.cluster.client, error):
+                self._log(error)
         self._revision = getattr(loop.stream, "revision", 0)
 
     def _log(self, error: Exception) -> None:

@@ -21,6 +21,7 @@ from folkmoot.core.state.machine import Machine
 from folkmoot.node import Node
 from folkmoot.sync import thread, views
 from folkmoot.sync.cluster import _CLUSTERS, _OPEN
+from folkmoot.sync.mutex import _HELD
 from folkmoot.sync.workers import sharing
 from folkmoot.transport.tcp import TcpTransport
 
@@ -68,6 +69,7 @@ class _Server:
 def _temporary_sync_sessions() -> Iterator[None]:
     """Give each sync cluster a new session. Proxies follow it as they do after a fork."""
     original = {cluster: cluster._session for cluster in _CLUSTERS.copy()}
+    held_before = _HELD.copy()
     thread.run(sharing.retire_all)
     for cluster, session in original.items():
         if not session.is_closed:
@@ -82,6 +84,9 @@ def _temporary_sync_sessions() -> Iterator[None]:
                 cluster._session = original[cluster]
             else:  # the test may have imported the application, which later tests also use
                 cluster._adopt(cluster._session.cluster.again())
+        for mutex in _HELD - held_before:  # closing ends its grant, but not its local lock
+            if (hold := mutex._local().hold) is not None:
+                mutex._unwind(hold, 0)
         thread.run(sharing.retire_all)
         thread.run(views._unload_all)
 

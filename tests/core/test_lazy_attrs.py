@@ -126,3 +126,12 @@ def compare_all():
 
 if __name__ == "__main__":
     compare_all()
+
+
+@pytest.mark.skipif(not hasattr(attrs, "inspect"), reason="needs attrs 25.4")
+def test_inspecting_an_unused_class():
+    @lazy_attrs.frozen
+    class Unused:
+        field: int
+
+    assert attrs.inspect(Unused).is_frozen

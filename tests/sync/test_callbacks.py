@@ -147,3 +147,32 @@ def test_a_child_restarts_a_callback_or_warns_once(patch, tmp_path):
 def test_the_restart_waits_for_a_worker_that_gevent_has_yet_to_patch(tmp_path):
     [warning] = run(LATE_PATCH, tmp_path)
     assert "patch_all()" in warning
+
+
+def test_closing_under_a_callback_s_lock_is_no_failure(caplog):
+    holds = threading.Event()
+
+    def hold(_):
+        with cluster.lock("l") as grant:
+            holds.set()
+            grant.lost.wait(30)
+
+    with folkmoot.sync.open("memory://") as cluster, cluster.map("m").on_change(hold, initial=True):
+        assert holds.wait(30)
+        cluster.close()
+    assert not caplog.messages
+
+
+@pytest.mark.anyio
+async def test_closing_under_an_async_callback_s_lock_is_no_failure(caplog):
+    holds = anyio.Event()
+
+    async def hold(_):
+        async with cluster.lock("l"):
+            holds.set()
+            await anyio.sleep_forever()
+
+    async with folkmoot.open("memory://") as cluster:
+        await cluster.map("m").on_change(hold, initial=True)
+        await holds.wait()
+    assert not caplog.messages

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import functools
 import gc
 import subprocess
@@ -17,8 +18,9 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.session.loan import CLOSES_MAX, OPERATION_BYTES_MAX
+from folkmoot.core.session.loan import CLOSES_MAX, DIRECT_CALL, OPERATION_BYTES_MAX
 from folkmoot.primitives.values import typed_fields, typed_values
+from folkmoot.primitives.values.interruption import raise_interruption
 from folkmoot.sync import thread
 from folkmoot.sync.direct import lender, patches
 from tests.programs.blocking import Rival, serving
@@ -384,3 +386,18 @@ def test_a_patched_async_method_runs_once_in_the_loop(cluster, monkeypatch, kind
         use(proxy)
     assert calls == [True]
     directly(cluster, lambda: use(proxy))
+
+
+def test_a_validator_that_fails_only_in_this_thread_is_not_an_interruption(cluster):
+    caller = threading.get_ident()
+
+    def validate(value):
+        if threading.get_ident() == caller:
+            raise ValueError(value)
+
+    cluster.wait_ready()
+    context = contextvars.copy_context()
+    context.run(DIRECT_CALL.set, object())
+    context.run(raise_interruption, ValueError(1), validate, 1)
+    with pytest.raises(TimeoutError):
+        context.run(raise_interruption, TimeoutError(), validate, 1)

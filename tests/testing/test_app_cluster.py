@@ -142,3 +142,10 @@ def test_an_async_cluster_that_already_runs_is_reported():
         redirect_to_new_server(()),
     ):
         pass
+
+
+def test_a_mutex_left_held_is_free_in_the_next_test():
+    mutex = folkmoot.sync.open(URL).mutex("left")
+    for _ in range(2):
+        with redirect_to_new_server(()):
+            assert mutex.acquire(blocking=False)

@@ -20,6 +20,7 @@ from folkmoot.core.diagnostics.reminder import FIRST_S, LONGEST_S, Reminder
 from folkmoot.core.errors import (
     ClosedError,
     FolkmootError,
+    GrantLost,
     LeaseLost,
     ResourceBroken,
     ResourceDeleted,
@@ -89,6 +90,17 @@ class BackgroundRetry(Retry):
         super().succeeded()
         self._slow_delay_s = 0.0
         self._logged_at.clear()
+
+
+def is_stopped_by_close(client: SessionDriver[Any], error: BaseException) -> bool:
+    """Return whether a function raised only because its client closes or hands its grants over."""
+    if isinstance(error, GrantLost):
+        is_leaving = client.leaving is not None or client.is_ending or client.has_ended
+        is_only_loss = isinstance(error.__cause__, GrantLost) or not isinstance(
+            error.__cause__, Exception
+        )
+        return is_leaving and is_only_loss and error.cause in ("closed", "handed over")
+    return isinstance(error, ClosedError | SessionClosed) and client.has_ended
 
 
 def report_end(

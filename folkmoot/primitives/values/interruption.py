@@ -38,10 +38,13 @@ def uninterrupted(function: Callable[..., R], *args: object) -> R:
 def raise_interruption(error: Exception, function: Callable[[Any], object], value: object) -> None:
     """Raise a signal handler's exception, if that made `function(value)` fail with `error`.
 
-    An exception that does not recur in the safe thread did not come from the function.
+    An exception that does not recur did not come from the function. It is tried in the safe thread,
+    and then in this one, because a validator may depend on thread-local state.
     """
     if DIRECT_CALL.get() is not None and SafeThread.is_elsewhere():
         own = uninterrupted(_failures_of, function, value)
+        if not own:
+            own = _failures_of(function, value)
         for found in reversed(_with_causes(error)):
             if type(found) not in own:
                 raise found from None

@@ -11,7 +11,12 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar, overl
 import anyio
 from anyio.lowlevel import checkpoint
 
-from folkmoot.core.client.background import BackgroundRetry, report_end, starting
+from folkmoot.core.client.background import (
+    BackgroundRetry,
+    is_stopped_by_close,
+    report_end,
+    starting,
+)
 from folkmoot.core.client.deadline import NO_DEADLINE, Deadline, Retry
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
@@ -240,7 +245,8 @@ class Callback:
         except BaseException as error:
             if not isinstance(error, Exception) and not is_stray_cancellation(error):
                 raise
-            self._client.log_error(repr(self), error)
+            if not is_stopped_by_close(self._client, error):
+                self._client.log_error(repr(self), error)
         finally:
             self._is_calling = False
 
