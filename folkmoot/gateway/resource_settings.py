@@ -4,7 +4,7 @@ A difference is not an error, because `folkmoot configure` must not break runnin
 """
 
 from collections.abc import Awaitable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import folkmoot
 from folkmoot.core.diagnostics import loggers
@@ -12,7 +12,7 @@ from folkmoot.gateway.problems import Problem
 from folkmoot.gateway.schemas import EffectiveSettings
 
 T = TypeVar("T")
-_Resource = folkmoot.Semaphore | folkmoot.RateLimiter
+_Resource = folkmoot.Semaphore | folkmoot.RateLimiter | folkmoot.Topic[Any]
 
 logger = loggers.gateway
 

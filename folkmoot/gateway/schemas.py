@@ -34,7 +34,8 @@ Expiry = Annotated[
     float | None, Query(gt=0, le=DURATION_MAX_S, description="Seconds until the value expires.")
 ]
 Delay = Annotated[
-    float | None, Query(ge=0, le=DURATION_MAX_S, description="Seconds until the item is ready.")
+    float | None,
+    Query(ge=-DURATION_MAX_S, le=DURATION_MAX_S, description="Seconds until the item is ready."),
 ]
 GrantTtl = Annotated[
     float | None,

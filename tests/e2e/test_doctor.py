@@ -15,6 +15,8 @@ import anyio
 import pytest
 
 import folkmoot
+import folkmoot.sync
+from folkmoot.cli import app
 from folkmoot.cli.common.members import ask
 from folkmoot.cli.local.processes import local_cluster
 from folkmoot.core.protocol import client_frames
@@ -201,3 +203,10 @@ def test_a_url_overrides_the_data_directory_of_the_image(folkmoot_servers, monke
     report = json.loads(Path("report.json").read_text())
     assert len(report["members"]) == 3
     assert "settings" not in report["here"]
+
+
+def test_a_shared_directory_needs_no_more_voters(tmp_path, capsys):
+    with folkmoot.sync.open(url := f"shared://{tmp_path}/data") as cluster:
+        cluster.wait_ready()
+        app.run(["--url", url, "doctor"])
+    assert "as is usual for a shared directory" in capsys.readouterr().out

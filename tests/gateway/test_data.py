@@ -255,3 +255,24 @@ async def test_outage_is_reported_truthfully(node, monkeypatch):
         assert problem(await api.do("GET maps/m/events")) == (503, "unavailable", "no")
         assert (await api.get(f"{api.gateway.address}/readyz")).status_code == 503
         assert (await api.get(f"{api.gateway.address}/healthz")).status_code == 200
+
+
+async def test_a_past_delay_and_a_fractional_rate(api, caplog):
+    await api.ok("POST queues/q/items?delay=-0.2", 1)
+    await api.ok("POST transactions", [{"op": "queue.put", "name": "q", "value": 2, "delay": -1}])
+    assert (await api.ok("GET queues/q"))["ready"] == 2
+    found = await api.ok("POST rate-limiters/r/acquire?rate=0.5")
+    assert found["settings"] == {"rate": 1, "per": 2, "burst": 1}
+    assert "ignored" not in caplog.text
+    assert (await api.do("POST rate-limiters/s/acquire?rate=1e-9&per=1e9")).status_code == 400
+
+
+async def test_each_way_to_create_a_topic_takes_remove_idle(api):
+    assert (await api.do("POST topics/a/messages?remove_idle=true", 1)).status_code == 400
+    await api.ok("POST topics/a/messages?remove_idle=true&age=60", 1)
+    write = {"op": "topic.publish", "name": "b", "value": 1, "remove_idle": True, "age": 60}
+    await api.ok("POST transactions", [write])
+    async with api.events("topics/c/events?remove_idle=true&age=60") as event:
+        await event()
+        configs = [one.config for one in await api.cluster.resources()]
+    assert configs == [{"age_ms": 60_000, "remove_idle": 1}] * 3

@@ -35,6 +35,9 @@ class Number(click.FloatRange):
             self.fail(f"{value!r} is not a valid {self.name}.", param, ctx)
         return number
 
+    def _describe_range(self) -> str:
+        return "" if self.min is None and self.max is None else super()._describe_range()
+
 
 class Whole(click.IntRange):
     """A whole number within bounds."""

@@ -36,11 +36,12 @@ def _age(text: str) -> float | None:
         raise ValueError(f"{error}, or none for no limit") from None
 
 
-def _rate(text: str) -> int:
+def _rate(text: str) -> float:
     try:
-        return _integer(text)
-    except ValueError as error:
-        raise ValueError(f"{error}; give the period separately, as in rate=100 per=1m") from None
+        return int(text) if text.isdecimal() else float(text)
+    except ValueError:
+        advice = "give the period separately, as in rate=100 per=1m"
+        raise ValueError(f"expected a number; {advice}") from None
 
 
 def _bounds(text: str) -> tuple[int | None, ...] | None:

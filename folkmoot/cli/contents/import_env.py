@@ -6,13 +6,15 @@ import io
 import re
 from collections.abc import Iterator
 
-from dotenv.parser import parse_stream
+from dotenv.parser import Binding, parse_stream
 
 from folkmoot.cli.contents.import_source import LineError, Member, Notify, check_size
 
 _REFERENCE = re.compile(r"(?<![\\$])\$\{([\w.-]+)\}|\$\{")
 """Captures no name for defaults and escapes, on which the dialects of .env disagree."""
 _BARE_REFERENCE = re.compile(r"\$[$A-Za-z_]")
+_OPENING_QUOTE = re.compile(r"""\s*+[^\n=#]*+=[ \t]*+(['"])""")
+_INVALID = "expected KEY=VALUE, with any quotes closed"
 
 
 def env_members(text: str, notify: Notify) -> Iterator[Member]:
@@ -43,14 +45,34 @@ def _unresolved(line: int, key: str, name: str | None) -> LineError:
     return LineError(line, f"{key!r:.60} {problem}: {advice}")
 
 
+def _statements(text: str) -> Iterator[Binding]:
+    """Guard dotenv's parser, which needs 150 bytes for each character after an opening quote."""
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
+    statements, position = parse_stream(io.StringIO(text)), 0
+    while True:
+        if quote := _OPENING_QUOTE.match(text, position):
+            start = quote.end()
+            if text.find(quote[1], start) < 0:
+                raise LineError(text.count("\n", 0, start) + 1, _INVALID)
+        try:
+            statement = next(statements, None)
+        except MemoryError:
+            line = text.count("\n", 0, quote.end() if quote else position) + 1
+            raise LineError(line, "the value is too long: check its closing quote") from None
+        if statement is None:
+            return
+        position += len(statement.original.string)
+        yield statement
+
+
 def _assignments(text: str) -> Iterator[tuple[int, str, str, bool]]:
     """Yield each line number, key and value, and whether the value is in single quotes."""
-    for key, value, (written, line), is_invalid in parse_stream(io.StringIO(text, newline=None)):
+    for key, value, (written, line), is_invalid in _statements(text):
         statement = written.lstrip()
         number = line + written[: len(written) - len(statement)].count("\n")
         if is_invalid or (key is not None and value is None):
             # The line is not quoted, because it may hold a secret.
-            raise LineError(number, "expected KEY=VALUE, with any quotes closed")
+            raise LineError(number, _INVALID)
         if key is None or value is None:
             continue
         yield number, key, value, statement.partition("=")[2].lstrip().startswith("'")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from folkmoot.cli.common.argument_types import NAME, Whole
+from folkmoot.cli.common.argument_types import NAME, SECONDS, Whole
 from folkmoot.cli.common.data_options import codec_option, type_option, value_of
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import DataCommand, Options
@@ -19,7 +19,20 @@ from folkmoot.core.errors import OperationTimeout, PermissionDenied
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
     from folkmoot.cli.common.values import Codec, Type, TypedValues
-    from folkmoot.primitives.messaging.topic import Topic, TopicItem
+    from folkmoot.primitives.messaging.topic import Topic, TopicItem, TopicRetention
+
+age_option = click.option(
+    "--age", type=SECONDS, metavar="SECONDS", help="For a new topic, how long to keep messages."
+)
+idle_option = click.option(
+    "--remove-idle", is_flag=True, help="With --age, remove a new topic once empty and unused."
+)
+
+
+def _retention(age: float | None, remove_idle: bool) -> TopicRetention:
+    if remove_idle and age is None:
+        raise click.UsageError("--remove-idle needs --age, or the topic never empties")
+    return {} if age is None else {"age": age, "remove_idle": remove_idle}
 
 
 @click.command(cls=DataCommand)
@@ -27,11 +40,20 @@ if TYPE_CHECKING:
 @raw_option
 @codec_option
 @tagged_option
+@age_option
+@idle_option
 @click.argument("topic", type=NAME)
 @click.argument("message")
 @click.pass_obj
 def pub(
-    options: Options, type_: Type | None, raw: bool, codec: Codec | None, topic: str, message: str
+    options: Options,
+    type_: Type | None,
+    raw: bool,
+    codec: Codec | None,
+    age: float | None,
+    remove_idle: bool,
+    topic: str,
+    message: str,
 ) -> int:
     """Publish MESSAGE and print the revision. A MESSAGE of "-" reads standard input.
 
@@ -42,15 +64,16 @@ def pub(
     from folkmoot.cli.common.encoding import check_write_codec
 
     typed, type_ = value_of(message), input_type(options, type_)
+    retention = _retention(age, remove_idle)
 
     async def use(cluster: Cluster) -> int:
-        target: Topic[Any] = cluster.topic(topic, codec="bytes")
+        target: Topic[Any] = cluster.topic(topic, codec="bytes", **retention)
         data, doubt = typed, ""
         if not raw:
             await check_write_codec(cluster, topic, codec, options.timeout)
             values = await _values_of(cluster, target, options, codec)
             data, doubt = values.encode(typed, type_, doubts_text=not values.known)
-            target = cluster.topic(topic, codec=values.stored_codec)
+            target = cluster.topic(topic, codec=values.stored_codec, **retention)
         revision = await target.publish(data, timeout=options.timeout)
         options.applied = "yes"
         if doubt:
@@ -95,6 +118,8 @@ async def _values_of(
     help="Replay retained messages after this revision; 0 replays all of them.",
 )
 @click.option("--count", type=Whole(min=1), metavar="N", help="Exit after this many messages.")
+@age_option
+@idle_option
 @click.argument("topic", type=NAME)
 @click.pass_obj
 def sub(
@@ -103,6 +128,8 @@ def sub(
     codec: Codec | None,
     since: int | None,
     count: int | None,
+    age: float | None,
+    remove_idle: bool,
     topic: str,
 ) -> int:
     """Print a topic's messages until Ctrl-C, in order and exactly once.
@@ -114,9 +141,11 @@ def sub(
     from folkmoot.cli.common.encoding import typed_values
     from folkmoot.primitives.messaging.topic import Message
 
+    retention = _retention(age, remove_idle)
+
     async def use(cluster: Cluster) -> int:
         told, explicit = 0, "bytes" if raw else codec
-        found = cluster.topic(topic, codec="bytes")
+        found = cluster.topic(topic, codec="bytes", **retention)
         values = await _values_of(cluster, found, options, explicit)
         if not values.known:
             await tell_if_absent(cluster, options, "topic", topic)

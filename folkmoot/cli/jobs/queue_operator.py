@@ -11,7 +11,7 @@ from folkmoot.cli.common.data_options import codec_option
 from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.options import DataCommand, Options
 from folkmoot.cli.common.value_forms import reader, tagged_option
-from folkmoot.cli.contents.resources import look_up, tell_if_absent
+from folkmoot.cli.contents.resources import tell_if_absent
 from folkmoot.cli.jobs.work import queue
 from folkmoot.views.units import duration
 
@@ -31,8 +31,7 @@ def status(options: Options, name: str) -> int:
     Piped output has one name and value per line, with ages in seconds. `blocked` counts the ready
     jobs that wait for an earlier one with their key, and `waiting` counts idle workers.
 
-    Exits with 1 if there is no such queue. An empty queue exists only while a worker waits for a
-    job, or if it has been configured.
+    A drained queue is removed, so a missing one counts as empty, with a notice on standard error.
     """
     import attrs
 
@@ -40,11 +39,7 @@ def status(options: Options, name: str) -> int:
 
     async def use(cluster: Cluster) -> int:
         found = await cluster.queue(name, codec="bytes").status(timeout=options.timeout)
-        if await look_up(cluster, name, options.timeout) is None:
-            raise Absent(
-                f"there is no queue {name!r}, or it has no jobs and no workers: `folkmoot ls` "
-                "lists the names in use"
-            )
+        await tell_if_absent(cluster, options, "queue", name)
         fields = attrs.asdict(found)
         if options.json:
             options.out.show({**fields, "reasons": found.reasons})

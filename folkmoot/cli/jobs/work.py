@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from folkmoot.cli.common.argument_types import NAME, SECONDS, Number, Whole
+from folkmoot.cli.common.argument_types import NAME, Number, Whole
 from folkmoot.cli.common.data_options import codec_option, type_option, value_of
 from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.options import CliCommand, CliGroup, DataCommand, GuardCommand, Options
@@ -53,7 +53,7 @@ def queue() -> None:
     "--priority", type=int, default=0, metavar="N", help="Higher priorities are delivered first."
 )
 @click.option(
-    "--delay", type=SECONDS, metavar="SECONDS", help="Delay delivery by this many seconds."
+    "--delay", type=Number(), metavar="SECONDS", help="Delay delivery by this many seconds."
 )
 @click.option(
     "--key", default="", metavar="TEXT", help="Jobs with the same key are processed one at a time."
@@ -118,12 +118,14 @@ async def _values_of(
     """Look at the jobs that wait, to learn how they are written."""
     from folkmoot.cli.common.encoding import typed_values
     from folkmoot.cli.common.values import SAMPLES
+    from folkmoot.primitives.messaging.queue_machine import QueueMachine, Told
 
-    there = []
+    there: list[Told] = []
     with suppress(PermissionDenied):  # it may have the right to publish only
         items = cluster.queue(name, codec="bytes", size=size, attempts=attempts)
-        there = await items.next(SAMPLES, timeout=options.timeout)
-    samples = [one.value for one in there]
+        # Unlike `next()`, this does not warn if large values shorten the sample.
+        there, _ = await items._read(QueueMachine.next, SAMPLES, timeout=options.timeout)  # noqa: SLF001
+    samples = [value for _, value, *_ in there]
     return await typed_values(cluster, "queue", name, samples, codec, options.timeout)
 
 

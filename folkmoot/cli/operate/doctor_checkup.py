@@ -10,7 +10,7 @@ from typing import Any
 import anyio
 import attrs
 
-from folkmoot.api.url import addresses_of
+from folkmoot.api.url import addresses_of, shared_path
 from folkmoot.cli.common.exits import OTHER_RELEASE
 from folkmoot.cli.common.members import STATUS_TIMEOUT_S, ask_member, best_informed, look
 from folkmoot.cli.common.options import Options
@@ -42,6 +42,7 @@ class Checkup:
     """Kept apart because they name queues, which a bug report must not."""
     _is_server: bool = False
     """It asks with a server's certificate, which is told the status only."""
+    _is_shared: bool = False
 
     @property
     def rows(self) -> list[dict[str, str]]:
@@ -58,7 +59,9 @@ class Checkup:
         try:
             own = credentials_in(options.load().client.tls)
             self._is_server = own is not None and own.subject.startswith(NODE)
-            anyio.run(self._ask, _addresses(options, server), options.timeout_or(STATUS_TIMEOUT_S))
+            addresses = _addresses(options, server)
+            self._is_shared = any(map(shared_path, addresses))
+            anyio.run(self._ask, addresses, options.timeout_or(STATUS_TIMEOUT_S))
         except FolkmootError as error:
             is_early = server is not None and is_silence(error)
             text = f"not started yet? {error}" if is_early else str(error)
@@ -134,7 +137,10 @@ class Checkup:
         ):
             text = "the rules are off: each certificate and token may do everything"
             yield judged("access", text, "`folkmoot access --help`.", warns=True)
-        yield diagnosis.of_quorum(view)
+        if self._is_shared and len(view.members) == 1 and view.members[0].is_storing:
+            yield Finding(State.OK, "voters", "1, as is usual for a shared directory")
+        else:
+            yield diagnosis.of_quorum(view)
         if view.leader is not None and len(view.members) > 1:
             report = self.reports[view.leader.node_id]
             yield diagnosis.of_timeouts(view, report.get("shortest_session_timeout_s"))

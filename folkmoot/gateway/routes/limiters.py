@@ -31,13 +31,15 @@ class Allowed(TypedDict):
 async def acquire_rate(
     call: Caller,
     name: Name,
-    rate: Count,
+    rate: Annotated[float, Query(gt=0, le=1 << 30)],
     per: Annotated[float, Query(ge=0.001, le=DURATION_MAX_S)] = 1,
     burst: Annotated[int | None, Query(ge=1, le=1 << 30)] = None,
     count: Count = 1,
     wait: Wait = 0,
 ) -> Allowed:
     """Take `count` permits, or fail with 429. A new limiter allows `rate` every `per` seconds."""
+    stored = folkmoot.RateLimiter.configuration(rate, per, burst)  # a fraction changes the period
+    rate, per = stored["rate"], stored["per_ms"] / 1000
     limiter = call.cluster.rate_limiter(name, rate=rate, per=per, burst=burst)
     _, settings = await call.gateway.resource_settings.after(
         _acquire(call, limiter, count, wait), limiter, rate=rate, per=per, burst=burst

@@ -14,6 +14,7 @@ from folkmoot.gateway.binding import Caller, router_for
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.leases import named_lease
 from folkmoot.gateway.problems import Problem, grant_lost, invalid, problem_of
+from folkmoot.gateway.routes.topics import AGE_MAX_S, open_topic
 from folkmoot.gateway.schemas import (
     DURATION_MAX_S,
     LEASE_PATTERN,
@@ -119,6 +120,8 @@ class TopicPublish(_WithValue):
     """Publish a message. The result is its revision."""
 
     op: Literal["topic.publish"]
+    age: Annotated[float, Field(ge=0.001, le=AGE_MAX_S)] | None = None
+    remove_idle: bool = False
 
 
 class QueuePut(_WithValue):
@@ -126,7 +129,7 @@ class QueuePut(_WithValue):
 
     op: Literal["queue.put"]
     priority: int = 0
-    delay: Annotated[float, Field(ge=0, le=DURATION_MAX_S)] = 0
+    delay: Annotated[float, Field(ge=-DURATION_MAX_S, le=DURATION_MAX_S)] = 0
     key: str = ""
 
 
@@ -223,7 +226,8 @@ async def _method(call: Call, write: Write) -> Callable[[], Any]:
         case CounterSet():
             return partial(cluster.counter(name).set, value)
         case TopicPublish():
-            return partial(cluster.topic(name, codec=codec).publish, value)
+            topic = open_topic(call, name, codec, write.age, write.remove_idle)
+            return partial(topic.publish, value)
         case QueuePut():
             put = cluster.queue(name, codec=codec).put
             return partial(put, value, priority=write.priority, delay=write.delay, key=write.key)

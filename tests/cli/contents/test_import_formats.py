@@ -5,11 +5,14 @@ import gzip
 import io
 import json
 import lzma
+import tracemalloc
 from pathlib import Path
 
 import pytest
 
 from folkmoot.cli.contents import import_formats, import_source, import_yaml, transfer
+from folkmoot.cli.contents.import_env import env_members
+from folkmoot.cli.contents.import_source import LineError
 
 
 def b64(data):
@@ -284,3 +287,14 @@ def test_tags_in_a_plain_file_are_reported_once(load, shell, application):
     assert application.map("m").get("b") == {"$int": "1"}
     load("-", text, "--tagged --any-type")
     assert "pass --tagged" not in shell.stderr
+
+
+def test_an_unclosed_quote_in_a_large_file_needs_little_memory():
+    text = 'A="x="\n# B="\n\nexport C="' + "x" * (2 << 20)
+    tracemalloc.start()
+    try:
+        with pytest.raises(LineError, match="line 4"):
+            list(env_members(text, print))
+        assert tracemalloc.get_traced_memory()[1] < 20 * len(text)
+    finally:
+        tracemalloc.stop()

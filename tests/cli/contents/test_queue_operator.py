@@ -58,7 +58,8 @@ def test_mistakes_change_nothing(shell, hung):
     assert "not running" in shell(f"queue revoke q {hung.id + 1} --bury", code=1)
     assert shell("queue running typo") == ""
     assert "there is no queue 'typo'" in shell.stderr
-    assert "there is no queue 'typo'" in shell("queue status typo", code=1)
+    assert "ready\t0" in shell("queue status typo")
+    assert "there is no queue 'typo'" in shell.stderr
     assert "100000" in shell("configure q dead_letters=0", code=2)
     assert "dead_letters\t5" in shell("configure q dead_letters=5")
     assert hung.held
