@@ -22,6 +22,8 @@ SLIPS = [
         "c.lock('l', timeout=5)",
         "`cluster.lock(name)`, or to wait for 5 s at most `.hold(timeout=5)`",
     ),
+    ("await c", "`await cluster.start()`"),
+    ("await folkmoot.open('memory://').map('m').get('k')", "`await cluster.start()`"),
     ("c.counter('n', bound=(0, 1))", "write bounds="),
     ("c.counter('n', bounds=5)", "(lowest, highest)"),
     ("c.topic('t', retention=5)", "it takes count, bytes, age"),
@@ -195,3 +197,11 @@ async def test_what_another_task_leaves_says_who_does_such_things() -> None:
 def test_an_option_that_is_given_by_position_is_named() -> None:
     with pytest.raises(folkmoot.UsageError, match="keyword arguments: permits="):
         folkmoot.open("memory://").semaphore("tables", 2)  # type: ignore[call-arg]
+
+
+async def test_the_limit_on_owned_entries_names_the_resource(monkeypatch):
+    monkeypatch.setattr("folkmoot.primitives.maps.map_machine.OWNED_MAX", 1)
+    async with folkmoot.open("memory://") as c:
+        await c.multi_map("rooms").put("k", 1, owned=True)
+        with pytest.raises(folkmoot.LimitExceeded, match=r"'rooms'.*ttl="):
+            await c.multi_map("rooms").put("k", 2, owned=True)

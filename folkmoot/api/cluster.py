@@ -38,7 +38,7 @@ from folkmoot.api.background_task import BackgroundTask
 from folkmoot.api.closing import Closing, closes
 from folkmoot.api.explanation import Explanation, explanation
 from folkmoot.api.hand_over import HandOver, take_over
-from folkmoot.api.lock_names import lock_chooser
+from folkmoot.api.lock_names import lock_chooser, lock_timeout
 from folkmoot.api.occurrences import Cron, Every
 from folkmoot.api.relative_path import as_given, data_directory, with_certificates
 from folkmoot.api.stored_values import describe_stored, record_codec
@@ -54,6 +54,7 @@ from folkmoot.core.client.stats import ClientStats, stats_of
 from folkmoot.core.config import ClientConfig, NodeConfig, StorageConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.internal_members import internal
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     LockTimeout,
@@ -139,7 +140,7 @@ Leases = list[LeaseInfo]
 @instead(
     {
         "with": "async with folkmoot.open() as cluster:",
-        "await": "async with folkmoot.open() as cluster:",
+        "await": "await cluster.start()`, or `async with folkmoot.open() as cluster:",
         "connect": "await cluster.start()",
         "mutex": "async with cluster.lock(name):`, or in threads `folkmoot.sync.open().mutex(name)",
         "lock(timeout=)": "cluster.lock(name)`, or to wait for 5 s at most `.hold(timeout=5)",
@@ -727,10 +728,7 @@ class Cluster:
                 f"schedule({name!r}, {cron!r}, every={every!r}): pass cron or every, not both"
             )
         if every is not None and str(timezone or "UTC") != "UTC":
-            self._client.warn(
-                f"schedule {name!r} ignores timezone={timezone!r}, because every= counts from the "
-                "Unix epoch: for a local time, pass a cron expression such as '0 0 * * *'"
-            )
+            report_unapplied("timezone", name, timezone)
         occurrences = Every(every) if every is not None else cron and Cron(cron, timezone)
         return Schedule(self._builtin(name, "schedule"), occurrences or None)
 
@@ -920,6 +918,7 @@ class Cluster:
             The decorator.
         """
         chooser = lock_chooser(self.lock, name, key)
+        timeout = lock_timeout(name, timeout, skip=skip)
 
         def decorate(function: Callable[P, Awaitable[Any]]) -> Callable[P, Awaitable[Any]]:
             if not iscoroutinefunction(function):
@@ -932,7 +931,7 @@ class Cluster:
             async def call(*args: P.args, **options: P.kwargs) -> Any:
                 lock = choose(args, options)
                 try:
-                    grant = await lock.acquire(timeout=0 if skip else timeout)
+                    grant = await lock.acquire(timeout=timeout)
                 except LockTimeout:
                     if skip:
                         return None

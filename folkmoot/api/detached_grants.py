@@ -45,6 +45,7 @@ from folkmoot.primitives.grants.lease_claim import LeaseClaim
 from folkmoot.primitives.locking.semaphore import Semaphore
 from folkmoot.primitives.messaging.queue import Task, failure
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
+from folkmoot.primitives.messaging.task import check_failure
 
 __all__ = [
     "LEASE_TTL_MAX_MS",
@@ -223,6 +224,7 @@ class DetachedTask(DetachedGrant):
 
     async def fail(self, *, delay: float | None, is_hopeless: bool, reason: str) -> None:
         """Retry the item later, or dead-letter it, like `Task.fail()`."""
+        check_failure(delay, is_hopeless, reason)
         outcome = failure(self._record.attempt, _RETRY_DELAY_S, delay, is_hopeless, reason)
         await self._finish(QueueMachine.nack, self.token, *outcome.args)
 

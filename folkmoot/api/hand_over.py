@@ -19,6 +19,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING
 
 from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     ClosedError,
@@ -29,7 +30,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.session.claim_states import Input, State
 from folkmoot.core.session.requests import Ending
-from folkmoot.core.state.resource_directory import OFFERED_MAX, Directory
+from folkmoot.core.state.resource_directory import OFFERED_MAX, OFFERED_MAX_MS, Directory
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.drain import HAND_OVER, Pause, drain
@@ -58,7 +59,7 @@ class HandOver:
         _others: Sequence[Client] = (),
     ) -> None:
         self._clients = [client, *_others]
-        self._within_ms = round(seconds(within, "within") * 1000)
+        self._within_ms = _within_ms("hand_over", within)
         self._timeout_s = None if timeout is None else seconds(timeout)
         self._offering: list[Client] = []
         self._pause: Pause
@@ -165,6 +166,13 @@ class HandOver:
         self._pause.end()
 
 
+def _within_ms(method: str, within: Duration) -> int:
+    within_ms = round(seconds(within, "within") * 1000)
+    if within_ms > OFFERED_MAX_MS:
+        report_unapplied("within", method, within_ms / 1000, OFFERED_MAX_MS / 1000)
+    return within_ms
+
+
 def parse_offer(offer: str) -> list[tuple[int, bytes]]:
     """Return the ID and secret of each session in an offer."""
     parts = [_OFFER.fullmatch(part) for part in str(offer).strip().split(".", 1)]
@@ -182,7 +190,7 @@ async def take_over(
     mutex_client: Client | None = None,
 ) -> list[str]:
     """Take what `hand_over` has offered, and return the names of the resources."""
-    within_ms, left = round(seconds(within, "within") * 1000), Deadline(timeout)
+    within_ms, left = _within_ms("take_over", within), Deadline(timeout)
     names: list[str] = []
     for heir, part in zip((client, mutex_client or client), parse_offer(offer), strict=False):
         heir.has_taken_over = True

@@ -8,7 +8,9 @@ from collections.abc import Callable, Mapping
 from string import Formatter
 from typing import Any, TypeVar
 
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.errors import UsageError
+from folkmoot.core.types import Duration
 
 L = TypeVar("L")
 Key = str | Callable[..., object]
@@ -33,6 +35,13 @@ def lock_chooser(
         return lambda args, options: lock_named("/".join((name, suffix(args, options))))
 
     return for_function
+
+
+def lock_timeout(name: str, timeout: Duration | None, *, skip: bool) -> Duration | None:
+    """Return how long each call waits for its lock."""
+    if skip and timeout:
+        report_unapplied("skip", name)
+    return 0 if skip else timeout
 
 
 def _computed(key: Callable[..., object]) -> Choice[str]:

@@ -28,6 +28,7 @@ from folkmoot.api.url import (
 )
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import explained, warn
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.state.machine import Machine
@@ -142,6 +143,8 @@ def open(
         _check_explicit(url, config, uses_tls=uses_tls)
     else:
         _check_tls(url, config)
+    if url != MEMORY:  # in tests, it stands in for any other URL
+        _report_unused(url, directory, bool(tls or token), session_lifetime, count_downtime)
     if is_ambiguous(url):
         logger.warning(
             "open(%r) creates the directory %s for an embedded node. Write './%s' to silence this "
@@ -168,6 +171,29 @@ if not TYPE_CHECKING:
     open = explained(
         open, {**SETTING_HINTS, "open(timeout=)": "await cluster.wait_ready(timeout=5)"}
     )
+
+
+def _report_unused(
+    url: object,
+    directory: str | None,
+    has_credentials: bool,
+    session_lifetime: str | None,
+    count_downtime: bool | None,
+) -> None:
+    """Warn of arguments for another kind of URL. Settings are exempt: they serve many programs."""
+    shared = shared_path(str(url))
+    root = shared or directory
+    if has_credentials and root:
+        report_unapplied("url", url, "tls= or token=", "folkmoot://")
+    if session_lifetime == "process" and not shared:
+        report_unapplied("url", url, "session_lifetime='process'", "shared://")
+    if count_downtime and not root:
+        report_unapplied("url", url, "count_downtime=True", "shared:// or a directory")
+    if count_downtime is False and root:
+        from folkmoot.core.storage.downtime_files import SETTING
+
+        if os.path.exists(path := os.path.join(root, SETTING)):
+            report_unapplied("downtime_kept", path)
 
 
 def _has_variables() -> bool:

@@ -17,6 +17,7 @@ import attrs
 import folkmoot
 from folkmoot.api import detached_grants
 from folkmoot.api.detached_grants import DetachedGrant
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.gateway.call import Call
 from folkmoot.gateway.problems import Problem, grant_lost, invalid
 from folkmoot.gateway.schemas import Granted, Leased, Validity
@@ -76,7 +77,7 @@ class Acquisition(Generic[S]):
         ttl_s = None
         with call.client.waiters.hold(options.wait_s > 0), call.interruptible():
             if options.lease_id is None:
-                ttl_s = capped(call, options.ttl_s or DEFAULT_TTL_S)
+                ttl_s = capped(call, options.ttl_s, DEFAULT_TTL_S)
                 lease, subject = await self._with_own_lease(ttl_s)
             else:
                 with repeatable():
@@ -170,9 +171,12 @@ async def named_lease(call: Call, lease_id: str | None) -> folkmoot.Lease | None
     return None if lease_id is None else await detached_grants.lease_by_id(call.cluster, lease_id)
 
 
-def capped(call: Call, ttl_s: float) -> float:
+def capped(call: Call, ttl_s: float | None, default_s: float) -> float:
     """Return the TTL for a grant that owns its lease."""
-    return min(ttl_s, call.gateway.settings.max_ttl_s)
+    most_s = call.gateway.settings.max_ttl_s
+    if ttl_s and ttl_s > most_s:
+        report_unapplied("grant_ttl", most_s)
+    return min(ttl_s or default_s, most_s)
 
 
 def validity(call: Call, lease: folkmoot.Lease, at_most_s: float | None = None) -> Validity:

@@ -29,6 +29,7 @@ from folkmoot import (
     OperationTimeout,
     UsageError,
 )
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.util.parsing import parse_duration
 from folkmoot.integrations._url import find_url
 
@@ -64,7 +65,7 @@ def _as_tooz_errors() -> Iterator[None]:
 class Driver(coordination.CoordinationDriverCachedRunWatchers):
     """A tooz coordinator. Group methods return a result whose `get()` returns or raises.
 
-    If the cluster is unreachable, group calls fail after 10 seconds, or the URL's `?timeout=`.
+    If the cluster is unreachable, group calls fail after 10 seconds, or a shorter `?timeout=`.
     """
 
     CHARACTERISTICS = (
@@ -79,6 +80,8 @@ class Driver(coordination.CoordinationDriverCachedRunWatchers):
         self._url = f"folkmoot://{parsed_url.netloc}" if parsed_url.netloc else None
         self._me = _text(member_id)
         self._member_id = self._me.encode()
+        for option in sorted(options.keys() - {"timeout", "membership_timeout"}):
+            report_unapplied("tooz_option", option)
         timeout = options.get("timeout", [MEMBERSHIP_S])
         self._membership_s = parse_duration(str(options.get("membership_timeout", timeout)[-1]))
         self._wait_s = min(parse_duration(str(timeout[-1])), CONNECT_S)

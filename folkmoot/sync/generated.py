@@ -2933,7 +2933,7 @@ class MultiMap(Watchable, Proxy[_multi_map.MultiMap[V]], Generic[V]):
     factory returns anything but an empty list, set or dict. After such a change, delete the key and
     add its values again.
 
-    The limits of `Map` apply.
+    The limits of `Map` apply, so a session or lease can own 10,000 values.
     """
 
     def put(
@@ -3540,7 +3540,7 @@ class RateLimiter(Proxy[_rate_limiter.RateLimiter]):
 
         Raises:
             OperationTimeout: The wait would exceed `timeout`. It is raised without waiting, and no
-                permit is used. It is also raised if an outage or a lower rate prolongs the wait.
+                permit is used. It is also raised if an outage or a stall prolongs the wait.
             LimitExceeded: `count` exceeds the burst size.
         """
         self._run(lambda: self._async.acquire(count, timeout=timeout))
@@ -3568,8 +3568,9 @@ class RateLimiter(Proxy[_rate_limiter.RateLimiter]):
     ) -> None:
         """Change the rate for all clients, until the limiter is deleted.
 
-        Queued waiters are served, and used permits are replenished, at the new rate. Omitted
-        settings stay as they are.
+        Queued waiters are served, and used permits are replenished, at the new rate. If that is
+        lower, up to 1,000 waiters keep their times so that accepted timeouts hold. Omitted settings
+        stay as they are.
 
         Args:
             rate: Number of permits per period. A fraction also needs `per`.
@@ -4852,7 +4853,7 @@ class Topic(Proxy[_topic.Topic[V]], Generic[V]):
 
 @instead(
     {
-        "await": "with folkmoot.sync.open() as cluster:",
+        "await": "cluster.start()`, or `with folkmoot.sync.open() as cluster:",
         "connect": "cluster.start()",
         "lock(timeout=)": "cluster.lock(name)`, or to wait for 5 s at most `.hold(timeout=5)",
         "lock(blocking_timeout=)": "cluster.lock(name).hold(timeout=5)",

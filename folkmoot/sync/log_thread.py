@@ -43,7 +43,7 @@ class LogForwarder(logging.Filter, ABC):
         self._is_in_loop = is_in_loop
         self._process = os.getpid()
         self._waiting = native.SimpleQueue[Callable[[], None] | None]()
-        self._is_flushing = False
+        self._is_flushing = self._is_dropping = False
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Let the records of other threads pass."""
@@ -51,7 +51,14 @@ class LogForwarder(logging.Filter, ABC):
             return True
         if self._waiting.qsize() < WAITING_MAX:
             self._put(partial(_handle, record))
+        elif not self._is_dropping:
+            self._is_dropping = True
+            self._put(self._report_drops)
         return False
+
+    def _report_drops(self) -> None:
+        self._is_dropping = False
+        loggers.general.warning("log records were dropped: a log handler is blocked or too slow")
 
     def flush(self, timeout_s: float) -> None:
         """Wait for the queued records, unless a handler is still stuck since the last flush."""

@@ -121,7 +121,7 @@ async def test_a_quota(cluster: LocalCluster) -> None:
     say(cluster, "access quota batch-* --bytes 1k")
     async with client(cluster, "batch-1") as one, client(cluster, "batch-2") as other:
         await one.map("scratch/1").set("a", "x" * 1000)
-        with pytest.raises(folkmoot.LimitExceeded, match="its quota of 1000 bytes"):
+        with pytest.raises(folkmoot.LimitExceeded, match=r"its quota of 1000 bytes.*history=0"):
             await one.map("scratch/1").set("b", "")
         await other.map("scratch/2").set("b", "")
     assert "bytes\t1104\t1000" in say(cluster, "access quota batch-1")

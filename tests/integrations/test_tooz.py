@@ -209,3 +209,9 @@ def test_a_thread_cannot_wait_for_its_own_lock(monkeypatch):
         assert second.acquire(blocking=1)
     finally:
         driver.stop()
+
+
+def test_an_unknown_option_is_logged(caplog):
+    coordination.get_coordinator("folkmoot://127.0.0.1:1?timeout=5&lock_timeout=9", b"me")
+    [message] = caplog.messages
+    assert "ignores 'lock_timeout'" in message

@@ -12,6 +12,7 @@ import click
 
 from folkmoot.cli.common.argument_types import SECONDS, command_meant
 from folkmoot.cli.common.invocation import typed
+from folkmoot.cli.common.unused_options import unused_options
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
 URL_VARIABLE = "FOLKMOOT_URL"
 DEFAULT_URL = "folkmoot://127.0.0.1:7400"
+CONFIG_MIB_MAX = 16
 DEFAULT_TIMEOUT_S = 10.0
 VERBATIM = "folkmoot.verbatim"
 """In the `meta` of a DataCommand's context: whether its last argument stands behind `--`."""
@@ -118,7 +120,9 @@ class Options:
         if self.config is not None:
             try:
                 with open(self.config, "rb") as file:
-                    data = file.read()
+                    data = file.read((CONFIG_MIB_MAX << 20) + 1)
+                if len(data) > CONFIG_MIB_MAX << 20:
+                    raise ConfigError(f"{self.config} is over {CONFIG_MIB_MAX} MiB: check the path")
                 is_utf16 = data.startswith((b"\xff\xfe", b"\xfe\xff"))  # from PowerShell's `>`
                 text = io.TextIOWrapper(io.BytesIO(data), "utf-16" if is_utf16 else "utf-8").read()
                 document = config_sources.from_document(text, self.config)
@@ -203,6 +207,12 @@ class CliCommand(click.Command):
             if url_help and option.name == "url":
                 option.help = url_help
         self.params.extend(self.common)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Name the options that will have no effect, and run the command."""
+        for notice in unused_options(ctx):
+            ctx.ensure_object(Options).notice(notice)
+        return super().invoke(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the command's own options, then the common ones."""

@@ -16,6 +16,7 @@ import click
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.lease_id import lease_option
 from folkmoot.cli.common.options import URL_VARIABLE, Options
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.errors import LeaseLost, OperationTimeout, OutcomeUnknown, Unavailable
 
 if TYPE_CHECKING:
@@ -86,6 +87,8 @@ class LeasedJob:
 
         options = self.options
         lease = await cluster.find_lease(self.lease_id, timeout=options.timeout)
+        if self.command and self._grace_s(lease) < self.grace_s:
+            report_unapplied("grace", self._grace_s(lease))
         if self.renews:
             await lease.renew(timeout=options.timeout)
         async with anyio.create_task_group() as tasks:

@@ -33,6 +33,7 @@ from folkmoot.core.client.telemetry import Recorder, Telemetry
 from folkmoot.core.client.unreported import UnreportedLosses
 from folkmoot.core.config import ClientConfig, LimitsConfig
 from folkmoot.core.diagnostics import loggers
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.errors import (
     ClosedError,
     FolkmootError,
@@ -117,6 +118,8 @@ class SessionDriver(ABC, Generic[Handle]):
         """Set it before the client is entered."""
         self.proofs: SessionProofs | None = None
         """Set it before the client is entered, to request the process lifetime."""
+        if len(self.config.name) > _NAME_CHARACTERS_MAX:
+            report_unapplied("client_name", self.config.name, _NAME_CHARACTERS_MAX)
         self.name = (self.config.name or default_name())[:_NAME_CHARACTERS_MAX]
         self._transport = transport
         self.core = SessionClient(
@@ -516,7 +519,10 @@ class SessionDriver(ABC, Generic[Handle]):
         if not self._running or self.core.state is _CLOSED:
             if self._was_entered:
                 raise self.core.closed(f"is closed ({self._why_closed}): nothing was sent")
-            raise UsageError("this client is not running yet: use it inside `async with`")
+            raise UsageError(
+                "this client is not running yet: use it inside `async with`, or "
+                "`await cluster.start()` first"
+            )
         self._home.check()
 
     def _check_size(self, operation: SentOperation) -> None:
@@ -689,6 +695,10 @@ class SessionDriver(ABC, Generic[Handle]):
         name = change.session_id or "none"
         what = "was lost" if state is ConnectionState.EXPIRED else f"is {state.value}"
         logger.log(level, "session %s %s: %s", name, what, cause, extra=fields)
+        wanted_s, given_s = self.config.session_timeout_s, self.core.signs.timeout_s
+        if state is ConnectionState.CONNECTED and abs(wanted_s - given_s) > 0.001:
+            bound = "max" if given_s < wanted_s else "min"
+            report_unapplied("session_timeout", wanted_s, given_s, bound)
         self.sessions_lost += state is ConnectionState.EXPIRED
         if state is ConnectionState.CLOSED:
             self._why_closed = cause

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Self
 
 from folkmoot.core.diagnostics.internal_members import internal
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import READER, instead
 from folkmoot.core.errors import OperationTimeout, UsageError
 from folkmoot.core.runtime.wakeup import Waiter
@@ -86,6 +87,8 @@ class StateChanges:
 
     def add(self, change: StateChange) -> None:
         """Take a change."""
+        if len(self._changes) == STATES_MAX:
+            report_unapplied("states", STATES_MAX)
         self._changes.append(change)
         self._wake()
 

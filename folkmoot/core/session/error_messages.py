@@ -76,6 +76,13 @@ _MESSAGES: dict[type[errors.FolkmootError], dict[str, str]] = {
         ),
     },
     errors.LimitExceeded: {
+        r"session (\d+) owns (\d+) keys of this already": (
+            "session {0} owns {1} entries, which is the limit; delete some, or use ttl= instead"
+        ),
+        r"(.+ has reached its quota of \d+ bytes): give some up, or (.+)": (
+            "{0}: delete data, or {1}. A map's history also counts, even after clear(); an "
+            "administrator can drop it with `folkmoot configure NAME history=0`"
+        ),
         r"the queue has (\d+) items, which is its size": (
             "full (size={0}); retry later, or raise the size with limit()"
         ),

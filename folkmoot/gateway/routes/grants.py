@@ -33,7 +33,7 @@ async def renew_grant(call: Caller, id: GrantId, ttl: GrantTtl = None) -> Validi
     """Renew the lease of a grant that is held. After any error but 410, its validity stands."""
     grant = await grant_by_id(call.cluster, id)
     if grant.ttl is not None:
-        ttl = capped(call, ttl or grant.ttl)
+        ttl = capped(call, ttl, grant.ttl)
     with repeatable():
         await grant.renew(ttl)
     return validity(call, grant.lease, ttl)

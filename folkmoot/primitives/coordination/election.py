@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
 from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import NO_DEADLINE, Deadline, Retry
 from folkmoot.core.client.resource import Call, Operation
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     ElectionTimeout,
@@ -568,7 +569,10 @@ class Election(Proxy, Watchable, Generic[V]):
         Args:
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
-        return (await self.describe(**options)).candidates
+        found = await self.describe(**options)
+        if len(found.candidates) < found.waiting:
+            report_unapplied("candidates", self.name)
+        return found.candidates
 
     async def describe(self, **options: Unpack[ReadOptions]) -> ElectionDescription[V]:
         """Return the current leader and the waiting candidates.

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Unpack
 import anyio
 
 from folkmoot.core.client.deadline import Deadline
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import integer
@@ -54,6 +55,8 @@ class IdGenerator(Proxy):
         self._client.check_alone(f"next() of {self!r}")
         if not self._left:
             await self._fetch(options)
+        elif options and options.get("fence") is not None:
+            report_unapplied("id_fence", self.name)
         first, self._left = self._left[0], self._left[1:]
         return first
 

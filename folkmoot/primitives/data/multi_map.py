@@ -52,7 +52,7 @@ class MultiMap(Mapped[V], Watchable, Generic[V]):
     factory returns anything but an empty list, set or dict. After such a change, delete the key and
     add its values again.
 
-    The limits of `Map` apply.
+    The limits of `Map` apply, so a session or lease can own 10,000 values.
     """
 
     async def put(

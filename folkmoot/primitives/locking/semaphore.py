@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import Any, Unpack
 
 from folkmoot.core.client.resource import Call
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import SemaphoreLost, SemaphoreTimeout, WouldBlock
 from folkmoot.core.types import Duration, integer
@@ -220,6 +221,8 @@ class Semaphore(Entered, Shared):
         await self._resource.command(
             SemaphoreMachine.keep, claim.token, count, timeout=timeout, fence=claim.scope
         )
+        if count > claim.part:
+            report_unapplied("keep", self.name, count, claim.part)
         claim.part = min(claim.part, count)
 
     async def configure(self, *, permits: int, timeout: Duration | None = None) -> None:

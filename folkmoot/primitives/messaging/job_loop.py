@@ -111,7 +111,7 @@ class JobLoop(Generic[V]):
         elif claim.is_held and self.client.leaving is None:
             if (problem := task._decoding_error) is not None:
                 self.client.warn(f"job {task.id} becomes a dead letter: {problem}")
-                await task.fail(is_hopeless=True, reason=problem)
+                await task._release(task._failure(None, True, problem))
             elif self.continues():
                 claim.apply(Input.RELEASE)
                 self._acknowledged = claim

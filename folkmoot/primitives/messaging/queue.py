@@ -15,6 +15,7 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import LAST_ANSWER_S, Deadline
 from folkmoot.core.client.resource import Call
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     ClosedError,
@@ -35,7 +36,13 @@ from folkmoot.primitives.grants.guarded_grant import (
 from folkmoot.primitives.grants.lease import Lease, lease_request
 from folkmoot.primitives.grants.lease_claim import obtain_claim
 from folkmoot.primitives.messaging.job_loop import RunLoop
-from folkmoot.primitives.messaging.queue_machine import NEXT_MAX, SIZE_MAX, QueueMachine, Told
+from folkmoot.primitives.messaging.queue_machine import (
+    NEXT_MAX,
+    PAGE_BYTES_MAX,
+    SIZE_MAX,
+    QueueMachine,
+    Told,
+)
 from folkmoot.primitives.messaging.queue_operator import QueueOperator
 from folkmoot.primitives.messaging.task import REASON_BYTES as REASON_BYTES
 from folkmoot.primitives.messaging.task import RETRY_DELAY_MAX_S as RETRY_DELAY_MAX_S
@@ -397,6 +404,9 @@ class Queue(QueueOperator[V], Generic[V]):
         if count > NEXT_MAX:
             raise UsageError(f"next(count={count}): the maximum is {NEXT_MAX}")
         found, _ = await self._read(QueueMachine.next, count, **options)
+        sizes = [len(told[1]) for told in found]
+        if 0 < len(found) < count and sum(sizes) + max(sizes) > PAGE_BYTES_MAX:
+            report_unapplied("next", self.name, PAGE_BYTES_MAX)
         return [self._item(told) for told in found]
 
     async def delayed(

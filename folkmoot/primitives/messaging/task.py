@@ -12,6 +12,7 @@ from typing import Generic, TypeVar
 import anyio
 
 from folkmoot.core.diagnostics.internal_members import internal
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.errors import (
     FolkmootError,
     OperationTimeout,
@@ -192,6 +193,7 @@ class Task(Grant, Generic[V]):
         Raises:
             NotHeld: The job was already lost.
         """
+        check_failure(delay, is_hopeless, reason)
         await self._release(self._failure(delay, bool(is_hopeless), reason))
 
     async def put_back(self) -> None:
@@ -200,6 +202,14 @@ class Task(Grant, Generic[V]):
 
     def _failure(self, delay: Duration | None, is_hopeless: bool, reason: str) -> Outcome:
         return failure(self.attempt, self._retry_delay_s, delay, is_hopeless, reason)
+
+
+def check_failure(delay: Duration | None, is_hopeless: bool, reason: str) -> None:
+    """Warn of the arguments of `fail()` that do not take full effect."""
+    if is_hopeless and delay:
+        report_unapplied("hopeless_delay")
+    if len(reason.encode(errors="replace")) > REASON_BYTES:
+        report_unapplied("reason", REASON_BYTES)
 
 
 def failure(

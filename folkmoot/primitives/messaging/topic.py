@@ -28,6 +28,7 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.client.resource import Call
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.diagnostics.usage_hints import READER, instead
 from folkmoot.core.errors import (
     BadCommand,
@@ -52,7 +53,7 @@ from folkmoot.primitives.base.settings import read_settings, requires_upgrade, w
 from folkmoot.primitives.grants.acquire import Acquisition, reentry_error
 from folkmoot.primitives.grants.claim import Claim, ClaimKind
 from folkmoot.primitives.grants.guard import Guard
-from folkmoot.primitives.messaging.topic_machine import TopicMachine
+from folkmoot.primitives.messaging.topic_machine import LISTED_MAX, TopicMachine
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values
 from folkmoot.primitives.watching.callbacks import Callback
 from folkmoot.primitives.watching.subscription import Gap, Subscription
@@ -317,6 +318,8 @@ class Topic(Proxy, Generic[V]):
             **options: Read options: `consistency`, `at_least` and `timeout`.
         """
         found, _ = await self._read(TopicMachine.subscribers, **options)
+        if len(found) >= LISTED_MAX:
+            report_unapplied("subscribers", self.name, LISTED_MAX)
         return tuple((session, client) for session, client in found)
 
     async def tail(self, count: int = 10, **options: Unpack[ReadOptions]) -> list[Message[V]]:
