@@ -12,6 +12,8 @@ imagePullSecrets: []
 fullnameOverride: ""
 # Makes member names fully qualified. If empty, they end in ".svc", which works in any domain.
 clusterDomain: ""
+# Set this if the pods' primary addresses are IPv6. The servers and the gateway then listen on IPv6.
+ipv6: false
 
 # Use 3 or 5, or 1 for development. Before lowering it, run `folkmoot member remove`.
 # With 2, the quorum needs both, so the disruption budget blocks `kubectl drain`.

@@ -2,10 +2,14 @@
 
 import base64
 import json
+import re
 import shutil
+import tempfile
 import threading
+import time
 from functools import cache
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import pytest
 
@@ -26,8 +30,8 @@ def private_cache(tmp_path, monkeypatch):
     monkeypatch.setenv("KUBECACHEDIR", str(tmp_path / "cache"))
 
 
-def claim(name):
-    return {"persistentvolumeclaims": {"items": [{"metadata": {"name": name}}]}}
+def claim(name, **spec):
+    return {"persistentvolumeclaims": {"items": [{"metadata": {"name": name}, "spec": spec}]}}
 
 
 rendered = cache(chart.render)
@@ -167,6 +171,12 @@ def test_unsafe_operations_are_rejected(tmp_path, existing, options, message):
         (lambda: issued() | secret("b", "B"), "tls.secretName=b", f"another CA{DOWNTIME}"),
         (lambda: healthy("keyringSecret=a"), "keyringSecret=", "the data is encrypted"),
         (lambda: healthy("replicas=3"), "config.cluster=b", "from default to b"),
+        (lambda: running(False, False, False), "persistence.storageClass=b", "needs new claims"),
+        (
+            lambda: healthy("replicas=3") | claim("data-folkmoot-0", volumeName="a"),
+            "persistence.size=20Gi",
+            "pass --set persistence.size=10Gi",
+        ),
     ],
 )
 def test_unsafe_upgrades_are_rejected(tmp_path, existing, values, message):
@@ -203,3 +213,67 @@ def test_safe_operations_run_hooks_until_the_cluster_has_formed(
         if "helm.sh/hook" in (annotations := one["metadata"].get("annotations", {}))
     )
     assert [kind for _, kind in hooks] == (["Job", "ConfigMap"] if has_hooks else [])
+
+
+@cache
+def default_checksum():
+    with tempfile.TemporaryDirectory() as directory:
+        copy = shutil.copytree(chart.CHART, Path(directory, "chart"))
+        (copy / "templates/sum.yaml").write_text('sum: {{ include "folkmoot.checksum" . }}')
+        return chart.template("--show-only=templates/sum.yaml", path=copy).split()[-1]
+
+
+def servers(pods, **spec):
+    """One letter a pod: `o` has other values, `n` the default ones, and capitals are ready.
+
+    With other values, `s` has just started, `T` is terminating, and `r` is a removed member.
+    """
+    running_now = {"running": {"startedAt": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}}
+    statuses = {
+        "s": {"started": True, "state": running_now},
+        "r": {"lastState": {"terminated": {"exitCode": 73}}},
+    }
+    ready = [letter.isupper() for letter in pods]
+    existing = MARKER | running(*ready, values="logLevel=debug")
+    retention = {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain"}}
+    existing["statefulsets/folkmoot"]["spec"] |= retention | spec
+    for n, letter in enumerate(pods):
+        pod = existing[key := f"pods/folkmoot-{n}"]
+        if letter in "nN":
+            pod["metadata"] = {"annotations": {"checksum/folkmoot": default_checksum()}}
+        if letter == "T":
+            pod["metadata"] = {"deletionTimestamp": "2026-01-01T00:00:00Z"}
+        pod["status"]["containerStatuses"] = [{"name": "folkmoot"} | statuses.get(letter, {})]
+        existing[f"persistentvolumeclaims/data-folkmoot-{n}"] = {"spec": {"volumeName": "a"}}
+    return existing
+
+
+@pytest.mark.parametrize(
+    ("pods", "replicas", "spec", "outcome"),
+    [
+        ("oOO", 3, {}, "restarting folkmoot-2 .* Not ready: folkmoot-0"),
+        ("NoO", 3, {}, "restarting folkmoot-2 .* Not ready: folkmoot-1"),
+        ("TON", 3, {}, "restarting folkmoot-1 "),
+        ("sOO", 3, {}, "Not ready: folkmoot-0"),
+        ("ooOOO", 5, {}, "delete pod folkmoot-1 folkmoot-0 "),
+        ("OOOo", 3, {}, r"\(folkmoot-3\) are still members"),
+        ("OOOr", 3, {}, "rolls"),
+        ("OOo", 3, {}, "rolls"),
+        ("nNN", 3, {}, "rolls"),
+        ("oOOOO", 5, {}, "rolls"),
+        ("OO", 2, {}, "rolls"),
+        ("sss", 3, {}, "rolls"),
+        ("nnn", 3, {}, "rolls"),
+        ("oOO", 3, {"updateStrategy": {"type": "OnDelete"}}, "rolls"),
+        ("ooo", 3, {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"}}, "rolls"),
+        ("ooo", 3, {}, "restarts all"),
+        ("oon", 3, {}, "restarts all"),
+    ],
+)
+def test_an_upgrade_keeps_a_quorum_or_restores_one(tmp_path, pods, replicas, spec, outcome):
+    try:
+        hooks = render(tmp_path, servers(pods, **spec), "--is-upgrade", f"--set={replicas=}")
+        found = "restarts all" if ("StatefulSet", "folkmoot") in hooks else "rolls"
+    except chart.Rejected as error:
+        found = str(error)
+    assert re.search(outcome, found)

@@ -1,3 +1,8 @@
+{{/* Empty in `helm template`. A cluster returns a list even if it has no items. */}}
+{{- define "folkmoot.isLive" -}}
+{{- if lookup "v1" "PersistentVolumeClaim" .Release.Namespace "" }}true{{ end }}
+{{- end }}
+
 {{/* Takes a pod. Empty unless it is ready. */}}
 {{- define "folkmoot.isReady" -}}
 {{- range dig "status" "conditions" list . }}
@@ -23,4 +28,17 @@
 tls: {{ hasKey $env "FOLKMOOT_TLS_DIRECTORY" }}
 keyring: {{ hasKey $env "FOLKMOOT_STORAGE_KEYRING" }}
 cluster: {{ quote $cluster }}
+{{- end }}
+
+{{/*
+The admin pod's podManagementPolicy. Only Parallel replaces a pod that never became ready. The field
+is immutable, so an existing StatefulSet keeps its own, and earlier revisions can be rolled back to.
+Empty in `helm template`, which cannot tell whether one exists.
+*/}}
+{{- define "folkmoot.adminPolicy" -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (print (include "folkmoot.name" .) "-admin") }}
+{{- .spec.podManagementPolicy | default "OrderedReady" }}
+{{- else }}
+{{- if include "folkmoot.isLive" . }}Parallel{{ end }}
+{{- end }}
 {{- end }}

@@ -7,7 +7,7 @@ n=${POD##*-}
 {{- end }}
 
 {{/*
-Takes (list PREFIX TABLE). Settings are arguments, so a change restarts the pods without a checksum.
+Takes (list PREFIX TABLE). Settings are arguments, so a change restarts the pods.
 toJson keeps large numbers out of exponent notation.
 */}}
 {{- define "folkmoot.settings" -}}
@@ -82,6 +82,11 @@ env:
   {{- end }}
   {{- if .Values.keyringSecret }}
   - { name: FOLKMOOT_STORAGE_KEYRING, value: /etc/folkmoot/keyring/cluster.keys }
+  {{- end }}
+  {{- if .Values.ipv6 }}
+  - { name: FOLKMOOT_CLIENT_LISTEN, value: "[::]:7400" }
+  - { name: FOLKMOOT_PEER_LISTEN, value: "[::]:7410" }
+  - { name: FOLKMOOT_ADMIN_LISTEN, value: "[::]:7420" }
   {{- end }}
   {{- with .Values.extraEnv }}{{ toYaml . | nindent 2 }}{{ end }}
 volumeMounts:

@@ -8,6 +8,9 @@ kind: StatefulSet
 metadata: {{- include "folkmoot.metadata" (list . "-admin") | nindent 2 }}
 spec:
   serviceName: {{ $name }}-admin
+  {{- if eq (include "folkmoot.adminPolicy" .) "Parallel" }}
+  podManagementPolicy: Parallel
+  {{- end }}
   selector:
     matchLabels: { app.kubernetes.io/name: {{ $name }}-admin }
   template:

@@ -11,9 +11,11 @@ Rejects operations that would lose data or members, and renders nothing.
 {{- fail (printf "the ConfigMap %s exists without begun=true, but the chart needs its name: rename it or set fullnameOverride" $name) }}
 {{- end }}
 {{- $claims := list }}
+{{- $bound := false }}
 {{- range (lookup "v1" "PersistentVolumeClaim" $namespace "").items }}
 {{- if regexMatch (printf "^data-%s-[0-9]+$" $name) .metadata.name }}
 {{- $claims = append $claims .metadata.name }}
+{{- $bound = or $bound (dig "spec" "volumeName" "" .) }}
 {{- end }}
 {{- end }}
 
@@ -58,6 +60,19 @@ Rejects operations that would lose data or members, and renders nothing.
 {{- end }}
 {{- end }}
 {{- if and (not $marker) (not $file) (ne (min .spec.replicas 3) (min $.Values.replicas 3)) }}
-{{- fail (printf "the installation has not completed, so the initial members cannot change: first upgrade with --set replicas=%v" .spec.replicas) }}
+{{- fail (printf "the installation has not completed, so the initial members cannot change: first upgrade with --set replicas=%v. To start over and delete any data, run `kubectl -n %s delete statefulset,pvc -l app.kubernetes.io/name=%s`, then repeat this upgrade" .spec.replicas $namespace $name) }}
+{{- end }}
+
+{{- range .spec.volumeClaimTemplates }}
+{{- $class := .spec.storageClassName | default "" }}
+{{- $size := .spec.resources.requests.storage }}
+{{- $new := $.Values.persistence }}
+{{- $growth := subf (include "folkmoot.quantity" (list "persistence.size" $new.size)) (include "folkmoot.quantity" (list "persistence.size" $size)) | int64 }}
+{{- if or $growth (ne $class ($new.storageClass | default "")) }}
+{{- if $bound }}
+{{- fail (printf "persistence cannot change once the volumes exist: pass --set persistence.size=%v,persistence.storageClass=%s. To enlarge a volume, edit its claim" $size $class) }}
+{{- end }}
+{{- fail (printf "changing persistence needs new claims. No claim has a volume yet, so run `kubectl -n %s delete statefulset,pvc -l app.kubernetes.io/name=%s`, then repeat this upgrade" $namespace $name) }}
+{{- end }}
 {{- end }}
 {{- end }}

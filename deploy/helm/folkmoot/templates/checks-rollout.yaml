@@ -65,6 +65,7 @@ pods, not with their template, so that a rollout that is stuck can be reverted.
 {{- end }}
 {{- end }}
 {{- end }}
-{{- if and $change (gt (max $replicas (ternary .Values.replicas 1 (empty .Values.restore.file))) 1) }}
+{{- $startsOver := and (include "folkmoot.rollout" . | fromYaml).restartsAll (not (lookup "v1" "ConfigMap" $namespace $name)) }}
+{{- if and $change (not $startsOver) (gt (max $replicas (include "folkmoot.replicas" .)) 1) }}
 {{- fail (printf "servers with %s cannot communicate with the running ones, so this change needs downtime. Run `kubectl -n %s delete statefulset %s --cascade=foreground`, which keeps the volumes, then repeat this upgrade and update the clients" $change $namespace $name) }}
 {{- end }}

@@ -32,7 +32,7 @@ spec:
           command:
             - folkmoot
             - gateway
-            - --listen=0.0.0.0:7480
+            - --listen={{ if .Values.ipv6 }}[::]{{ else }}0.0.0.0{{ end }}:7480
             {{- if $gateway.https }}
             - --https-cert=/etc/folkmoot/https/tls.crt
             - --https-key=/etc/folkmoot/https/tls.key

@@ -1,14 +1,9 @@
-{{- $name := include "folkmoot.name" . }}
-{{- $restore := .Values.restore }}
-{{- $replicas := ternary (int .Values.replicas) 1 (empty $restore.file) }}
-{{- /* Further pods join, so scaling above three does not change the pod template. */}}
-{{- $founders := min $replicas 3 | int }}
-{{- $scheme := ternary "HTTPS" "HTTP" .Values.tls.enabled -}}
+{{- $name := include "folkmoot.name" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "folkmoot.metadata" (list . "") | nindent 2 }}
 spec:
-  replicas: {{ $replicas }} # before lowering it, run `folkmoot member remove`
+  replicas: {{ include "folkmoot.replicas" . }} # before lowering it, run `folkmoot member remove`
   serviceName: {{ $name }}-members
   podManagementPolicy: Parallel # the first pod cannot become ready alone
   selector:
@@ -18,103 +13,12 @@ spec:
       labels:
         app.kubernetes.io/name: {{ $name }}
         {{- with mergeOverwrite dict (.Values.commonLabels | default dict) (.Values.podLabels | default dict) }}{{ toYaml . | nindent 8 }}{{ end }}
-      {{- with .Values.podAnnotations }}
+      {{- $annotations := .Values.podAnnotations | default dict | deepCopy }}
+      {{- if include "folkmoot.isLive" . }}{{ $_ := include "folkmoot.checksum" . | set $annotations "checksum/folkmoot" }}{{ end }}
+      {{- with $annotations }}
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
-    spec:
-      terminationGracePeriodSeconds: 30 # a leader transfers leadership within 5 s of SIGTERM
-      {{- include "folkmoot.pod" . | nindent 6 }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ quote . }}
-      {{- end }}
-      affinity: {{- include "folkmoot.serverAffinity" . | nindent 8 }}
-      topologySpreadConstraints:
-        - topologyKey: topology.kubernetes.io/zone
-          maxSkew: 1
-          whenUnsatisfiable: {{ eq .Values.spread.zones "required" | ternary "DoNotSchedule" "ScheduleAnyway" }}
-          labelSelector:
-            matchLabels: { app.kubernetes.io/name: {{ $name }} }
-      {{- if $restore.file }}
-      initContainers:
-        - name: restore
-          command:
-            - /bin/sh
-            - -euc
-            - |
-              {{- include "folkmoot.addresses" . | nindent 14 }}
-              # A second restore would reuse fencing tokens.
-              if [ "$n" != 0 ] || [ "${BEGUN:-}" = true ] || [ -e "$FOLKMOOT_DATA_DIR/MANIFEST" ]; then
-                echo "not restoring: the cluster already exists"
-                exit
-              fi
-              touch "$FOLKMOOT_DATA_DIR.restore"
-              exec folkmoot snapshot restore /var/lib/folkmoot-backup/{{ $restore.file }} \
-                {{- if $restore.keyringSecret }}
-                --decrypt-with /etc/folkmoot/restore-keyring/cluster.keys \
-                {{- end }}
-                --bump {{ int64 $restore.bump }} --node-id 1 --member "1=$(at 0)" "$@"
-          {{- include "folkmoot.server" . | nindent 10 }}
-            - { name: backup, mountPath: /var/lib/folkmoot-backup, readOnly: true }
-            {{- if $restore.keyringSecret }}
-            - { name: restore-keyring, mountPath: /etc/folkmoot/restore-keyring, readOnly: true }
-            {{- end }}
-      {{- end }}
-      containers:
-        - name: folkmoot
-          command:
-            - /bin/sh
-            - -euc
-            - |
-              {{- include "folkmoot.addresses" . | nindent 14 }}
-              set -- --log-level {{ .Values.logLevel }} "$@"
-              if [ "$n" -ge {{ $founders }} ] || [ "${BEGUN:-}" = true ]; then
-                exec folkmoot server --address "$(at "$n")" --join {{ $name }}:7400 "$@"
-              fi
-              if [ -e "$FOLKMOOT_DATA_DIR.restore" ] && [ ! -e "$FOLKMOOT_DATA_DIR/MANIFEST" ]; then
-                echo "a restore into this volume failed: delete the data volumes, then install again" >&2
-                exit 1
-              fi
-              exec folkmoot server --node-id "$((n + 1))" \
-                {{ range until $founders }}--member "{{ add1 . }}=$(at {{ . }})" {{ end }}"$@"
-          {{- include "folkmoot.server" . | nindent 10 }}
-          ports:
-            - { name: client, containerPort: 7400 }
-            - { name: peer, containerPort: 7410 }
-            - { name: admin, containerPort: 7420 }
-          startupProbe:
-            httpGet: { scheme: {{ $scheme }}, port: admin, path: /health/live }
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 150
-          livenessProbe: # passes without a leader, because a restart would not help
-            httpGet: { scheme: {{ $scheme }}, port: admin, path: /health/live }
-            timeoutSeconds: 5
-            failureThreshold: 6
-          readinessProbe:
-            httpGet: { scheme: {{ $scheme }}, port: admin, path: /health/ready }
-            {{- if gt $replicas 1 }}
-            # Lets DNS caches expire before the next pod stops. minReadySeconds would not delay
-            # evictions, and older controllers ignore it with the Parallel policy.
-            initialDelaySeconds: {{ int .Values.dnsCacheSeconds }}
-            {{- end }}
-            periodSeconds: 3
-            timeoutSeconds: 2
-      {{- if or .Values.tls.enabled .Values.keyringSecret .Values.extraVolumes $restore.file }}
-      volumes:
-        {{- include "folkmoot.tlsVolume" (list . "node/pods") | nindent 8 }}
-        {{- with .Values.keyringSecret }}
-        - name: keyring
-          secret: { secretName: {{ quote . }}, defaultMode: 288 }
-        {{- end }}
-        {{- if $restore.file }}
-        {{- include "folkmoot.backupVolume" . | nindent 8 }}
-        {{- with $restore.keyringSecret }}
-        - name: restore-keyring
-          secret: { secretName: {{ quote . }}, defaultMode: 288 }
-        {{- end }}
-        {{- end }}
-        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
-      {{- end }}
+    spec: {{- include "folkmoot.serverPod" . | nindent 6 }}
   volumeClaimTemplates:
     - metadata:
         name: data
