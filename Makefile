@@ -72,6 +72,10 @@ test-portable: ## run tests/shared with the sockets and process proofs of Window
 test-windows test-macos test-portable: $(STAMP)
 	$(BIN)/python -m tests.platforms $(@:test-%=%) $(ARGS)
 
+.PHONY: test-deploy
+test-deploy: $(STAMP) ## follow the manual under real Docker, systemd and Kubernetes; needs root
+	$(BIN)/python -m tests.deploy $(ARGS)
+
 verify: $(STAMP) ## lint, format check, type check, import rules, dependency audit
 	@failed=; for check in "ruff check ." "ruff format --check ." "mypy --platform linux" \
 	    "$(call MYPY_ON,darwin)" "$(call MYPY_ON,win32)" "python -m tests.platforms.lint" \

@@ -114,6 +114,7 @@ AMOUNTS: dict[str, Callable[[Table], str]] = {
     ),
     "branches": lambda table: f"{table.rows[-1][3]} of {table.rows[-1][1]} branches",
     "recording": lambda table: f"{table.rows[-1][0].split()[3]} writes",
+    "deploy": lambda table: f"{len(table.rows)} tests, {table.total('steps')} steps",
     "dist": lambda table: (
         f"{len(set(table.column('package')))} packages on Python "
         + ", ".join(dict.fromkeys(table.column("Python")))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
@@ -60,11 +61,20 @@ def test_what_only_kubernetes_itself_would_notice() -> None:
         assert selector == template["metadata"]["labels"]
     (container,) = template["spec"]["containers"]
     mounts = {one["name"]: one["mountPath"] for one in container["volumeMounts"]}
-    environment = files.pod("folkmoot-0", {}).environment
-    assert environment["FOLKMOOT_DATA_DIR"].startswith(mounts["data"] + "/")
-    assert environment["FOLKMOOT_TLS_DIRECTORY"] == mounts["tls"]
+    assert f"FOLKMOOT_DATA_DIR={mounts['data']}/" in (files.ROOT / "Dockerfile").read_text()
+    assert {"name": "FOLKMOOT_TLS_DIRECTORY", "value": mounts["tls"]} in container["env"]
 
 
 def test_nobody_is_killed_while_handing_over() -> None:
-    for program in (files.unit(), files.service("folkmoot-1"), files.pod("folkmoot-0", {})):
-        assert program.grace_s >= 2 * STOP_TIMEOUT_S
+    unit = (files.DEPLOY / "systemd/folkmoot.service").read_text()
+    for grace_s in (
+        re.findall(r"TimeoutStopSec=(\d+)", unit)[0],
+        files.SERVICES["folkmoot-1"]["stop_grace_period"].removesuffix("s"),
+        files.SERVERS["template"]["spec"]["terminationGracePeriodSeconds"],
+    ):
+        assert float(grace_s) >= 2 * STOP_TIMEOUT_S
+
+
+def test_the_manual_has_the_commands_that_the_real_deployments_run() -> None:
+    code, said = run(sys.executable, "-m", "tests.deploy", "--help")  # importing looks them up
+    assert code == 0, said
