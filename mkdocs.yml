@@ -168,6 +168,7 @@ nav:
           - internals/client.md
           - internals/blocking.md
           - internals/shared.md
+          - internals/unsynced.md
           - internals/platforms.md
           - internals/storage.md
           - internals/wire.md

@@ -6,25 +6,29 @@ import asyncio
 import os
 import socket
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, suppress
-from functools import cached_property
+from contextlib import ExitStack, closing, suppress
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
+from weakref import WeakSet
 
 import anyio
 import attrs
-from anyio.abc import TaskStatus
+from anyio.abc import TaskGroup, TaskStatus
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import DirectoryLocked
 from folkmoot.core.protocol.levels import PROGRAM, level_of
+from folkmoot.core.server.unsynced_tail import UnsyncedTail
 from folkmoot.core.state.access.policy import LOCAL
+from folkmoot.core.storage import hard_state
 from folkmoot.node import Node
 from folkmoot.shared import directory
 from folkmoot.shared.control import ServerInfo, query
 from folkmoot.shared.dead_sessions import close_dead_sessions
 from folkmoot.shared.layout import POLL_S, Layout
-from folkmoot.system import endpoint, event_loop
+from folkmoot.system import endpoint, event_loop, volumes
 from folkmoot.system.descriptors import room_for_links
+from folkmoot.system.receipts import ReceiptIssuer
 from folkmoot.transport.base import BaseTransport
 from folkmoot.transport.protocol_link import ProtocolLink
 
@@ -72,6 +76,7 @@ class Host:
         self._stopping = anyio.Event()
         self._links = BaseTransport(send_buffer_bytes_max=node.config.limits.send_buffer_bytes_max)
         self._buffer = memoryview(bytearray(256 << 10))
+        self._with_receipt = WeakSet[ProtocolLink]()
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
         """Serve until cancelled. Call `take_over` before starting the node."""
@@ -82,11 +87,14 @@ class Host:
             endpoint.listening(layout.socket) as data,
             endpoint.listening(layout.control) as control,
             endpoint.listening(layout.console) as console,
+            ExitStack() as stack,
         ):
             async with self._links, anyio.create_task_group() as tasks:
                 tasks.start_soon(_accept, data, self._serve_client)
                 tasks.start_soon(_accept, control, self._describe)
                 tasks.start_soon(_accept, console, self._serve_console)
+                if self._info.background:
+                    self._issue_receipts(stack, tasks)
                 layout.starting.release()
                 log.info("serving shared://%s", layout.root)
                 task_status.started()
@@ -101,6 +109,27 @@ class Host:
         if not self._stopping.is_set():
             log.info("stopping: %s", reason)
             self._stopping.set()
+
+    def _issue_receipts(self, stack: ExitStack, tasks: TaskGroup) -> None:
+        """Serve locks without a sync, if this host can: see docs/internals/unsynced.md."""
+        layout, server = self._layout, self._node.server
+        try:
+            kind = volumes.file_system(layout.root)
+            if kind in volumes.DOUBTFUL or kind.startswith("fuse"):
+                raise OSError(f"file locks on {kind} are not reliable")
+            issuer = stack.enter_context(closing(ReceiptIssuer(f"{layout.root}/{hard_state.NAME}")))
+            listener = stack.enter_context(endpoint.listening(layout.receipts))
+        except OSError as error:
+            log.info("every lock is synced to the disk: %s", error)
+            return
+        server.disk.tail = UnsyncedTail(
+            server.replica,
+            server.disk.store,
+            has_receipt=self._with_receipt.__contains__,
+            raise_receipts=issuer.raise_to,
+            sync=server.disk.sync_tail,
+        )
+        tasks.start_soon(_accept, listener, partial(self._serve_client, issuer=issuer))
 
     def _stop_if_unneeded(self) -> None:
         layout = self._layout
@@ -146,13 +175,18 @@ class Host:
         needed = [PROGRAM, *sorted(self._info.machines.keys() - unseen)]
         return {name: level_of(replica.raft.configuration.levels, name) for name in needed}
 
-    async def _serve_client(self, sock: socket.socket, pid: int) -> None:
+    async def _serve_client(
+        self, sock: socket.socket, pid: int, issuer: ReceiptIssuer | None = None
+    ) -> None:
         def connected(link: ProtocolLink) -> None:
             link.remote, link.identity = f"{self._origin}:{pid}", LOCAL
             self._links.accept(link, self._node.server.incoming.accept_client, self._layout.socket)
 
         limit = self._node.config.limits.hello_bytes_max
         link = ProtocolLink(self._links, self._buffer, limit, None, connected)
+        if issuer is not None:
+            issuer.send(sock)
+            self._with_receipt.add(link)
         with anyio.CancelScope(shield=True):  # until the link owns the socket
             await asyncio.get_running_loop().connect_accepted_socket(lambda: link, sock)
 

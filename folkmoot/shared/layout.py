@@ -90,6 +90,7 @@ class Layout:
         self.root = root
         self.path = path = os.path.join(root, SUBDIRECTORY)
         self.socket = f"{path}/socket"
+        self.receipts = f"{path}/receipts"
         self.control = f"{path}/control"
         self.console = f"{path}/console"
         self.log = f"{path}/server.log"

@@ -9,12 +9,14 @@ from contextlib import asynccontextmanager
 import anyio
 
 from folkmoot.api.url import shared_path
+from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConnectionLost, FolkmootError, Unavailable, UsageError
 from folkmoot.core.runtime import real_time
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.state.machine import Machine
 from folkmoot.shared.attachment import Attachment
-from folkmoot.system import endpoint
+from folkmoot.shared.receipt_holder import ReceiptHolder
+from folkmoot.system import endpoint, receipts
 from folkmoot.transport.address import cause_of
 from folkmoot.transport.backend import running_backend
 from folkmoot.transport.base import BaseLink, BaseTransport
@@ -30,13 +32,15 @@ RETRY_S = 1.0
 async def open_transport(root: str, machines: Sequence[type[Machine]]) -> AsyncIterator[Transport]:
     """Attach to a directory for the duration of the block. Raises what keeps its server down."""
     attachment = Attachment(root, machines)
+    receipt = ReceiptHolder(attachment.layout)
     try:
         # Leave a paused server to the client, whose calls have timeouts.
         with anyio.CancelScope() as waiting:
             await attachment.ensure_server(on_silence=waiting.cancel)
-        async with _SharedTransport(attachment) as transport:
+        async with _SharedTransport(attachment, receipt) as transport:
             yield transport
     finally:
+        receipt.release()
         await attachment.detach()
 
 
@@ -49,10 +53,12 @@ class _Search:
 
 
 class _SharedTransport(BaseTransport):
-    def __init__(self, attachment: Attachment) -> None:
+    def __init__(self, attachment: Attachment, receipt: ReceiptHolder) -> None:
         super().__init__()
-        self._attachment = attachment
+        self._attachment, self._receipt = attachment, receipt
         self._search: _Search | None = None
+        self._has_lost_tail = False
+        """Whether the last search failed because the disk has lost acknowledged locks."""
         self._buffer = memoryview(bytearray(256 << 10))
 
     @property
@@ -74,10 +80,11 @@ class _SharedTransport(BaseTransport):
         await search.done.wait()
         if search.error is not None:
             # A client without machines may be waiting for a process that has them.
-            kind = Unavailable if self._attachment.has_machines else ConnectionLost
+            is_final = self._attachment.has_machines or self._has_lost_tail
+            kind = Unavailable if is_final else ConnectionLost
             raise kind(str(search.error))
         try:
-            sock = await endpoint.connect(self._attachment.layout.socket)
+            sock = await self._receipt.connect()
             with anyio.CancelScope(shield=True):  # until the link owns the socket
                 link = await self._link(sock, receiver, frame_bytes_max)
         except (OSError, ValueError) as error:
@@ -91,6 +98,10 @@ class _SharedTransport(BaseTransport):
             self._attachment.warn_if_dependent()
         except FolkmootError as error:
             search.error = error
+        has_lost_tail = receipts.REMEDY in str(search.error)
+        if has_lost_tail and not self._has_lost_tail:
+            loggers.client.error("%s", search.error, extra={"folkmoot_event": "cannot_restart"})
+        self._has_lost_tail = has_lost_tail
         search.done.set()
         if search.error is not None:
             await real_time.sleep(RETRY_S)

@@ -117,6 +117,11 @@ def lock_byte(descriptor: int, byte: int) -> None:
     _byte_request(descriptor, _F_OFD_SETLK, _F_RDLCK, byte, 1)
 
 
+def lock_bytes(descriptor: int, start: int, count: int) -> None:
+    """Take byte locks on a range. They merge with those that the open file already has."""
+    _byte_request(descriptor, _F_OFD_SETLK, _F_RDLCK, start, count)
+
+
 def unlock_bytes(descriptor: int) -> None:
     """Release all byte locks of an open file."""
     _byte_request(descriptor, _F_OFD_SETLK, _F_UNLCK, 0, 0)

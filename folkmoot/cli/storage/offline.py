@@ -6,6 +6,7 @@ whose machine fails there; or, where no machine is at fault, that entry and all 
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
@@ -116,6 +117,8 @@ def _replay(options: Options, member: StoppedMember, replay: Replay) -> None:
     with progress(options, "applying the log", member.log_entries, "entries") as bar:
         for batch in replay.apply():
             bar.update(batch.first_index - member.store.compaction.index)
+    member.store.skip_lost_tail()  # so that even the smallest bump reuses no token
+    deque(replay.apply(), maxlen=0)
     with progress(options, "compacting", 0) as bar:
         bar.finish(replay.compact())
 

@@ -47,6 +47,7 @@ RELEASES = {
             "revoking a running job",
             "the dead_letters setting",
             "cancelled or dead waiters do not slow a rate limiter",
+            "faster locks on shared://",
         ),
         (("queue", 3), ("semaphore", 2), ("topic", 2)),
     ),

@@ -5,6 +5,8 @@ Pure: no I/O and no randomness.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.replica.dropped_letters import DropLog
 from folkmoot.core.replica.local_member import LocalMember
@@ -56,6 +58,8 @@ class Applier:
         self._comparison = comparison
         self._maintenance = maintenance
         self._drop_log = DropLog()
+        self.on_loss: Callable[[Applied], None] = lambda _: None
+        """Called before any reply if a batch has cost a session, its events or a resource."""
 
     def apply(self, commit_index: int, now: float) -> None:
         """Apply entries up to `commit_index`, which must be durable here, or up to the limits."""
@@ -117,6 +121,8 @@ class Applier:
     def _dispatch(self, applied: Applied, now: float) -> None:
         """Pass the outcome of one batch to the parts that wait for it."""
         sessions, outstanding = self._sessions, self._outstanding
+        if applied.ended or applied.resyncs or applied.failed:
+            self.on_loss(applied)
         if applied.audited:
             self._access_control.applied(applied.audited)
         for results in applied.results:

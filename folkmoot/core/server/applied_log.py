@@ -5,7 +5,8 @@ that far before it writes or speaks, so before it announces its machine versions
 in that range raises MachineFault, unless an operator has quarantined it.
 
 A clean stop writes the record. A sole voter with custom machines also writes it, without a sync,
-before each reply: no majority could correct it after a kill.
+before each reply: no majority could correct it after a kill. The record never includes an unsynced
+tail, which may be lost and changes no custom machine.
 """
 
 from __future__ import annotations
@@ -62,12 +63,12 @@ class AppliedLog:
         return self._replica.raft.configuration.is_alone(self._replica.node_id)
 
     def _record_if_sole(self) -> None:
-        if self._is_sole:
+        if self._replica.multiplexer.index <= self._store.durable_index and self._is_sole:
             self._record(durably=False)
 
     def _record(self, *, durably: bool) -> None:
         replica, store = self._replica, self._store
-        index = replica.multiplexer.index
+        index = min(replica.multiplexer.index, store.durable_index)
         if index < self._recorded or index <= replica.raft.log.start_index:
             return  # the existing record, or the snapshot, covers as much
         faults = replica.findings.found_after(store.compaction.index)

@@ -19,6 +19,7 @@ from folkmoot.core.raft import Write
 from folkmoot.core.runtime.wakeup import Wakeup
 from folkmoot.core.server.disk_watchdog import DiskWatchdog, RunningClock
 from folkmoot.core.server.housekeeping import Housekeeping
+from folkmoot.core.server.unsynced_tail import UnsyncedTail
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.writer_thread import InstantWriter, StorageWriter
 
@@ -35,6 +36,10 @@ class DiskDriver:
     ) -> None:
         self.store = store
         self.inline: list[Write] = []
+        self.tail: UnsyncedTail | None = None
+        """Set by a background server. Without it, every write is synced."""
+        self._needs_sync = True
+        """Whether the writes in `inline` do."""
         self.failure: BaseException | None = None
         self.done: deque[tuple[int, float]] = deque()
         self._inline_max_s = math.inf if in_memory else config.inline_sync_max_s
@@ -71,7 +76,12 @@ class DiskDriver:
 
     def submit(self, writes: Sequence[Write]) -> bool:
         """Take the next writes; say whether `sync_inline` is to do them, and not the worker."""
-        quick = self._writer.sync_ewma_s <= self._inline_max_s
+        if self.tail is not None:
+            writes, needs_sync = self.tail.take(writes)
+            if not writes:
+                return False
+            self._needs_sync = needs_sync or bool(self.inline)
+        quick = not self._needs_sync or self._writer.sync_ewma_s <= self._inline_max_s
         if quick and self._writer.idle and not self.done:
             self.inline.extend(writes)
             return True
@@ -80,9 +90,18 @@ class DiskDriver:
         return False
 
     def sync_inline(self) -> int:
-        """Write and sync what was kept for here; the number that is durable now."""
+        """Do the inline writes, and return the highest number that may be acknowledged."""
         writes, self.inline = self.inline, []
-        return self._writer.write_inline(writes)
+        if self.tail is None or self._needs_sync:
+            return self._writer.write_inline(writes)
+        number = self._writer.write_inline(writes, sync=False)
+        self.tail.written()
+        return number
+
+    def sync_tail(self) -> None:
+        """Make everything that is written durable before returning."""
+        with self._writer.standing_still():
+            self.store.sync()
 
     def read(self, first_index: int, bytes_max: int) -> list[Batch]:
         """Batches from the one that holds `first_index`, about `bytes_max` bytes of them."""

@@ -60,17 +60,19 @@ from folkmoot.core.server.peer import Peers
 from folkmoot.core.server.progress_report import Progress, Reporter, of_snapshot
 from folkmoot.core.server.self_report import RecentEvents, host_facts, settings_of
 from folkmoot.core.server.startup import Environment, build_replica
+from folkmoot.core.server.unsynced_tail import recover_tail
 from folkmoot.core.snapshot.bootstrap import Bootstrap, differing
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import KnownFault, Outvoted
 from folkmoot.core.state.resource_directory import shapes_of
-from folkmoot.core.storage import manifest
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage import hard_state, manifest
+from folkmoot.core.storage.files import DirectoryFiles, Files
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.recovery import discard_log, has_no_log, is_unused
 from folkmoot.core.types import NodeId
 from folkmoot.core.version import __version__
+from folkmoot.system import receipts
 from folkmoot.system.boot_id import boot_id
 from folkmoot.system.clocks import boot_clock as boot_clock
 from folkmoot.system.free_memory import FreeMemory
@@ -138,7 +140,7 @@ class Server:
     async def _open(self) -> None:
         """Open the data directory and recover. After an abandoned join, join again."""
         given = self.config
-        store = LogStore.open(self._files, self.config.storage, await self._identity())
+        store = self._open_store(await self._identity())
         self.config = self.config.as_node(store.identity.node_id)
         in_memory = isinstance(self._files, MemoryFiles)
         self.disk = DiskDriver(store, self.wakeup, self.config.storage, in_memory=in_memory)
@@ -156,6 +158,19 @@ class Server:
             discard_log(self._files, given.storage, store.identity)
             self.config = given
             await self._open()
+
+    def _open_store(self, identity: Identity) -> LogStore:
+        files = self._files
+        store = LogStore.open(files, self.config.storage, identity)
+        try:
+            has_later_receipt = isinstance(files, DirectoryFiles) and receipts.reaches_beyond(
+                files.describe(hard_state.NAME), store.last_index
+            )
+            recover_tail(store, files.describe(""), has_later_receipt)
+        except BaseException:
+            store.close()
+            raise
+        return store
 
     async def _was_abandoned(self) -> bool:
         """Ask the cluster, unless the log shows that this server has finished joining."""
@@ -495,7 +510,7 @@ class Server:
                     loop.synced, took_s = disk.take_done()
                     replica.timings.delayed(Delay.DISK, begun - took_s, begun)
                 loop.turn(begun)
-                while disk.inline:
+                while disk.inline or (disk.tail and disk.tail.waiting and disk.submit(())):
                     # What this turn sent leaves before the own disk is asked (§10.2.1).
                     if not writes_at_once and self.peers.links:
                         await anyio.lowlevel.checkpoint()

@@ -39,7 +39,7 @@ from folkmoot.core.budget.disk import DiskSpace, DiskUsage
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageError
 from folkmoot.core.protocol.applied_record import AppliedRecord
-from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.protocol.batch import FLAG_UNSETTLED, Batch, Group, Kind, encode_batch
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState, LogPoint, Write
@@ -62,6 +62,7 @@ from folkmoot.core.storage.segment import Segment, read_batches
 from folkmoot.core.storage.segmented_log import Counters, SegmentedLog
 from folkmoot.core.storage.snapshot_file import SpaceCheck
 from folkmoot.core.storage.snapshot_store import SnapshotStore
+from folkmoot.core.storage.tail_marker import SKIPPED_INDEXES, TailMarker
 
 __all__ = ["HardState", "LogStore", "Recovered", "Write"]
 
@@ -95,6 +96,7 @@ class LogStore:
         self.recovered = opened.recovered
         self.known_faults = read_known_faults(files)
         """What an operator has marked as broken."""
+        self.tail_marker = TailMarker(files)
         self._applied_file = AppliedFile(files)
         self.applied = self._applied_file.read(self.identity)
         """How far the previous server is known to have applied the log."""
@@ -230,6 +232,29 @@ class LogStore:
             self._write(writes)
             self._log.sync()
             return self._written_number
+
+    def write_tail(self, writes: Sequence[Write]) -> int:
+        """Write a group that will be acknowledged without a sync; return its highest number."""
+        with self._guard:
+            self._write(writes)
+            marker, term = self.tail_marker, self._log.active.last_term
+            if marker.own_term != term and not marker.try_create(term):
+                self._log.sync()
+            return self._written_number
+
+    def skip_lost_tail(self) -> None:
+        """Durably skip the indexes that the previous server may have acknowledged and lost."""
+        with self._guard:
+            last = self._log.last_point
+            if self.tail_marker.exists(last.term):
+                if self._needs_renewal:
+                    self._renew_encryption()
+                skip = [Group(Kind.TICK, SKIPPED_INDEXES, b"")]
+                batch = encode_batch(last.term, last.index + 1, last.log_time, skip, FLAG_UNSETTLED)
+                self._log.append([batch], self.hard_state)
+                self._log.flush()
+                self._log.sync()
+            self.tail_marker.remove_all()
 
     def _write(self, writes: Sequence[Write]) -> None:
         if self.needs_migration:
@@ -486,6 +511,9 @@ class LogStore:
                 if self.wants_mark:
                     self.mark()
                     self._files.sync(self._log.active.name)
+                if self.tail_marker.own_term:
+                    with contextlib.suppress(StorageError):  # the directory may have been moved
+                        self.tail_marker.remove_all()
         finally:
             self._guard.closed = True
             self._files.close()

@@ -30,7 +30,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.batch import Batch
-from folkmoot.core.protocol.log_write import HardState
+from folkmoot.core.protocol.log_write import HardState, LogPoint
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry, replace_manifest
 from folkmoot.core.storage.recovery import start_segment
@@ -94,6 +94,12 @@ class SegmentedLog:
     def last_index(self) -> int:
         """Index of the last entry, durable or not."""
         return self.active.last_index
+
+    @property
+    def last_point(self) -> LogPoint:
+        """The last entry, which may precede the active segment or the retained log."""
+        points = (one.point for one in reversed(self.segments) if one.firsts)
+        return next(points, self.manifest.start)
 
     # -- appending -----------------------------------------------------------------------------
 

@@ -35,7 +35,7 @@ _SYNC_SAMPLES = 15
 _SLOW_SYNC_S = 0.02
 """A sync that takes this long is remembered for minutes, and others only as samples."""
 _IDLE_S = 1.0
-"""After this long without a write the log gets a mark that all of it is durable."""
+"""After this long without a write the log is synced, and gets a mark that it is durable."""
 
 
 @lazy_attrs.frozen
@@ -134,8 +134,8 @@ class StorageWriter:
         self._submitted += 1
         self._jobs.put(writes)
 
-    def write_inline(self, writes: Sequence[Write]) -> int:
-        """Write and sync here and now; return the highest durable number.
+    def write_inline(self, writes: Sequence[Write], *, sync: bool = True) -> int:
+        """Write here and now; return the highest number that may be acknowledged.
 
         Nothing may be under way: it would be overtaken.
         """
@@ -145,7 +145,7 @@ class StorageWriter:
         assert waiting == 0, f"{waiting} jobs wait: an inline write would overtake them"
         try:
             with self._lock:
-                number = self._commit(writes)
+                number = self._commit(writes) if sync else self._store.write_tail(writes)
         except BaseException as error:
             self._failure = error
             raise
@@ -247,16 +247,19 @@ class StorageWriter:
 
     def _wait(self) -> _Job | None:
         """Wait for a job; after a quiet while, mark the log and then wait without waking up."""
+        store = self._store
         while True:
-            self._watching = self._store.wants_mark
-            seen = self.groups
+            self._watching = False  # first, so that a write during the next line wakes this thread
+            self._watching = store.wants_mark or store.durable_index < store.last_index
+            seen = self.groups, store.last_index
             try:
                 return self._jobs.get(timeout=self._idle_s if self._watching else None)
             except queue.Empty:
                 self._worker_since = self._clock()
                 with self._lock:
-                    if seen == self.groups and self._store.wants_mark:
-                        self._store.mark()
+                    if seen == (self.groups, store.last_index):
+                        store.sync()
+                        store.mark()
                     self._worker_since = None
                     if self._store.wants_prepare:
                         return None
@@ -276,10 +279,10 @@ class InstantWriter(StorageWriter):
         """Write at once."""
         self._on_durable(self.write_inline(writes), 0.0)
 
-    def write_inline(self, writes: Sequence[Write]) -> int:
+    def write_inline(self, writes: Sequence[Write], *, sync: bool = True) -> int:
         """Write, and make the next segment where it is time for that."""
         self._woken = True
-        number = super().write_inline(writes)
+        number = super().write_inline(writes, sync=sync)
         if self._store.wants_prepare:
             with self._lock:
                 self._store.prepare()

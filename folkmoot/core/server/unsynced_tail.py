@@ -1,0 +1,173 @@
+"""Decides which log entries are acknowledged without a sync, and recovers from their loss.
+
+docs/internals/unsynced.md has the safety argument, and the reason for each condition here. The
+server and the simulator share this module.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from folkmoot.core.errors import StorageError
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Group, Kind
+from folkmoot.core.protocol.client_frames import DIRECTORY
+from folkmoot.core.protocol.lease_scope import acts_for_lease
+from folkmoot.core.protocol.levels import PROGRAM, level_of
+from folkmoot.core.protocol.log_write import Write
+from folkmoot.core.replica.replica import Replica
+from folkmoot.core.state.apply_results import Applied
+from folkmoot.core.state.machine import is_built_in
+from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.resource_directory import TOGETHER
+from folkmoot.core.storage.log_store import LogStore
+from folkmoot.core.storage.tail_marker import TAIL_ENTRIES_MAX
+from folkmoot.system.receipts import REMEDY
+
+TAIL_LEVEL = 6
+TAIL_AGE_MAX_MS = 1000
+_LOCK, _DELAY = "lock", "lock_delay_ms"
+_LOCK_COMMANDS = frozenset({"acquire", "release", "withdraw", "extend"})
+
+
+def recover_tail(store: LogStore, where: str, has_later_receipt: bool | None) -> None:
+    """Make a store that was just opened safe to serve, or raise StorageError.
+
+    `has_later_receipt` is whether a receipt reaches beyond its log, or None if that is unknown.
+    """
+    if has_later_receipt:
+        raise StorageError(
+            f"{where} has lost the log entries after {store.last_index}, and running processes may "
+            f"hold locks that those entries granted: check the disk for errors, then {REMEDY}"
+        )
+    if has_later_receipt is None and store.tail_marker.exists(store.last_term):
+        raise StorageError(
+            f"{where} was not closed cleanly, and the locks on its file hard_state cannot be "
+            "tested for earlier clients: stop any other program that locks that file, and try again"
+        )
+    store.skip_lost_tail()
+
+
+class UnsyncedTail:
+    """Sorts a background server's writes into those that need a sync and those that do not."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        store: LogStore,
+        *,
+        has_receipt: Callable[[Any], bool],
+        raise_receipts: Callable[[int], None],
+        sync: Callable[[], object],
+    ) -> None:
+        """`has_receipt` tests a client's link. `sync` makes the log durable before it returns."""
+        self._replica, self._local, self._store = replica, replica.local, store
+        self._has_receipt, self._raise_receipts, self._sync = has_receipt, raise_receipts, sync
+        self._has_built_in_lock = is_built_in(replica.multiplexer.directory.types.machines[_LOCK])
+        self._covered: set[int] = set()
+        """Sessions whose clients have a receipt from this server."""
+        self._began_ms = 0
+        self.waiting: list[Write] = []
+        """Lock commands that cannot be judged until earlier entries are applied. Syncing them
+        instead would keep busy clients syncing forever, each because of the one before it.
+        """
+        replica.applier.on_loss = self._on_loss
+
+    def take(self, writes: Sequence[Write]) -> tuple[list[Write], bool]:
+        """Return what to write now, and whether it needs a sync. If not, call `written` afterwards.
+
+        While any writes are `waiting`, also call this with none after each turn.
+        """
+        waiting, has_waited = self.waiting, bool(self.waiting)
+        waiting += writes
+        if all(map(self._changes_only_locks, writes)):
+            batch = waiting[0].batches[0]
+            if batch.first_index > self._local.multiplexer.index + 1:
+                return [], True
+            if self._fits(batch) and (not has_waited or self._changes_only_locks(waiting[0])):
+                return [waiting.pop(0)], False
+        self.waiting = []
+        return waiting, True
+
+    def written(self) -> None:
+        """Allow the write without a sync to be acknowledged."""
+        try:
+            self._raise_receipts(self._store.last_index)
+        except OSError:
+            self._sync()
+
+    def _on_loss(self, applied: Applied) -> None:
+        """Sync a batch whose effects may have reached other resources."""
+        self._covered.difference_update(one.session_id for one in applied.ended)
+        if self._local.multiplexer.index > self._store.durable_index:
+            self._sync()
+
+    def _fits(self, batch: Batch) -> bool:
+        """Whether the tail can take the batch that is applied next."""
+        state, durable_index = self._local.multiplexer, self._store.durable_index
+        if durable_index == state.index:
+            self._began_ms = batch.log_time
+        due_ms = state.next_deadline()
+        return (
+            batch.last_index - durable_index <= TAIL_ENTRIES_MAX
+            and batch.log_time - self._began_ms < TAIL_AGE_MAX_MS
+            and (due_ms is None or due_ms > batch.log_time)
+        )
+
+    def _changes_only_locks(self, write: Write) -> bool:
+        if len(write.batches) != 1 or write.hard_state is not None:
+            return False
+        has_commands = False  # a store that uses no locks never gets a tail
+        for group in write.batches[0].groups:
+            if group.kind == Kind.COMMANDS and self._are_lock_commands(group):
+                has_commands = True
+            elif group.kind != Kind.KEEP_ALIVE:
+                return False
+        return (
+            has_commands
+            and len(self._local.raft.configuration.members) == 1
+            and level_of(self._local.multiplexer.levels, PROGRAM) >= TAIL_LEVEL
+        )
+
+    def _are_lock_commands(self, group: Group) -> bool:
+        return (
+            group.decoded is not None
+            and self._has_built_in_lock
+            and all(map(self._is_lock_command, group.decoded))
+            and self._is_covered(COMMANDS_HEADER.unpack_from(group.payload)[0])
+        )
+
+    def _is_lock_command(self, operation: list[Any]) -> bool:
+        reference, name, args = operation[:3]
+        if (reference != DIRECTORY and name not in _LOCK_COMMANDS) or acts_for_lease(operation):
+            return False
+        directory = self._local.multiplexer.directory
+        if type(reference) is list:
+            if reference[1] != _LOCK or reference[3].get(_DELAY):
+                return False
+            resource = directory.named(reference[0])
+            return resource is None or self._is_covered_lock(resource)
+        if reference != DIRECTORY:
+            return self._is_covered_lock(directory.resources.get(reference))
+        if name in ("close", "confirm_grant"):
+            ids = args[0] if name == "close" else args[:1]
+            return all(map(self._is_covered_lock, map(directory.resources.get, ids)))
+        return bool(name == TOGETHER)  # its parts follow as commands
+
+    def _is_covered_lock(self, resource: Resource | None) -> bool:
+        return (
+            resource is not None
+            and resource.type_name == _LOCK
+            and resource.fault is None
+            and not resource.machine.folkmoot_config()[_DELAY]
+            and resource.machine.stays_until <= self._local.multiplexer.index
+            and all(map(self._is_covered, resource.sessions - self._covered))
+        )
+
+    def _is_covered(self, session_id: int) -> bool:
+        if session_id not in self._covered:
+            connection = self._replica.table.by_session.get(session_id)
+            if connection is None or not self._has_receipt(connection.link):
+                return False
+            self._covered.add(session_id)
+        return True

@@ -1,0 +1,49 @@
+"""The empty file `unsynced.TERM`: entries of that term may have been acknowledged and then lost.
+
+See docs/internals/unsynced.md. Removing it needs no sync, because a marker that returns only causes
+another skip.
+"""
+
+from __future__ import annotations
+
+from folkmoot.core.errors import StorageFull
+from folkmoot.core.storage.files import Files
+
+TAIL_ENTRIES_MAX = 1024
+"""The most entries that are acknowledged but not durable."""
+SKIPPED_INDEXES = 4096
+"""More than the indexes and tokens of any tail. This is part of the storage format."""
+_PREFIX = "unsynced."
+
+
+class TailMarker:
+    """Creates and removes the markers of one directory."""
+
+    def __init__(self, files: Files) -> None:
+        self._files = files
+        self.own_term = 0
+        """The last term for which this object has made a marker durable, or 0."""
+
+    def exists(self, term: int) -> bool:
+        """Whether the directory has a marker for this term."""
+        return f"{_PREFIX}{term}" in self._files.list()
+
+    def try_create(self, term: int) -> bool:
+        """Make a marker durable. Return False if the disk is full."""
+        if self.exists(term):
+            return False  # its sync has failed, so a second one would prove nothing
+        try:
+            self._files.create(name := f"{_PREFIX}{term}")
+            self._files.sync(name)
+            self._files.release(name)
+            self._files.sync_dir()
+        except StorageFull:
+            return False
+        self.own_term = term
+        return True
+
+    def remove_all(self) -> None:
+        """Remove the markers of all terms."""
+        for name in self._files.list():
+            if name.startswith(_PREFIX) and name.removeprefix(_PREFIX).isdecimal():
+                self._files.unlink(name)

@@ -1,0 +1,143 @@
+"""Locks without a sync, with real servers. `tests/sim/test_one_host.py` covers each rule."""
+
+import os
+import shutil
+import signal
+import sys
+
+import pytest
+
+import folkmoot.sync
+from folkmoot.core.errors import StorageError, Unavailable
+from folkmoot.system import receipts
+from tests.shared.conftest import wait_until
+from tests.shared.test_commands import standalone
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="other systems sync every lock"),
+]
+
+HOLDER = """
+import os, signal, sys, folkmoot.sync
+from pathlib import Path
+root = Path(sys.argv[1])
+cluster = folkmoot.sync.open(f"shared://{root}", session_lifetime="process")
+cluster.counter("data").add(7)
+(root.parent / "synced").write_bytes((root / "log/0000000001.seg").read_bytes())
+for _ in range(20):
+    with cluster.lock("a"):
+        pass
+with cluster.lock("a") as held:
+    print(held.token, flush=True)
+    os.kill(os.getpid(), signal.SIGSTOP)
+    cluster.counter("data").add(1)
+    held.check()
+    print("held", flush=True)
+    input()
+"""
+
+
+def kill_server_under_a_holder(shared, *, loses_tail):
+    """Return a stopped process that holds a lock, and its token."""
+    holder = shared.start("-c", HOLDER, shared.path)
+    token = int(holder.stdout.readline())
+    os.waitpid(holder.pid, os.WUNTRACED)
+    os.kill(shared.server_pid, signal.SIGKILL)
+    wait_until(lambda: not shared.layout.has_server())
+    if loses_tail:
+        shutil.copyfile(shared.path.parent / "synced", shared.path / "log/0000000001.seg")
+    return holder, token
+
+
+def assert_continues_after(url, token):
+    with folkmoot.sync.open(url) as cluster, cluster.lock("a") as held:
+        assert held.token > token
+        assert cluster.counter("data").get() == 7
+
+
+def storage(cluster):
+    return cluster.status()["storage"]
+
+
+def syncs_in(cluster, work):
+    before = storage(cluster)["counters"]["log_syncs"]
+    for number in range(50):
+        with work(number):
+            pass
+    return storage(cluster)["counters"]["log_syncs"] - before
+
+
+def test_only_the_locks_of_sessions_with_a_receipt_skip_the_sync(shared, monkeypatch):
+    with shared.open() as cluster:
+        assert syncs_in(cluster, lambda _: cluster.lock("a")) < 25
+        assert syncs_in(cluster, lambda n: cluster.lock(f"new/{n}").hold(timeout=30)) < 25
+        assert syncs_in(cluster, lambda _: cluster.mutex("m")) < 25
+        wait_until(lambda: (now := storage(cluster))["durable_index"] == now["last_index"])
+        assert syncs_in(cluster, lambda _: cluster.lock("slow", lock_delay=1)) >= 100
+        monkeypatch.setattr(receipts, "receive", lambda _: os.close(-1))
+        with shared.open() as without_receipt:
+            assert syncs_in(cluster, lambda _: without_receipt.lock("b")) >= 100
+        assert list(shared.path.glob("unsynced.*"))
+    assert not list(shared.path.glob("unsynced.*"))
+    assert receipts.reaches_beyond(str(shared.path / "hard_state"), 0) is False
+
+
+def test_a_grant_survives_a_killed_server(shared):
+    holder, token = kill_server_under_a_holder(shared, loses_tail=False)
+    shutil.rmtree(shared.layout.path)
+    with shared.open() as cluster:
+        assert cluster.lock("a").describe().holder.token == token
+        holder.send_signal(signal.SIGCONT)
+        assert holder.stdout.readline() == "held\n"
+
+
+def test_no_opener_serves_without_the_tail_until_its_holder_is_gone(shared):
+    holder, token = kill_server_under_a_holder(shared, loses_tail=True)
+    shutil.rmtree(shared.layout.path)
+    for url in shared.url, str(shared.path):
+        with pytest.raises(StorageError, match="running processes may hold locks"):
+            assert_continues_after(url, token)
+    code, output = shared.cli(*standalone(shared)[1])
+    assert code != 0
+    assert "has lost the log entries" in output
+    holder.kill()
+    holder.wait()
+    assert_continues_after(shared.url, token)
+
+
+def test_a_running_client_is_told_why_no_server_starts(shared, caplog):
+    segment, config = shared.path / "log/0000000001.seg", folkmoot.ClientConfig(session_timeout_s=3)
+    with folkmoot.sync.open(shared.url, config=config) as cluster:
+        cluster.counter("data").add(7)
+        synced = segment.read_bytes()
+        syncs_in(cluster, lambda _: cluster.lock("a"))
+        segment.unlink()
+        segment.write_bytes(synced)
+        os.kill(shared.server_pid, signal.SIGKILL)
+        wait_until(lambda: "has lost the log entries" in caplog.text)
+        with pytest.raises(Unavailable, match="stop all processes"):
+            cluster.counter("data").get()
+
+
+def test_tokens_rise_after_a_power_cut_in_the_directory_its_copy_and_its_backup(shared, tmp_path):
+    import fcntl
+
+    holder, token = kill_server_under_a_holder(shared, loses_tail=True)
+    holder.kill()
+    holder.wait()
+    copy, backup, restored = tmp_path / "copy", tmp_path / "backup", tmp_path / "restored"
+    for command in (
+        ("log", "check", shared.path),
+        ("snapshot", "save", backup, "--data", shared.path),
+        ("snapshot", "restore", backup, "--data-dir", restored, "--embedded", "--bump", 1),
+    ):
+        code, output = shared.cli(*command)
+        assert code == 0, output
+    shutil.copytree(shared.path, copy, ignore=shutil.ignore_patterns(".shared"))
+    with (copy / "hard_state").open("rb") as file:
+        fcntl.lockf(file, fcntl.LOCK_SH)
+        with pytest.raises(StorageError, match="cannot be tested"):
+            assert_continues_after(f"shared://{copy}", token)
+    for path in shared.path, copy, restored:
+        assert_continues_after(str(path), token)
