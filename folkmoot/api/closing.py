@@ -1,9 +1,10 @@
 """The first step of closing a cluster: the code under its grants ends while they are still held.
 
     1. tasks that are already cancelled finish their cleanup undisturbed
-    2. the remaining blocks are told to stop, and nothing new is granted, as during a hand-over
+    2. the remaining blocks are told to stop, and only their cleanup can acquire
+    3. whatever a cleanup has acquired and still uses is stopped in the same way
 
-Both steps together take at most CLEANUP_TIMEOUT_S. The session works normally until then, so a
+The steps together take at most CLEANUP_TIMEOUT_S. The session works normally until then, so a
 final fenced write succeeds, and no successor starts early. Before these steps, the jobs of queue
 workers get their own grace period.
 """
@@ -79,7 +80,7 @@ class Closing:
                 self._pause.end()
 
     async def _stop_holders(self) -> None:
-        await wait_while(lambda: any(_is_cancelled(_holder(one)) for one in self._held()), None)
+        await wait_while(lambda: any(_is_cancelled(_holders(one)[0]) for one in self._held()), None)
         if any(one.owner is not None for one in self._held()):
             await drain(self._held_while_paused, CLOSE, None)
 
@@ -87,7 +88,11 @@ class Closing:
         """Pause the clients unless another close or a hand-over has. A hand-over may yet fail."""
         if self._clients and all(client.leaving is None for client in self._clients):
             self._pause = Pause(self._clients, CLOSE)
-        return self._held()
+        held = [one for one in self._held() if one.owner is not None]
+        if all(map(_is_of_cleanup, held)):
+            for claim in held:
+                cast("Pause", claim.client.leaving).cover(claim)
+        return [one for one in held if not _is_of_cleanup(one)]
 
     def _give_up(self) -> None:
         late = sorted(self._held(), key=lambda one: one.owner is None)
@@ -102,15 +107,14 @@ class Closing:
                 guard.mark_overdue()
 
     def _held(self) -> list[Claim]:
-        """Return the grants whose holders are running, other than those that a cleanup acquired."""
+        """Return the grants whose holders are running."""
         return [
             claim
             for claim in claims_among(self._requests())
             if claim.state in GRANTED
-            and (claim.client.leaving is None or claim.client.leaving.covers(claim))
             and claim.client.state is not ConnectionState.CLOSED
-            and self._excluded.isdisjoint((claim, _holder(claim)))
-            and is_running(_holder(claim))
+            and claim not in self._excluded
+            and any(one not in self._excluded and is_running(one) for one in _holders(claim))
             and not any(guard.is_overdue for guard in claim.guards)
         ]
 
@@ -132,9 +136,14 @@ def closes(method: F) -> F:
     return cast("F", mark_as_async(create))
 
 
-def _holder(claim: Claim) -> object:
-    """Return the task or thread in the grant's block, or else the one that acquired it."""
-    return claim.owner or claim.requester[1]()
+def _holders(claim: Claim) -> tuple[object, ...]:
+    """Return the tasks or threads in the grant's critical section, or else its acquirer."""
+    inside = (guard.runners for guard in claim.guards if guard.is_inside)
+    return next(inside, (claim.requester[1](),))
+
+
+def _is_of_cleanup(claim: Claim) -> bool:
+    return claim.client.leaving is not None and not claim.client.leaving.covers(claim)
 
 
 def _is_cancelled(holder: object) -> bool:

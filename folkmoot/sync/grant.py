@@ -36,13 +36,14 @@ from folkmoot.core.types import Duration
 from folkmoot.primitives.base import grant_proxy as _held
 from folkmoot.primitives.coordination import election
 from folkmoot.primitives.grants import guarded_grant as _guarded_grant
+from folkmoot.primitives.grants.guard import Role
 from folkmoot.primitives.grants.guarded_grant import WrongFunction, claim_of
 from folkmoot.primitives.grants.lease_claim import retract
 from folkmoot.primitives.locking import locks
 from folkmoot.primitives.locking.lock import Lock
 from folkmoot.primitives.messaging import queue, schedule
 from folkmoot.primitives.watching.callbacks import check_callback
-from folkmoot.sync import shutdown  # noqa: F401 - it stops the holders at exit
+from folkmoot.sync import shutdown
 from folkmoot.sync.blocks import Block, statement_frame, update_request
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.direct.calls import borrow
@@ -128,7 +129,9 @@ class Grant:
     @property
     def held(self) -> bool:
         """Whether the grant is still held. The non-raising form of `check()`."""
-        return self._process is this_process() and self._async.held
+        is_held = self._process is this_process() and self._async.held
+        self._body.note_check()
+        return is_held
 
     @property
     def lost(self) -> threading.Event:
@@ -142,6 +145,7 @@ class Grant:
             gone.set()
             return gone
         self._body.claim.handle = None
+        self._body.note_use()
         return self._body.lost
 
     def on_lost(self, callback: Callable[[], object]) -> None:
@@ -167,7 +171,11 @@ class Grant:
         """
         if self._process is not this_process():
             raise NotHeld(f"process {self._process.number} holds {self!r}, and not its fork")
-        self._async.check()
+        try:
+            self._async.check()
+        finally:
+            if self._body.role is Role.MUTEX:
+                self._body.note_check()
 
     def release(self) -> None:
         """Release the grant to the next waiter. Idempotent.
@@ -557,7 +565,7 @@ def obtain_all(
         found, caller = await ask(), present_call().caller
         # A body that was asked to leave may need another lock to clean up, but no other job.
         is_job = any(isinstance(one, queue.Task) for one in found.values())
-        if found and is_left_behind(caller) and (is_job or not present_call().blocks):
+        if found and is_left_behind(caller) and (is_job or not shutdown.waits_for(present_call())):
             await _stay_behind(found.values())
         for name, counterpart in found.items():
             obtained[name] = kind(cluster, counterpart)

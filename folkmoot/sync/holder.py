@@ -15,7 +15,7 @@ from folkmoot.primitives.grants.guard import ORDERLY, Guard, Role
 from folkmoot.primitives.grants.guarded_grant import Grant, claim_of
 from folkmoot.sync.blocks import Block
 from folkmoot.sync.lost import Lost
-from folkmoot.sync.thread import Caller, present_call, this_process
+from folkmoot.sync.thread import Caller, is_in_loop, present_call, this_caller, this_process
 
 logger = loggers.general
 
@@ -34,6 +34,8 @@ class Holder(Guard):
     _was_stopped = False
     _block: ref[Block] | None = None
     _calls_when_asked: frozenset[object] | None = None
+    _users: set[ref[Caller]] | None = None
+    """The threads that have used the grant, if it is of a mutex that any thread may release."""
 
     def __init__(self, grant: Grant, acquirer: Caller) -> None:
         self.process = this_process()
@@ -42,6 +44,11 @@ class Holder(Guard):
         self.runner, self._stops_before = acquirer, acquirer.stops
         self._grant = grant
         Guard.__init__(self, self.claim, self.lost.set)
+
+    @property
+    def runners(self) -> tuple[object, ...]:
+        """The thread that entered, and those that may have been passed its mutex."""
+        return (self.runner, *filter(None, (user() for user in tuple(self._users or ()))))
 
     @property
     def block(self) -> Block | None:
@@ -89,9 +96,21 @@ class Holder(Guard):
         self.role = Role.BLOCK
         return block
 
-    def enter_mutex(self) -> None:
+    def enter_mutex(self, *, is_transferable: bool) -> None:
         """Begin a critical section that has no block. The caller must check the claim."""
-        self.role = Role.MUTEX
+        self.role, self._users = Role.MUTEX, set() if is_transferable else None
+
+    def note_use(self) -> None:
+        """Record that the calling thread relies on the grant."""
+        if self._users is not None and not is_in_loop():
+            self._users.add(ref(this_caller(), self._users.discard))
+
+    def note_check(self) -> None:
+        """Record that the calling thread has tested the grant. No call interrupts a mutex."""
+        if self.role is Role.MUTEX:
+            self.note_use()
+            if self.claim.ending is not None:
+                self.lost.was_seen = True
 
     def close_block(self) -> None:
         """Stop interrupting the thread's calls. Safe from any thread, and idempotent."""

@@ -73,6 +73,8 @@ class Mutex:
         self._lock = lock
         self._is_reentrant = is_reentrant
         self._locals: dict[Process, Gate] = {}
+        self._unrestored: dict[object, Hold] = {}
+        """By caller, the empty holds that a failed `Condition.wait()` has left to be released."""
         self._copies: WeakSet[ClusterWithMutexes] = WeakSet()
         """The open copies of the cluster that it was unpickled with."""
         self._copy_count = 0
@@ -89,6 +91,8 @@ class Mutex:
         hold = self._own_hold()
         if hold is None or (grant := hold.grant) is None:
             raise NotHeld(f"{self._not_held()}: acquire it before using its grant")
+        if not hold.is_block:
+            grant._body.note_use()  # noqa: SLF001
         return grant
 
     def acquire(self, blocking: bool = True, timeout: Duration | None = -1) -> bool:
@@ -115,6 +119,9 @@ class Mutex:
 
     def release(self) -> None:
         """Release the lock. Any thread of the process may do so, unless the lock is reentrant.
+
+        Close and exit wait for this call while the acquiring thread runs, or one that has used
+        `grant`.
 
         Raises:
             RuntimeError: This process does not hold the lock, or this thread the reentrant lock.
@@ -184,8 +191,16 @@ class Mutex:
 
     def _acquire_restore(self, saved: tuple[Hold, int]) -> None:
         hold, depth = saved
-        self._acquire(hold, None)
-        hold.depth = depth
+        try:
+            self._acquire(hold, None)
+        except BaseException:
+            # The caller will still release. That must neither hide this error nor end the hold of
+            # another thread, so it gets an empty hold.
+            hold = self._unrestored[this_caller()] = Hold(self._local())
+            hold.owner = this_caller()
+            raise
+        finally:
+            hold.depth = depth
 
     # Internals
 
@@ -201,6 +216,8 @@ class Mutex:
 
     def _hold_to_release(self, *, ends_block: bool = False) -> Hold | None:
         hold = self._own_hold()
+        if self._unrestored and (hold is None or hold.owner is not this_caller()):
+            hold = self._unrestored.get(this_caller(), hold)
         # A finalizer acts for the owner, but leaves a running `with` block its own acquisition.
         if hold is None and is_in_loop() and (other := self._local().hold):
             hold = other if ends_block or other.depth > other.is_block else None
@@ -233,8 +250,10 @@ class Mutex:
             if hold.is_block:
                 hold.grant.__enter__()
             else:
-                hold.grant._body.enter_mutex()  # noqa: SLF001
+                hold.grant._body.enter_mutex(is_transferable=not self._is_reentrant)  # noqa: SLF001
                 hold.grant._confirm_entry()  # noqa: SLF001
+                if self._unrestored:  # the caller has restored it by itself
+                    self._unrestored.pop(this_caller(), None)
             hold.owner, hold.depth, self._local().hold = this_caller(), 1, hold
             _HELD.add(self)
         except BaseException:
@@ -271,8 +290,9 @@ class Mutex:
     def _release(self, hold: Hold | None, error: BaseException | None) -> None:
         if hold is None:
             raise self._unmatched_release()
-        if (grant := hold.grant) is not None and hold.count(-1):
-            if error is None:
+        grant = hold.grant
+        if hold.count(-1):
+            if grant is not None and error is None:
                 grant.check()
             return
         self._leave(hold, error)
@@ -304,6 +324,8 @@ class Mutex:
         if (local := self._local()).hold is hold:
             _HELD.discard(self)
             local.hold = None
+        elif self._unrestored and self._unrestored.get(hold.owner) is hold:
+            del self._unrestored[hold.owner]
 
     # One object stands for all unpickled copies, so it lasts until their last cluster is closed.
 

@@ -22,12 +22,13 @@ from folkmoot.primitives.grants.drain import (
     LEAVE_WITHIN_S,
     claims_among,
     drain,
+    guards_of,
     wait_while,
 )
 from folkmoot.sync.cluster import open_sessions, worker_pools
 from folkmoot.sync.log_thread import LOG_WITHIN_S
 from folkmoot.sync.process import ON_START, Process, this_process
-from folkmoot.sync.thread import run
+from folkmoot.sync.thread import Call, run
 from folkmoot.transport import shelter
 
 END_WITHIN_S = 2.0
@@ -158,6 +159,11 @@ async def _stop_holders() -> bool:
             shelter.CLEANUP_TIMEOUT_S,
         )
     return not late
+
+
+def waits_for(call: Call) -> bool:
+    """Return whether the call comes from a critical section, whose end the exit awaits."""
+    return bool(call.blocks) or any(one.is_inside for one in guards_of(call.caller, _claims()))
 
 
 def _still_held() -> list[Claim]:

@@ -22,6 +22,7 @@ import folkmoot
 import folkmoot.node
 import folkmoot.sync
 from folkmoot.sync import thread
+from tests.contract.cleanups import CLEANUPS
 from tests.contract.forms import FORMS
 from tests.contract.runtimes import Tasks, Threads, drive, result
 
@@ -36,6 +37,7 @@ class Cell(NamedTuple):
     runtime: str
     url: str
     way: int = 0
+    cleanup: str = "write"
 
     @property
     def kind(self):
@@ -140,10 +142,12 @@ class Holder:
         self.journal.note("lease", self.lease.number)
         return self.lease
 
-    async def hold(self):
+    async def hold(self, rest=None):
         with self.scope:
             try:
-                await FORMS[self.cell.form][self.cell.way].hold(self)
+                if successor := await (rest or FORMS[self.cell.form][self.cell.way].hold)(self):
+                    self.runtime.start(self.hold, successor)
+                    return
             except BaseException as error:
                 if self.is_child:
                     os._exit(not isinstance(error, SystemExit))
@@ -206,11 +210,18 @@ class Holder:
             is_brief = self.cell.form == "decorator"  # it cannot see `lost`, to get more time
             await self.runtime.sleep(0.1 if is_brief else CLEANUP_S.get(self.cell.ending, 0.1))
             try:
-                await result(self.cluster.map("saved").set(self.name, 1, fence=fence))
-            except (folkmoot.FolkmootError, ReferenceError):
-                self.journal.note("write", "refused")
-            else:
-                self.journal.note("write", "applied")
+                await CLEANUPS[self.cell.cleanup](self, lambda *_: self.write(fence))
+            except folkmoot.FolkmootError as error:
+                self.journal.note("cleanup", error_name(error))
+                await self.write(fence)
+
+    async def write(self, fence):
+        try:
+            await result(self.cluster.map("saved").set(self.name, 1, fence=fence))
+        except (folkmoot.FolkmootError, ReferenceError):
+            self.journal.note("write", "refused")
+        else:
+            self.journal.note("write", "applied")
 
     def fork(self, grant):
         """The child must hold nothing, and must be able to exit through the parent's block."""

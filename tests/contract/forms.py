@@ -1,9 +1,11 @@
 """Every public way to acquire, grouped into forms that behave alike.
 
-A way takes a `Holder` (`application.py`), and calls its `work(grant)` while it holds.
+A way takes a `Holder` (`application.py`), and calls its `work(grant)` while it holds. It may
+return a function instead, which continues in another thread.
 """
 
 import pickle  # noqa: TID251 - what a process pool does
+import threading
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -71,6 +73,17 @@ def acquired_mutex(*, reentrant):
         await _until_release(h, mutex.grant, mutex)
 
     return hold
+
+
+async def passed_mutex(h):
+    mutex, acquirer = h.cluster.mutex(h.name), threading.current_thread()
+    assert mutex.acquire(timeout=20)
+
+    async def work(h):
+        acquirer.join()
+        await _until_release(h, mutex.grant, mutex)
+
+    return work
 
 
 def lease_block(*, is_found):
@@ -190,6 +203,7 @@ FORMS = {
         Way("Mutex.acquire", "lock", acquired_mutex(reentrant=False)),
         Way("Mutex.acquire", "lock", acquired_mutex(reentrant=True)),
     ],
+    "mutex.passed": [Way("Mutex.acquire", "lock", passed_mutex)],
     "lease": [
         Way("Cluster.lease", "lock", lease_block(is_found=False)),
         Way("Cluster.find_lease", "lock", lease_block(is_found=True)),

@@ -14,6 +14,8 @@ class Outcome(NamedTuple):
     """What the form raised."""
     next: str | None
     """When the next waiter proceeds."""
+    cleanup: str | None = None
+    """What the cleanup's own acquisition raised."""
 
 
 AFTER = "after the cleanup"
@@ -39,6 +41,7 @@ RULES = {
 _NORMAL = "release fork collection"
 _LOSS = "expiry eviction deletion"
 _STOP = "close hand-over"
+_MUTEX = "mutex mutex.acquire mutex.passed"
 _EMBEDDED = "memory directory"
 
 # Each row selects cells by the values of some axes. Later rows override earlier ones.
@@ -74,17 +77,21 @@ BY_FORM = [
     # A job is done once, and is not handed over.
     ({"kind": "queue", "ending": _NORMAL}, {"next": BLOCKED}),
     ({"form": "job worker pool", "ending": "hand-over"}, {"next": AFTER}),
+    # A cleanup can acquire, except during a hand-over, which refuses at once.
+    ({"cleanup": "lock task thread condition", "ending": "hand-over"}, {"cleanup": "ClosedError"}),
 ]
 
 BY_URL = [
     # On shared://, a mutex is held through any stall.
-    ({"url": "shared", "form": "mutex mutex.acquire", "ending": "expiry"}, RELEASED._asdict()),
+    ({"url": "shared", "form": _MUTEX, "ending": "expiry"}, RELEASED._asdict()),
     # An embedded cluster ends with its only client, so there is no next waiter.
     ({"url": _EMBEDDED, "ending": f"{_STOP} exit collection"}, {"next": None}),
 ]
 
 IMPOSSIBLE = [
-    {"form": "mutex mutex.acquire", "runtime": "asyncio trio"},  # the async API has no mutex
+    {"form": _MUTEX, "runtime": "asyncio trio"},  # the async API has no mutex
+    {"cleanup": "thread condition", "runtime": "asyncio trio"},
+    {"cleanup": "task", "runtime": "threads"},
     {"form": "copy", "url": _EMBEDDED},  # an embedded cluster cannot be pickled
     {"form": "job worker pool", "ending": "eviction"},  # there is no such operation
 ]

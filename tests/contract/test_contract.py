@@ -1,7 +1,7 @@
 """Every form of holding a grant, against every ending, runtime and kind of URL.
 
 `table.py` states the results. A normal run covers each pair of values and each way to acquire, and
-`THOROUGH=1` every cell.
+`THOROUGH=1` every cell. Holders that an ending waits for also try each cleanup of `cleanups.py`.
 """
 
 import inspect
@@ -22,6 +22,7 @@ import folkmoot.sync
 from folkmoot.testing.servers import three_servers
 from tests.contract import table
 from tests.contract.application import ENDINGS, Cell, Journal, compete, next_waiter, resource_of
+from tests.contract.cleanups import CLEANUPS
 from tests.contract.forms import FORMS
 from tests.contract.runtimes import Threads, drive
 from tests.contract.table import AFTER, AT_ONCE, BLOCKED, HEIR, LEASE, Outcome
@@ -36,7 +37,10 @@ QUIET_S = 0.15
 
 
 def possible(forms=FORMS, endings=ENDINGS):
-    cells = (Cell(*values) for values in product(forms, endings, RUNTIMES, URLS))
+    return allowed(Cell(*values) for values in product(forms, endings, RUNTIMES, URLS))
+
+
+def allowed(cells):
     return [one for one in cells if not any(table.matches(one, no) for no in table.IMPOSSIBLE)]
 
 
@@ -69,7 +73,29 @@ def with_ways(cells):
         yield cell._replace(way=turns[cell.form] % len(FORMS[cell.form]))
 
 
-CELLS = list(with_ways(possible() if scaled(0, 1) else pairwise()))
+def with_cleanups():
+    """Return the cells whose cleanup acquires."""
+    urls = {"threads": "shared", "asyncio": "shared", "trio": "servers"}
+    return allowed(
+        cell._replace(cleanup=cleanup)
+        for cell, cleanup in product(possible(), CLEANUPS)
+        if cleanup != "write" and table.expected(cell).awaited
+        if cell.url == urls[cell.runtime] or (cell.form, cell.url) == ("mutex.passed", "servers")
+    )
+
+
+def sample_of_cleanups():
+    """Try each cleanup with each ending and API on changing forms, and the forms without blocks."""
+    groups = {}
+    for cell in with_cleanups():
+        has_no_block = cell.form in ("campaign", "mutex.passed") and cell.cleanup == "lock"
+        key = cell.cleanup, cell.ending, cell.runtime == "threads", has_no_block and cell.form
+        groups.setdefault(key, []).append(cell)
+    return [cells[5 * turn % len(cells)] for turn, cells in enumerate(groups.values())]
+
+
+EVERYTHING = possible() + with_cleanups()
+CELLS = list(with_ways(EVERYTHING if scaled(0, 1) else pairwise() + sample_of_cleanups()))
 
 
 @pytest.fixture(scope="module")
@@ -122,7 +148,8 @@ class Observer:
         assert events.get("child") == (0 if cell.ending == "fork" else None)
         is_awaited = self.precedes("write", "offer", "ended", "exited")
         error = None if cell.ending == "exit" else events.get("error")  # it races with the end
-        return Outcome("told" in events, is_awaited, events.get("write"), error, turn)
+        write, cleanup = events.get("write"), events.get("cleanup")
+        return Outcome("told" in events, is_awaited, write, error, turn, cleanup)
 
     def precedes(self, first, *others):
         return next(one for one in self.journal.read() if one in (first, *others)) == first
@@ -180,7 +207,7 @@ def test_cell(cell, urls, launch, tmp_path):
 
 
 def test_the_cells_cover_every_pair_every_way_and_every_row():
-    everything = list(with_ways(possible()))
+    everything = list(with_ways(EVERYTHING))
     assert set().union(*map(pairs, CELLS)) == set().union(*map(pairs, everything))
     ways = {(form, way) for form in FORMS for way in range(len(FORMS[form]))}
     assert {(cell.form, cell.way) for cell in CELLS} == ways

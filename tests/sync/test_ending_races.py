@@ -152,6 +152,79 @@ def test_on_lost_may_acquire_during_a_close(cluster):
     assert held == [True]
 
 
+@pytest.mark.parametrize("depth", [1, 2])
+def test_a_condition_reports_the_close(cluster, depth):
+    condition = threading.Condition(cluster.mutex("condition", reentrant=depth > 1))
+
+    def wait_in_blocks(count):
+        with condition:
+            wait_in_blocks(count - 1) if count > 1 else (cluster.close(), condition.wait(0))
+
+    with pytest.raises(folkmoot.ClosedError):
+        wait_in_blocks(depth)
+    with pytest.raises(RuntimeError, match="once for each acquisition"):
+        condition.release()
+
+
+def test_an_interrupted_condition_does_not_release_another_thread(cluster, pool, monkeypatch):
+    mutex = cluster.mutex("interrupted")
+    mutex.acquire()
+    saved = mutex._release_save()
+    assert pool.submit(mutex.acquire).result(WITHIN_S)
+    monkeypatch.setattr("folkmoot.sync.mutex_hold.Hold.wait_at_gate", lambda *_: sys.exit())
+    with pytest.raises(SystemExit):
+        mutex._acquire_restore(saved)
+    mutex.release()
+    assert mutex.grant.held
+    mutex.release()
+    assert not mutex.locked()
+
+
+@pytest.mark.parametrize("acquirer", ["the closer", "a cleanup"])
+def test_close_waits_for_the_thread_that_was_passed_a_mutex(cluster, pool, acquirer):
+    mutex, has_begun, written = cluster.mutex("passed"), threading.Event(), []
+
+    def work(grant):
+        while grant.held:
+            has_begun.set()
+            time.sleep(0.01)
+        with cluster.lock("passed/inner"):
+            written.append(cluster.value("passed/result").set(1, fence=grant))
+        mutex.release()
+
+    def pass_on(_=None):
+        mutex.acquire()
+        pool.submit(work, mutex.grant)
+        assert has_begun.wait(WITHIN_S)
+
+    pass_on() if acquirer == "the closer" else hold(pool, cluster.lock("passed/outer"), pass_on)
+    cluster.close()
+    assert written
+
+
+@pytest.mark.anyio
+async def test_close_keeps_the_wait_of_a_cleanup_that_began_earlier():
+    async def block(name, then, task_status):
+        with suppress(folkmoot.LockLost):
+            async with cluster.lock(name):
+                task_status.started()
+                await then()
+
+    async def clean_up():
+        with anyio.CancelScope(shield=True):
+            async with cluster.lock("inner") as grant:
+                held.append(grant.held)
+
+    held = []
+    async with folkmoot.open("memory://") as cluster, anyio.create_task_group() as tasks:
+        await tasks.start(block, "inner", anyio.sleep_forever)
+        await tasks.start(block, "outer", clean_up)
+        while not (await cluster.lock("inner").describe()).waiting:
+            pass
+        await cluster.close()
+    assert held == [True]
+
+
 def test_a_loss_interrupts_a_call_in_a_function_inside_the_block(cluster, pool):
     entered, value = threading.Event(), cluster.value("polled")
 

@@ -7,6 +7,7 @@ holding needs no change here. They differ in a `Policy`, and in what they do wit
     check() during cleanup    raises            passes                   raises
     time limit                10 s              0.5 s; 10 s if aware     `timeout`
     a bare acquire()          not awaited       0.5 s                    not awaited
+    acquiring in a cleanup    works             works                    ClosedError
     a late holder's grant     released          expires                  kept; OperationTimeout
 """
 
@@ -24,7 +25,7 @@ from folkmoot.core.runtime import real_time
 from folkmoot.core.session.claim_states import GRANTED, Input, State
 from folkmoot.core.session.requests import CLOSED, Ending, Request
 from folkmoot.primitives.grants.claim import Claim
-from folkmoot.primitives.grants.guard import HANDED_OVER, Guard, Role
+from folkmoot.primitives.grants.guard import HANDED_OVER, STARTED_UNDER, Guard, Role
 from folkmoot.transport.backend import caller, is_running
 
 POLL_S = 0.01
@@ -47,7 +48,7 @@ class Policy:
 
 
 def _close_awaits(_: Claim, guard: Guard) -> bool:
-    return guard.is_inside and is_running(guard.runner) and not guard.is_overdue
+    return guard.is_inside and any(map(is_running, guard.runners)) and not guard.is_overdue
 
 
 def _exit_awaits(claim: Claim, guard: Guard) -> bool:
@@ -56,11 +57,13 @@ def _exit_awaits(claim: Claim, guard: Guard) -> bool:
 
 
 def _hand_over_awaits(_: Claim, guard: Guard) -> bool:
-    return guard.role is Role.BLOCK or (guard.role is Role.MUTEX and _runs_elsewhere(guard))
+    if guard.role is Role.MUTEX:  # its acquirer may hand it over without releasing it
+        return guard.runner is not caller() and _runs_elsewhere(guard)
+    return guard.role is Role.BLOCK
 
 
 def _runs_elsewhere(guard: Guard) -> bool:
-    return guard.runner is not caller() and is_running(guard.runner)
+    return any(one is not caller() and is_running(one) for one in guard.runners)
 
 
 def _revoke(claim: Claim, awaited: list[Guard]) -> None:
@@ -121,16 +124,22 @@ async def wait_while(condition: Callable[[], object], limit_s: float | None) -> 
             await real_time.sleep(POLL_S)
 
 
-def claims_among(requests: Iterable[Request]) -> list[Claim]:
+def claims_among(requests: Iterable[object]) -> list[Claim]:
     """Return the requests that are claims."""
     return [one for one in requests if isinstance(one, Claim)]
+
+
+def guards_of(runner: object, claims: Iterable[Claim]) -> list[Guard]:
+    """Return the guards through which a task or thread relies on these claims."""
+    return [guard for claim in claims for guard in claim.guards if runner in guard.runners]
 
 
 class Pause:
     """Keeps the clients of a cluster from acquiring while their holders are drained.
 
     Waits are withdrawn. Their callers, new callers and holders that have left all wait for `end`,
-    because an error could end the program too early. Code that the drain waits for must not wait.
+    because an error could end the program too early. Code that the drain waits for must not wait:
+    a close lets its cleanup acquire, and a hand-over refuses that.
     """
 
     def __init__(self, clients: Sequence[Client], policy: Policy) -> None:
@@ -138,19 +147,24 @@ class Pause:
         self._initiator = caller()
         self._ended = anyio.Event()
         claims = claims_among(one for client in clients for one in client.requests.all())
-        self.withdrawn = [one for one in claims if _is_pending(one)]
         self.held = [one for one in claims if one.state in GRANTED and not _is_pending(one)]
-        self._covered = frozenset(self.held)
-        self._by_runner: dict[object, list[tuple[Claim, Guard]]] = {}
-        for claim in self.held:
-            for guard in claim.guards:
-                self._by_runner.setdefault(guard.runner, []).append((claim, guard))
+        self._covered = set(self.held)
+        self._of_threads = {
+            claim
+            for claim in self.held
+            if claim.owner is not None and any(guard.is_thread for guard in claim.guards)
+        }
+        self._earlier_tasks = {task.coro for task in anyio.get_running_tasks()}
+        self.withdrawn: list[Claim] = []
         for client in clients:
             client.leaving = self
-        for claim in self.withdrawn:
-            claim.withdraw_wait()
-            if self._holds_mutex(claim.requester[1]()):
-                claim.decided.set_exception(_refusal())
+        for claim in [one for one in claims if _is_pending(one)]:
+            guards = self._guards_of(claim.requester[1]())
+            if not self._admits(guards):
+                self.withdrawn.append(claim)
+                claim.withdraw_wait()
+                if any(guard.role is Role.MUTEX for guard in guards):
+                    claim.decided.set_exception(_refusal())
 
     @property
     def has_ended(self) -> bool:
@@ -161,19 +175,26 @@ class Pause:
         """Wake the callers. The withdrawn claims must have been given their errors."""
         self._ended.set()
 
+    def cover(self, claim: Claim) -> None:
+        """Include a grant that has outlasted the cleanup that acquired it."""
+        self._covered.add(claim)
+
     def covers(self, request: Request) -> bool:
-        """Return whether the request was a grant when the pause began."""
+        """Return whether the request is a grant whose holder has to stop."""
         return request in self._covered
 
     def stop_latecomer(self, request: Request) -> None:
         """Stop a caller that is only now entering a critical section: the drain may be over."""
-        if isinstance(request, Claim) and self.covers(request) and caller() is not self._initiator:
-            self._policy.tell(request, list(request.guards))
+        if isinstance(request, Claim):
+            self._of_threads.add(request)
+            if self.covers(request) and caller() is not self._initiator:
+                self._policy.tell(request, list(request.guards))
 
     async def wait_to_report(self) -> None:
         """Wait before a loss is raised."""
         is_enclosed = any(client.enclosing_grants() for client in self._clients)
-        if not (is_enclosed or caller() is self._initiator or self._holds_mutex(caller())):
+        is_awaited = is_enclosed or any(one.is_inside for one in self._guards_of_caller())
+        if not (is_awaited or caller() is self._initiator):
             await self._ended.wait()
 
     async def wait_to_acquire(self) -> bool:
@@ -181,21 +202,29 @@ class Pause:
         if not self.has_ended:
             if caller() is self._initiator:
                 return True
-            guards = self._guards_of(caller())
-            if any(one.is_inside for one in guards) and any(one.is_thread for one in guards):
-                if self._policy is CLOSE and any(one.may_be_cleaning_up for one in guards):
-                    return True
+            guards = self._guards_of_caller()
+            if any(one.is_inside for one in guards):
                 await anyio.lowlevel.checkpoint_if_cancelled()  # a block raises its loss instead
+                if self._admits(guards):
+                    return True
                 raise _refusal()
         await self._ended.wait()
         return False
 
-    def _guards_of(self, runner: object) -> list[Guard]:
-        found = self._by_runner.get(runner, ())
-        return [guard for claim, guard in found if guard in claim.guards]
+    def _admits(self, guards: list[Guard]) -> bool:
+        return self._policy is CLOSE and any(one.may_be_cleaning_up for one in guards)
 
-    def _holds_mutex(self, runner: object) -> bool:
-        return any(guard.role is Role.MUTEX for guard in self._guards_of(runner))
+    def _guards_of(self, runner: object) -> list[Guard]:
+        blocks = (one for client in self._clients for one in client.guarding.get(runner, ()))
+        return guards_of(runner, (*claims_among(blocks), *self._of_threads))
+
+    def _guards_of_caller(self) -> list[Guard]:
+        """A task that a cleanup starts, as `asyncio.gather` does, is part of that cleanup."""
+        guards = self._guards_of(caller())
+        if guards or anyio.get_current_task().coro in self._earlier_tasks:
+            return guards
+        around = filter(self.covers, claims_among(STARTED_UNDER.get()))
+        return [guard for claim in around for guard in claim.guards]
 
 
 def _is_pending(claim: Claim) -> bool:
@@ -205,5 +234,5 @@ def _is_pending(claim: Claim) -> bool:
 
 def _refusal() -> ClosedError:
     return ClosedError(
-        "the cluster is closing or handing over, and waits for a grant of this thread: release it"
+        "the cluster is closing or handing over, and waits for a grant of the caller: release it"
     )

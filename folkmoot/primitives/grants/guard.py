@@ -7,7 +7,8 @@ function that runs in a thread. `sync/holder.py` has the thread's guard.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 from enum import StrEnum, auto
 from typing import Any, Protocol
 
@@ -19,6 +20,9 @@ HAND_OVER_FAILED = "hand-over failed"
 OVERTIME = "job exceeded its ttl"
 ORDERLY = frozenset({CLOSED, HANDED_OVER, HAND_OVER_FAILED, OVERTIME})
 """The causes with which a program stops its own holders, whose grants last until they leave."""
+
+STARTED_UNDER: ContextVar[Sequence[Any]] = ContextVar("folkmoot_started_under", default=())
+"""The subjects of a task's open blocks. The tasks that it starts there inherit the live list."""
 
 
 class Role(StrEnum):
@@ -62,6 +66,11 @@ class Guard:
         claim.guards += (self,)
 
     @property
+    def runners(self) -> tuple[object, ...]:
+        """The runner, and the threads to which it may have passed the duty to release."""
+        return (self.runner,)
+
+    @property
     def is_inside(self) -> bool:
         """Whether the code is in a critical section, whose end can be awaited."""
         return self.role in (Role.BLOCK, Role.MUTEX)
@@ -73,7 +82,7 @@ class Guard:
 
     @property
     def may_be_cleaning_up(self) -> bool:
-        """Whether a close lets the thread acquire other grants."""
+        """Whether a close lets the code acquire other grants."""
         return self.is_aware or self.has_epilogue
 
     @property
@@ -120,10 +129,19 @@ class TaskGuard(Guard):
 
     role = Role.BLOCK
 
+    @property
+    def may_be_cleaning_up(self) -> bool:
+        """True if a task runs the code, because only a shielded call survives its cancellation."""
+        return not any(guard.is_thread for guard in self._claim.guards)
+
     def enter(self, task: object) -> None:
         """Begin the block. The task's calls count as inside it from now on."""
         self.runner = task
-        self._claim.client.guarding.setdefault(task, []).append(self._claim)
+        client = self._claim.client
+        subjects = client.guarding.setdefault(task, [])
+        subjects += (self._claim,)
+        if client.leaving is None:  # a cleanup's own blocks must not hide the one that it serves
+            STARTED_UNDER.set(subjects)
 
     def leave(self) -> None:
         """End the block."""

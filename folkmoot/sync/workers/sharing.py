@@ -34,7 +34,7 @@ from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
 from folkmoot.primitives.grants.claim import Claim
-from folkmoot.primitives.grants.drain import claims_among
+from folkmoot.primitives.grants.drain import claims_among, guards_of
 from folkmoot.primitives.grants.lease_state import LeaseState
 from folkmoot.primitives.watching.feed import Feed
 from folkmoot.sync import thread
@@ -204,8 +204,7 @@ class Member(Session):
     def _is_cleaning_up(self, caller: object) -> bool:
         clients = self.cluster.client.siblings
         claims = claims_among(one for client in clients for one in client.requests.all())
-        guards = (guard for claim in claims for guard in claim.guards if guard.runner is caller)
-        return any(guard.may_be_cleaning_up for guard in guards)
+        return any(guard.may_be_cleaning_up for guard in guards_of(caller, claims))
 
     def monopolize(self) -> None:
         """Move the other copies to a new session. Raises UsageError if one is busy."""
