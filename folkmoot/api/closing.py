@@ -48,6 +48,7 @@ class Closing:
     ) -> None:
         self._requests, self._clients = requests, clients
         self._pause: Pause | None = None
+        self._stopping: set[Claim] = set()
         self._excluded = set() if excluded is None else excluded
         """The tasks and threads that wait in `close()`, and the grants around those calls."""
 
@@ -88,11 +89,12 @@ class Closing:
         """Pause the clients unless another close or a hand-over has. A hand-over may yet fail."""
         if self._clients and all(client.leaving is None for client in self._clients):
             self._pause = Pause(self._clients, CLOSE)
-        held = [one for one in self._held() if one.owner is not None]
-        if all(map(_is_of_cleanup, held)):
-            for claim in held:
-                cast("Pause", claim.client.leaving).cover(claim)
-        return [one for one in held if not _is_of_cleanup(one)]
+        held = self._held()
+        inside = [one for one in held if one.owner is not None]
+        self._stopping.update(filter(_is_paused, held))
+        if self._stopping.isdisjoint(inside):  # what a cleanup acquires is stopped only after it
+            self._stopping = set(held)
+        return [one for one in inside if one in self._stopping]
 
     def _give_up(self) -> None:
         late = sorted(self._held(), key=lambda one: one.owner is None)
@@ -142,8 +144,8 @@ def _holders(claim: Claim) -> tuple[object, ...]:
     return next(inside, (claim.requester[1](),))
 
 
-def _is_of_cleanup(claim: Claim) -> bool:
-    return claim.client.leaving is not None and not claim.client.leaving.covers(claim)
+def _is_paused(claim: Claim) -> bool:
+    return claim.client.leaving is not None and claim.client.leaving.covers(claim)
 
 
 def _is_cancelled(holder: object) -> bool:

@@ -15,7 +15,7 @@ from tests.programs.test_programs import BUSY
 pytestmark = pytest.mark.slow
 
 
-def nothing(*_):
+def nothing(*_, **_options):
     pass
 
 

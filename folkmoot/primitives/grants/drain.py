@@ -148,7 +148,7 @@ class Pause:
         self._ended = anyio.Event()
         claims = claims_among(one for client in clients for one in client.requests.all())
         self.held = [one for one in claims if one.state in GRANTED and not _is_pending(one)]
-        self._covered = set(self.held)
+        self._covered = frozenset(self.held)
         self._of_threads = {
             claim
             for claim in self.held
@@ -175,12 +175,8 @@ class Pause:
         """Wake the callers. The withdrawn claims must have been given their errors."""
         self._ended.set()
 
-    def cover(self, claim: Claim) -> None:
-        """Include a grant that has outlasted the cleanup that acquired it."""
-        self._covered.add(claim)
-
     def covers(self, request: Request) -> bool:
-        """Return whether the request is a grant whose holder has to stop."""
+        """Return whether the request was a grant when the pause began."""
         return request in self._covered
 
     def stop_latecomer(self, request: Request) -> None:
