@@ -60,7 +60,8 @@ test-long: $(STAMP) $(BIN)/uwsgi $(TSC) ## run all other tests: real processes, 
 
 # Simulations run in virtual time, so waiting for the CPU affects only the timeout that they need.
 test-sim: $(STAMP) ## run only the long suite's simulations, at the lowest priority
-	nice -n 19 $(BIN)/$(PYTEST) -n 2 --timeout 1800 --suite long -m sim $(ARGS)
+	nice -n 19 $(BIN)/$(PYTEST) -n 2 --timeout 1800 --suite long -m sim $(ARGS) \
+		$$(grep -rlw --include='test_*.py' 'mark\.sim' tests)
 
 test-lowest: $(LOWEST)/.stamp ## run the quick suite with the lowest supported dependency versions
 	$(LOWEST)/bin/$(PYTEST) $(QUICK) $(ARGS)

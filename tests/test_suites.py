@@ -5,7 +5,9 @@ import sys
 
 import pytest
 
+from tests.samples import each_value
 from tests.suites import COLLECTED, PATTERNS, compile_patterns, is_all_long, suite_of
+from tests.thorough import SAMPLED
 
 
 @pytest.mark.parametrize(
@@ -41,16 +43,23 @@ def test_the_quick_suite_collects_every_file_that_has_a_quick_test():
         assert not is_all_long(path)
 
 
+def test_a_sample_has_every_value_and_spreads_the_shorter_axis():
+    cases = [{"release": release, "size": size} for release in "abcd" for size in (1, 3)]
+    sample = [tuple(cases[position].values()) for position in each_value(cases)]
+    assert sample == [("a", 1), ("b", 3), ("c", 1), ("d", 3)]
+
+
 def test_every_entry_matches_a_test(pytestconfig):
     if any(pytestconfig.getoption(name, None) for name in ("file_or_dir", "ignore", "lf")):
         pytest.skip("only some of the tests were collected")
     collected = pytestconfig.stash[COLLECTED]
     stale = [
         pattern
-        for pattern in PATTERNS["quick"] + PATTERNS["long"]
+        for patterns in (PATTERNS | SAMPLED).values()
+        for pattern in patterns
         if not any(map(compile_patterns([pattern]).match, collected))
     ]
-    assert not stale, "update or remove these entries in tests/suites.toml"
+    assert not stale, "update or remove these entries in tests/suites.toml or samples.toml"
 
 
 @pytest.mark.slow

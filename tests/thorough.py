@@ -10,11 +10,13 @@ import re
 import subprocess
 import sys
 import tempfile
+import tomllib
 from pathlib import Path
 from xml.etree import ElementTree
 
 TESTS = Path(__file__).parent
 VARIABLE = "THOROUGH"
+SAMPLED = tomllib.loads((TESTS / "samples.toml").read_text("utf-8"))
 _IMPORT = re.compile(r"^from (tests\.thorough|hypothesis\S*) import ", re.M)
 
 
@@ -24,8 +26,9 @@ def scaled(sample: int, full: int) -> int:
 
 
 def main(options: list[str]) -> int:
-    """Run the files that scale their repetitions, and print the result as a table."""
-    paths = [one for one in TESTS.rglob("test_*.py") if _IMPORT.search(one.read_text("utf-8"))]
+    """Run the files that are scaled or sampled, and print the result as a table."""
+    paths = {one for one in TESTS.rglob("test_*.py") if _IMPORT.search(one.read_text("utf-8"))}
+    paths |= {TESTS / one.partition("::")[0] for entries in SAMPLED.values() for one in entries}
     with tempfile.TemporaryDirectory() as directory:
         report = Path(directory, "report.xml")
         command = [sys.executable, "-m", "pytest", "-q", "-n", "2", "--dist", "worksteal"]

@@ -31,6 +31,7 @@ class Load:
     def __init__(self, cluster):
         self.cluster = cluster
         self.counts = dict.fromkeys(["add", "lock", "semaphore", "queue", "topic"], 0)
+        self.goals = dict(self.counts)
         self.is_stopping = False
         self.token = 0
 
@@ -38,10 +39,11 @@ class Load:
         while not self.is_stopping:
             await getattr(self, name)(self.counts[name])
             self.counts[name] += 1
-            await anyio.sleep(0.01)  # leaves CPU time for the servers that are starting
+            if self.counts[name] >= self.goals[name]:
+                await anyio.sleep(0.15)  # leaves CPU time for the servers that are starting
 
     async def advance(self):
-        goals = {name: count + 10 for name, count in self.counts.items()}
+        self.goals = goals = {name: count + 10 for name, count in self.counts.items()}
         while any(self.counts[name] < goals[name] for name in goals):  # noqa: ASYNC110
             await anyio.sleep(0.02)
 
