@@ -238,7 +238,7 @@ def servers(pods, **spec):
     retention = {"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain"}}
     existing["statefulsets/folkmoot"]["spec"] |= retention | spec
     for n, letter in enumerate(pods):
-        pod = existing[key := f"pods/folkmoot-{n}"]
+        pod = existing[f"pods/folkmoot-{n}"]
         if letter in "nN":
             pod["metadata"] = {"annotations": {"checksum/folkmoot": default_checksum()}}
         if letter == "T":
