@@ -82,6 +82,7 @@ nav:
       - fencing.md
       - threads.md
       - frameworks.md
+      - web-backends.md
       - gateway.md
       - shared-configuration.md
       - transactions.md

@@ -95,6 +95,7 @@ def test_no_example_goes_untested() -> None:
         "primary",
         "restart",
         "celery_app",
+        "channels_chat",
         "django_site",
         "fastapi_app",
         "feature_flags",

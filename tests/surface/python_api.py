@@ -12,6 +12,7 @@ import re
 import warnings
 from functools import cache
 from importlib import import_module
+from importlib.util import find_spec
 from itertools import pairwise
 
 from website import reference
@@ -22,6 +23,8 @@ PROTOCOLS = {
     f"__{name}__"
     for name in ("enter", "aenter", "iter", "aiter", "next", "anext", "call", "getitem", "len")
 }
+OPTIONAL = ("channels", "limits")
+"""Integrations that need the library of the same name, which the quick suite does not install."""
 
 
 def names():
@@ -94,7 +97,7 @@ def _exported():
         yield from ((module, name) for name in import_module(module).__all__)
     yield from ((entry.module, entry.name) for entry in reference.entries())
     for found in pkgutil.iter_modules(import_module("folkmoot.integrations").__path__):
-        if found.name[0] != "_":
+        if found.name[0] != "_" and (found.name not in OPTIONAL or find_spec(found.name)):
             module = f"folkmoot.integrations.{found.name}"
             for name, value in inspect.getmembers(import_module(module), callable):
                 if name[0] != "_" and getattr(value, "__module__", "") == module:

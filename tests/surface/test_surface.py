@@ -8,8 +8,12 @@ import folkmoot
 from tests.surface import python_api, record
 
 
-def test_recorded_surface_is_intact():
-    old = record.recorded()
+@pytest.mark.parametrize(
+    "omitted", [python_api.OPTIONAL, pytest.param((), marks=pytest.mark.slow)], ids=["quick", "all"]
+)
+def test_recorded_surface_is_intact(omitted):
+    prefixes = tuple(f"folkmoot.integrations.{name}:" for name in omitted)
+    old = {key: facts for key, facts in record.recorded().items() if not key.startswith(prefixes)}
     kinds = {name.split()[0] for name in old}
     assert kinds >= {"folkmoot:open", "command", "setting", "status", "route", "metric"}
     found = list(record.breaks(old, record.current(old)))

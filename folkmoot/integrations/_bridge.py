@@ -1,0 +1,166 @@
+"""Lets any thread or asyncio loop use the async API, by running it in the loop of `folkmoot.sync`.
+
+An async cluster belongs to one event loop, but `async_to_sync` creates a loop for each call. The
+bridge uses the async half of a sync cluster instead. That starts on first use, and is replaced
+after a fork, after a failed start and for each isolated test.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Generic, TypeVar
+
+import anyio
+
+import folkmoot.sync
+from folkmoot import (
+    ClosedError,
+    Cluster,
+    ConfigError,
+    ConnectionState,
+    OperationTimeout,
+    OutcomeUnknown,
+)
+from folkmoot.sync import thread
+
+R = TypeVar("R")
+N = TypeVar("N", bound=float)
+
+unix_time: Callable[[], float]
+"""The clock for `expires_at=`. Like a server's, it keeps running under freezegun."""
+if sys.platform == "win32":
+    unix_time = partial(time.time)  # noqa: TID251
+else:
+    unix_time = partial(time.clock_gettime, time.CLOCK_REALTIME)
+
+
+def positive(name: str, value: N) -> N:
+    """Return the value of a numeric setting. Raises ConfigError unless it is above zero."""
+    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value < math.inf:
+        raise ConfigError(f"{name}={value!r}: expected a number above zero")
+    return value
+
+
+class Bridge:
+    """Calls functions with a started async cluster. The timeout includes connecting."""
+
+    def __init__(self, cluster: folkmoot.sync.Cluster, timeout_s: float) -> None:
+        self.blocking = cluster
+        self.timeout_s = positive("timeout", timeout_s)
+
+    @property
+    def cluster(self) -> Cluster:
+        """The async cluster that the next call will get."""
+        return self.blocking.session().cluster
+
+    @property
+    def can_bypass(self) -> bool:
+        """Whether the sync API would neither wait for a start nor warn that it blocks a loop."""
+        return self.blocking.session().is_started and not asyncio._get_running_loop()  # noqa: SLF001
+
+    def run(self, function: Callable[[Cluster], Awaitable[R]]) -> R:
+        """Block until the function returns."""
+        return thread.run(partial(self._perform, function, self.timeout_s))
+
+    async def call(
+        self,
+        function: Callable[[Cluster], Awaitable[R]],
+        undo: Callable[[Cluster, R], Awaitable[object]] | None = None,
+    ) -> R:
+        """Await the function. If the caller is cancelled it continues, and `undo` follows."""
+        call = _Call(partial(self._perform, function, self.timeout_s))
+
+        async def give_back() -> None:
+            await call.task
+            if undo is not None and call.error is None:
+                await self._perform(lambda cluster: undo(cluster, call.value), self.timeout_s)
+
+        return await call.result(give_back)
+
+    async def wait(self, function: Callable[[Cluster], Awaitable[R]]) -> R:
+        """Await the function without a timeout. It is cancelled with the caller."""
+        call = _Call(partial(self._perform, function, None))
+        return await call.result(call.cancel)
+
+    async def _perform(
+        self, function: Callable[[Cluster], Awaitable[R]], timeout_s: float | None
+    ) -> R:
+        session, has_begun = self.blocking.session(), False
+        cluster = session.cluster
+        with anyio.move_on_after(timeout_s):
+            if not session.is_started:
+                await session.start()
+                await cluster.wait_ready()
+            has_begun = True
+            return await function(cluster)
+        text = f"{cluster!r} did not complete a call within timeout={timeout_s}"
+        if session.is_started and cluster.state is not ConnectionState.CONNECTED:
+            text += f" ({cluster.client.describe_connection()})"
+        advice = "Run `folkmoot status`, or raise the timeout"
+        if has_begun:
+            raise OutcomeUnknown(f"{text}; it may have been applied. {advice}")
+        raise OperationTimeout(f"{text}; nothing was sent. {advice}")
+
+
+class _Call(Generic[R]):
+    """A task in the loop of `folkmoot.sync` that another loop waits for."""
+
+    task: asyncio.Task[None]
+    value: R
+
+    def __init__(self, function: Callable[[], Awaitable[R]]) -> None:
+        self.error: Exception | None = None
+        self._function = function
+        self._ended = asyncio.get_running_loop().create_future()
+        process = thread.this_process()
+        self._thread = process.thread or process.start()
+
+    async def result(self, if_cancelled: Callable[[], Awaitable[None]]) -> R:
+        self._thread.post(self._start)
+        try:
+            await self._ended
+        except asyncio.CancelledError:
+            thread.run_later(if_cancelled)
+            raise
+        if self.error is not None:
+            raise self.error
+        return self.value
+
+    async def cancel(self) -> None:
+        self.task.cancel()
+
+    def _start(self) -> None:
+        self.task = self._thread.start_cleanup(self._run)
+
+    async def _run(self) -> None:
+        try:
+            self.value = await self._function()
+        except asyncio.CancelledError:
+            self.error = ClosedError("the call was cancelled, because the program is exiting")
+            raise
+        except Exception as error:  # noqa: BLE001 - raised in the caller
+            self.error = error
+        finally:
+            wake([self._ended])
+
+
+def wake(futures: list[asyncio.Future[Any]]) -> None:
+    """Complete futures from any thread, waking each of their loops once."""
+    by_loop: dict[asyncio.AbstractEventLoop, list[asyncio.Future[Any]]] = {}
+    for future in futures:
+        by_loop.setdefault(future.get_loop(), []).append(future)
+    for loop, waiting in by_loop.items():
+        with suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(_complete, waiting)
+
+
+def _complete(futures: list[asyncio.Future[Any]]) -> None:
+    for future in futures:
+        if not future.done():
+            future.set_result(None)
