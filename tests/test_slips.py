@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import asyncio
 import inspect
+from functools import partial
 from typing import Any
 
 import pytest
@@ -197,6 +198,11 @@ async def test_what_another_task_leaves_says_who_does_such_things() -> None:
 def test_an_option_that_is_given_by_position_is_named() -> None:
     with pytest.raises(folkmoot.UsageError, match="keyword arguments: permits="):
         folkmoot.open("memory://").semaphore("tables", 2)  # type: ignore[call-arg]
+
+
+def test_a_blocking_wait_any_explains_why_it_takes_no_lease():
+    with folkmoot.sync.open("memory://") as c, pytest.raises(folkmoot.UsageError, match="wait_any"):
+        c.wait_any(partial(c.lock("l").acquire, lease=c.lease(60)))
 
 
 async def test_the_limit_on_owned_entries_names_the_resource(monkeypatch):

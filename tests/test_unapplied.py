@@ -40,6 +40,8 @@ CASES = [
      "await (await job(c)).fail(reason='é' * x)", 100, 101),
     ("session_timeout", "limits: limits.session_timeout_max_s", "await session(x)", 60, 61),
     ("skip", "primitives/lock: skip=True", "c.exclusive('l', skip=x, timeout=5)", False, True),
+    ("skip", "primitives/lock: skip=True",
+     "folkmoot.sync.open('memory://').exclusive('l', skip=True, timeout=x)", 0, 5),
     ("states", "limits: states()", "await states(patch, x)", 256, 1),
     ("subscribers", "primitives/topic: 1,000 sessions",
      "patch('folkmoot.primitives.messaging.topic.LISTED_MAX', x)\n"

@@ -27,7 +27,7 @@ from types import AsyncGeneratorType, GeneratorType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, ParamSpec, Self, TypeVar
 from weakref import finalize, ref
 
-from folkmoot.api.lock_names import Key, lock_chooser
+from folkmoot.api.lock_names import Key, lock_chooser, lock_timeout
 from folkmoot.core.client.blocks import Statements
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import instead
@@ -600,7 +600,8 @@ def obtain_any(
 def _wait_of(what: Any) -> Any:
     """Return what the event loop knows a resource, or a method that waits for it, by."""
     if isinstance(what, partial):
-        return partial(_wait_of(what.func), *what.args, **what.keywords)
+        keywords = {name: getattr(one, "_async", one) for name, one in what.keywords.items()}
+        return partial(_wait_of(what.func), *what.args, **keywords)
     if isinstance(what, Proxy):
         return what._async  # noqa: SLF001 - what it stands for
     owner = getattr(what, "__self__", None)
@@ -801,9 +802,10 @@ def exclusive(
 ) -> Callable[[Callable[P, Any]], Callable[P, Any]]:
     """Return what lets a function run under a lock (see `Cluster.exclusive`)."""
     chooser = lock_chooser(lock_named, name, key)
+    timeout = lock_timeout(name, timeout, skip=skip)
 
     def ask(lock: Entered[Any]) -> Any:
-        return lock._async.acquire(timeout=0 if skip else timeout)  # noqa: SLF001 - of this module
+        return lock._async.acquire(timeout=timeout)  # noqa: SLF001 - of this module
 
     def decorate(function: Callable[P, Any]) -> Callable[P, Any]:
         if iscoroutinefunction(function):
@@ -820,7 +822,7 @@ def exclusive(
         @wraps(function)
         def call(*args: P.args, **options: P.kwargs) -> Any:
             lock = choose(args, options)
-            request = LockRequest(lock, 0 if skip else timeout)
+            request = LockRequest(lock, timeout)
             try:
                 # Not `lock.acquire`: a signal's handler may run in its wrapper, as that returns.
                 grant = obtain(lock.cluster, Grant, partial(ask, lock), request)
