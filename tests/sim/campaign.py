@@ -116,6 +116,8 @@ class Tally:
 
     first: int
     seeds: int = 0
+    clusters: int = 0
+    """The seeds that have checks of availability: runs on one host do not."""
     repeated: int = 0
     events: int = 0
     simulated_s: float = 0.0
@@ -128,6 +130,7 @@ class Tally:
     def add(self, result: Result) -> None:
         """Count one more."""
         self.seeds += 1
+        self.clusters += not result.options.one_host
         self.repeated += result.was_repeated
         self.cpu_s += result.cpu_s
         if result.problem:
@@ -141,7 +144,7 @@ class Tally:
     @property
     def rarely_applied(self) -> list[str]:
         """The checks that applied in fewer than half of the seeds, once there are enough."""
-        rare = [name for name in APPLIED if 2 * self.applied[name] < self.seeds]
+        rare = [name for name in APPLIED if 2 * self.applied[name] < self.clusters]
         return rare if self.seeds >= SAMPLE_MIN else []
 
     @property

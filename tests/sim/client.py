@@ -74,7 +74,8 @@ class SimClient:
         """What its certificate would say."""
         if options.policy_rate:
             self.identity = TENANTS[number - options.clients] if self.is_tenant else OPERATOR
-        kind = Tenant if self.is_tenant else Operator if options.policy_rate else Application
+        usual = Operator if options.policy_rate else world.application_type
+        kind = Tenant if self.is_tenant else usual
         self.application: Application = kind(self, world.random(f"application {number}.{life}"))
         self.core.start()
         self.application.start()

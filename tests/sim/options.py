@@ -32,10 +32,12 @@ CHANGES = (
     "low-bounds",
     "small-disks",
     "leases",
+    "one-host",
 )
 """What alone is to change about the cluster: nothing; its members; the same, often; disks,
 addresses and clusters are mixed up, too; access rules and quotas; the release that servers run;
-nothing, and the bounds of the code are low; nothing, and the disks are small; leases own grants.
+nothing, and the bounds of the code are low; nothing, and the disks are small; leases own grants;
+one server shares a host with its clients.
 """
 _USUAL_LIMITS = LimitsConfig()
 _SMALL_LIMITS = LimitsConfig(
@@ -74,6 +76,8 @@ class Options:
     nodes: int = 3
     clients: int = 3
     duration_s: float = 10.0
+    one_host: bool = False
+    """See `one_host.py`. All of its faults together occur at `crash_rate`."""
 
     # the network
     datagrams: bool = False
@@ -321,6 +325,8 @@ class Options:
             return self._with_small_disks()
         if changes == "leases":
             return self._with_leases()
+        if changes == "one-host":
+            return self._on_one_host()
         if changes == "policy":
             rate = random.Random(f"folkmoot policy {self.seed}").uniform(0.5, 4.0)
             return attrs.evolve(self, policy_rate=round(rate, 3))
@@ -370,6 +376,25 @@ class Options:
             nodes=1,
             crash_rate=max(self.crash_rate, 0.3),
             **dict.fromkeys(("partition_rate", "one_way_rate", "break_rate", "transfer_rate"), 0.0),
+        )
+
+    def _on_one_host(self) -> Options:
+        """A short run that keeps only the settings of the disk and the limits."""
+        rng = random.Random(f"folkmoot one host {self.seed}")
+        kept = "seed inline_sync sync_s loop_s compacts encrypts segment_bytes small_limits"
+        return Options(
+            **{name: getattr(self, name) for name in kept.split()},
+            one_host=True,
+            nodes=1,
+            clients=rng.randint(2, 3),
+            duration_s=3.0,
+            crash_rate=rng.choice((1.0, 2.0, 4.0)),
+            power_cut=rng.choice((0.2, 0.6)),
+            instant_restart=1.0,
+            work_rate=rng.choice((0.5, 4.0, 12.0)),
+            session_timeout_s=rng.choice((0.6, 1.5)),
+            hold_s=rng.choice((0.02, 0.2)),
+            replays_first=True,
         )
 
     def over_streams(self) -> Options:

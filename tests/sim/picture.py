@@ -19,6 +19,7 @@ from tests.sim.checks import Checker
 from tests.sim.client import SimClient
 from tests.sim.member import Member
 from tests.sim.network import Passage
+from tests.sim.one_host import OneHost
 from tests.sim.options import Options
 from tests.sim.simulation import Failure, Simulation
 from tests.sim.trace import in_words, show_frames
@@ -134,7 +135,7 @@ def _marks(world: Simulation) -> Iterator[Item]:
 
 def observe(options: Options) -> dict[str, Any]:
     """Run to the end, or to a failure; return what is to be drawn."""
-    world = Simulation(options, onlookers=[Onlooker])
+    world = (OneHost if options.one_host else Simulation)(options, onlookers=[Onlooker])
     onlooker, failed = world.checker(Onlooker), ""
     world.scheduler.after_event = onlooker.look
     world.trace.kept, world.network.passages = deque(), []

@@ -28,6 +28,7 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.core.storage.nonces import watched_nonces
+from tests.sim.application import Application
 from tests.sim.checks import Checker, Checks, Violation
 from tests.sim.checks.catalogue import CAUSES, CHECKERS
 from tests.sim.checks.consensus import StateMachineSafety
@@ -99,6 +100,8 @@ class Failure(AssertionError):
 class Simulation:
     """Everything of one run."""
 
+    application_type = Application
+
     def __init__(
         self,
         options: Options,
@@ -116,6 +119,7 @@ class Simulation:
         self.trace = Trace(self.scheduler)
         self.network = Network(options, self.scheduler, self.trace, self.random("network"))
         self.checks = Checks(self, [*onlookers, *CHECKERS, *causes])
+        self._onlookers = onlookers
         self.ledger = self.checker(Ledger)
         self.safety = self.checker(StateMachineSafety)
         self.exactly_once = self.checker(ExactlyOnce)
@@ -464,7 +468,9 @@ def _kind_of(error: Exception) -> str:
 
 def simulate(options: Options, script: Script | None = None, *, tail: int = 60) -> Outcome:
     """Run to the end. Raises Failure, with the line that replays it, for whatever goes wrong."""
-    return Simulation(options, script).judge(tail)
+    from tests.sim.one_host import OneHost  # it imports this module
+
+    return (OneHost if options.one_host else Simulation)(options, script).judge(tail)
 
 
 @functools.cache
