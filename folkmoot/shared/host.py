@@ -83,6 +83,8 @@ class Host:
         layout, replica = self._layout, self._node.server.replica
         replica.table.limit = min(replica.table.limit, room_for_links())
         close_dead_sessions(replica, layout)
+        with suppress(FileNotFoundError):
+            os.unlink(layout.receipts)  # a killed server's, which this one may not replace
         with (
             endpoint.listening(layout.socket) as data,
             endpoint.listening(layout.control) as control,
