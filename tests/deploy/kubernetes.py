@@ -102,7 +102,7 @@ class Kubernetes(Deployment):
         self.run("kubectl delete pod folkmoot-0")
 
     def node_id(self, pod):
-        return int(re.search(rf"(?m)^\s*(\d+) .*{pod}\.", self.run("fm member ls"))[1])
+        return int(re.search(rf"(?m)^(\d+)\t.*{pod}\.", self.run("fm member ls"))[1])
 
     def start_holder(self):
         container = {
