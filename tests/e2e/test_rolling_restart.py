@@ -89,6 +89,7 @@ def test_each_mistake_stops_the_restart_and_names_its_cause(tmp_path, monkeypatc
         ]:
             assert cause in check(capsys, f"{config} {options}", code)
 
+        do("drain 3 --if-safe", 77, FOLKMOOT_TLS_DIRECTORY=f"{certs}/node-1")
         assert "is drained" in do("drain 3 --if-safe --timeout 30")
         assert "drained" in do("member wait 3 --timeout 0.1", 69)
         assert "member 3 is drained" in do("drain 1 --if-safe --timeout 30", 69)

@@ -10,7 +10,13 @@ import click
 from folkmoot.cli.common.argument_types import Whole
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.options import CliCommand, Options
-from folkmoot.core.errors import BadCommand, ConnectionLost, FolkmootError, Unavailable
+from folkmoot.core.errors import (
+    BadCommand,
+    ConnectionLost,
+    FolkmootError,
+    PermissionDenied,
+    Unavailable,
+)
 from folkmoot.core.types import STALL_S
 
 if TYPE_CHECKING:
@@ -73,19 +79,21 @@ async def _drain(options: Options, node: int, *, undo: bool) -> int:
 async def _drain_if_safe(options: Options, node: int) -> int:
     from folkmoot.cli.common.members import survey
 
-    view = await survey(options, ASK_TIMEOUT_S)
+    view = await survey(options, options.timeout)  # a busy member must not count as down
     member = view.member(node)
     is_up = member.status is not None
     risk = await _risk_of_stopping(options, view, member)
     if is_up and not risk:
         await _set_drained(options, member, is_drained=True)
         # Meanwhile, a member may have failed, or another operator may have drained one.
-        risk = await _risk_of_stopping(options, await survey(options, ASK_TIMEOUT_S), member)
+        view = await survey(options, options.timeout)
+        risk = await _risk_of_stopping(options, view, member)
         if risk and not member.is_drained:
             await _set_drained(options, member, is_drained=False)
         options.applied = "no" if risk else "yes"
     if risk:
-        states = "".join(f"; member {one.node_id} is {one.state}" for one in view.members)
+        others = [one for one in view.members if one.node_id != node]
+        states = "".join(f"; member {one.node_id} is {one.state}" for one in others)
         raise Unavailable(
             f"member {node} must not be stopped: {risk}{states}. Restore the other members first"
         )
@@ -180,15 +188,21 @@ async def _new_entry(options: Options, members: list[MemberView]) -> int:
 
     indexes: list[int] = []
 
+    async def probe(member: MemberView) -> None:
+        try:
+            indexes.append(await ask_member(member, "probe", timeout_s=options.timeout))
+        except BadCommand:  # an earlier release: use the entries that it has
+            status = await ask_member(member, "status", timeout_s=options.timeout)
+            if status["role"] == "leader":
+                indexes.append(status["last_index"])
+
     async def poll(member: MemberView) -> None:
         while not indexes:
-            with suppress(FolkmootError):
-                try:
-                    indexes.append(await ask_member(member, "probe", timeout_s=options.timeout))
-                except BadCommand:  # an earlier release: use the entries that it has
-                    status = await ask_member(member, "status", timeout_s=options.timeout)
-                    if status["role"] == "leader":
-                        indexes.append(status["last_index"])
+            try:
+                await probe(member)
+            except FolkmootError as error:  # a follower's access rules may be outdated
+                if isinstance(error, PermissionDenied) and member.role == "leader":
+                    raise
             await anyio.sleep(0 if indexes else POLL_S)
         group.cancel_scope.cancel()
 

@@ -420,16 +420,17 @@ async def _wait_until_healthy(options: Options, node: int) -> int:
 
     limit_s = options.timeout_or(WAIT_S)
     deadline, healthy_since = anyio.current_time() + limit_s, math.inf
+    view: ClusterView | None
     while True:
         try:
             view = await look(addresses_of(options.url), timeout_s=STATUS_TIMEOUT_S)
             is_founded = any(one.voter for one in view.members)
             problem = view.why_unhealthy(node) if is_founded else "the cluster has not formed"
         except ConnectionLost as error:
-            problem = str(error)
+            view, problem = None, str(error)
         now = anyio.current_time()
         healthy_since = math.inf if problem else min(healthy_since, now)
-        if now >= healthy_since + HEALTHY_FOR_S:
+        if view is not None and now >= healthy_since + HEALTHY_FOR_S:
             return _show(options, view)
         if problem and now >= deadline:
             raise Unavailable(
