@@ -185,7 +185,7 @@ class Cluster:
         if "opentelemetry.sdk" in sys.modules:
             from folkmoot.integrations.opentelemetry import OpenTelemetry
 
-            self._client.telemetry = OpenTelemetry()
+            self._client.telemetry = OpenTelemetry(span_names=self._client.config.span_names)
         self._background: BackgroundTask | None = None
         """Where it runs, once it was started."""
         self._closing = Closing(self._client.requests.all, [self._client])

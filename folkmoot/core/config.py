@@ -10,7 +10,7 @@ nothing grows without end and nothing is dropped in silence.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import timedelta
 from typing import Any, get_args
 
@@ -63,12 +63,15 @@ def _exact_names(instance: object, attribute: attrs.Attribute[Any], value: str) 
         )
 
 
-def _lifetime(instance: object, attribute: attrs.Attribute[Any], value: object) -> None:
-    if value not in get_args(SessionLifetime):
-        raise ConfigError(
-            f"{type(instance).__name__}.{attribute.name} is {value!r}: expected 'heartbeat' or "
-            "'process'"
-        )
+def _one_of(*choices: str) -> Callable[[object, attrs.Attribute[Any], object], None]:
+    def check(instance: object, attribute: attrs.Attribute[Any], value: object) -> None:
+        if value not in choices:
+            raise ConfigError(
+                f"{type(instance).__name__}.{attribute.name} is {value!r}: expected "
+                f"{' or '.join(map(repr, choices))}"
+            )
+
+    return check
 
 
 def _flag(instance: object, attribute: attrs.Attribute[Any], value: object) -> None:
@@ -603,7 +606,9 @@ class ClientConfig:
     )
     """The cluster expires the session after this long without a heartbeat. The client stops
     guarded code before then."""
-    session_lifetime: str = attrs.field(default="heartbeat", validator=_lifetime)
+    session_lifetime: str = attrs.field(
+        default="heartbeat", validator=_one_of(*get_args(SessionLifetime))
+    )
     """`heartbeat` or `process`. With `process`, a session on `shared://` does not time out: it
     lasts until the process exits or the client closes. Other URLs always use heartbeats."""
     count_downtime: bool = attrs.field(default=False, validator=_flag)
@@ -653,6 +658,9 @@ class ClientConfig:
     in the client."""
     outbox_max: int = _number(65_536, 1, 1 << 24)
     """Maximum operations waiting to be sent. Further operations fail with `Overloaded`."""
+    span_names: str = attrs.field(default="resource", validator=_one_of("resource", "operation"))
+    """How OpenTelemetry spans are named: `resource` gives `map.set users`, and `operation` gives
+    `map.set`. Prefer `operation`, which keeps the number of distinct names low."""
     limits: LimitsConfig = attrs.field(factory=LimitsConfig)
     tls: TlsConfig = attrs.field(factory=TlsConfig)
 

@@ -10,7 +10,8 @@ The first has the attributes `db.system.name`, `db.operation.name` and `error.ty
 `folkmoot.type`, and the last also `folkmoot.lost`. Bucket boundaries start at 1 ms. With
 OpenTelemetry older than 1.30, configure them in a view.
 
-Resource names appear only in spans, to keep metric cardinality low.
+Resource names appear only in spans, to keep metric cardinality low. With the client setting
+`span_names="operation"`, they appear only in the attribute `db.collection.name`.
 """
 
 from __future__ import annotations
@@ -41,9 +42,14 @@ def _histogram(meter: metrics.Meter, name: str, buckets: tuple[float, ...]) -> m
 
 
 class OpenTelemetry:
-    """Reports a client's activity to OpenTelemetry. It is installed automatically."""
+    """Reports a client's activity to OpenTelemetry. It is installed automatically.
 
-    def __init__(self) -> None:
+    Args:
+        span_names: The value of `ClientConfig.span_names`.
+    """
+
+    def __init__(self, *, span_names: str = "resource") -> None:
+        self._names_resources = span_names == "resource"
         self._tracer = trace.get_tracer("folkmoot", __version__)
         meter = metrics.get_meter("folkmoot", __version__)
         self._took = _histogram(meter, "db.client.operation.duration", _OPERATION_BUCKETS_S)
@@ -69,13 +75,11 @@ class OpenTelemetry:
             resource: The resource that the operation uses.
             name: The operation name.
         """
-        attributes = {
-            "db.system.name": "folkmoot",
-            "db.operation.name": f"{resource.type_name}.{name}",
-        }
+        operation = f"{resource.type_name}.{name}"
+        attributes = {"db.system.name": "folkmoot", "db.operation.name": operation}
         begun_s = time.perf_counter()
         with self._tracer.start_as_current_span(
-            f"{attributes['db.operation.name']} {resource.name}",
+            f"{operation} {resource.name}" if self._names_resources else operation,
             kind=trace.SpanKind.CLIENT,
             attributes={**attributes, "db.collection.name": resource.name},
         ) as span:

@@ -76,3 +76,14 @@ def test_operations_and_grants_of_a_thread() -> None:
             assert [one.data.data_points[0].explicit_bounds[0] for one in scope.metrics] == [
                 0.001
             ] * 3
+
+
+def test_span_names_without_resource_names(monkeypatch):
+    SPANS.clear()
+    monkeypatch.setenv("FOLKMOOT_CLIENT_SPAN_NAMES", "operation")
+    with folkmoot.sync.open("memory://") as cluster:
+        cluster.map("users").set("ada", 1)
+    (span,) = SPANS.get_finished_spans()
+    assert (span.name, span.attributes["db.collection.name"]) == ("map.set", "users")
+    with pytest.raises(folkmoot.ConfigError, match="expected 'resource' or 'operation'"):
+        folkmoot.ClientConfig(span_names="operations")

@@ -12,7 +12,7 @@ def test_spans_and_metrics() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", checks], capture_output=True, text=True, timeout=50
     )
-    assert "1 passed" in done.stdout, done.stdout + done.stderr
+    assert "2 passed" in done.stdout, done.stdout + done.stderr
 
 
 LATE_PROVIDER = """
