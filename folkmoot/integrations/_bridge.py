@@ -9,8 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import sys
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -28,21 +26,15 @@ from folkmoot import (
     OutcomeUnknown,
 )
 from folkmoot.sync import thread
+from folkmoot.system.clocks import unix_time as unix_time
 
 R = TypeVar("R")
 N = TypeVar("N", bound=float)
 
-unix_time: Callable[[], float]
-"""The clock for `expires_at=`. Like a server's, it keeps running under freezegun."""
-if sys.platform == "win32":
-    unix_time = partial(time.time)  # noqa: TID251
-else:
-    unix_time = partial(time.clock_gettime, time.CLOCK_REALTIME)
-
 
 def positive(name: str, value: N) -> N:
     """Return the value of a numeric setting. Raises ConfigError unless it is above zero."""
-    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value < math.inf:
+    if type(value) not in (int, float) or not 0 < value < math.inf:
         raise ConfigError(f"{name}={value!r}: expected a number above zero")
     return value
 

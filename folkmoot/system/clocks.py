@@ -1,4 +1,4 @@
-"""Monotonic clocks, in seconds. Libraries that freeze time do not affect them."""
+"""Clocks, in seconds. Libraries that freeze time do not affect the monotonic ones."""
 
 from __future__ import annotations
 
@@ -9,11 +9,15 @@ from functools import partial
 
 monotonic: Callable[[], float]
 """On Linux, this clock stops while the host is suspended."""
+unix_time: Callable[[], float]
+"""The wall clock. freezegun does not affect it, but time-machine does."""
 
 if sys.platform == "win32":
     monotonic = partial(time.monotonic)  # freezegun would find and replace a bare reference
+    unix_time = partial(time.time)  # noqa: TID251
 else:
     monotonic = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+    unix_time = partial(time.clock_gettime, time.CLOCK_REALTIME)
 
 
 def _boot_clock() -> Callable[[], float]:
