@@ -81,12 +81,6 @@ def is_stray_cancellation(error: BaseException) -> bool:
     return running_backend() == "trio" or not task.cancelling()
 
 
-def may_have_been_cancelled() -> bool:
-    """Whether the running task may have received a cancellation. Only asyncio can rule that out."""
-    task = running_task()
-    return not isinstance(task, asyncio.Task) or task.cancelling() > 0
-
-
 def call_outside_tasks(function: Callable[[], object]) -> None:
     """Have asyncio call a function soon, where an exit ends the loop. Does nothing on trio."""
     if running_backend() == "asyncio":

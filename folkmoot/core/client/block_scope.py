@@ -9,6 +9,7 @@ from types import TracebackType
 import anyio
 
 from folkmoot.transport.backend import is_stray_cancellation, running_task
+from folkmoot.transport.trio_cancellation import Receipt
 
 _REASON = "a folkmoot grant was lost"
 
@@ -20,7 +21,7 @@ class BlockScope:
     anyio mistakes that for an external cancellation, and propagates the scope's own cancellation.
     """
 
-    __slots__ = ("_cancelling", "_scope", "enter", "task")
+    __slots__ = ("_cancelling", "_is_open", "_receipt", "_scope", "enter", "task")
 
     def __init__(self, scope: anyio.CancelScope) -> None:
         self.task = running_task()
@@ -28,13 +29,24 @@ class BlockScope:
         self.enter = self._scope.__enter__
         self._cancelling = 0
         """`Task.cancelling()` just before this scope was cancelled."""
+        self._is_open = True
+        self._receipt: Receipt | None = None
+
+    @property
+    def may_have_been_interrupted(self) -> bool:
+        """Whether a cancellation may have reached the block. Read it before `leave`."""
+        if isinstance(self.task, asyncio.Task):
+            return self.task.cancelling() > 0
+        return self._receipt is None or self._receipt.was_delivered
 
     def cancel(self) -> None:
         """Cancel the block."""
         if not self._scope.cancel_called:
             if isinstance(self.task, asyncio.Task):
                 self._cancelling = self.task.cancelling()
-            self._scope.cancel(_REASON)
+            elif self._is_open:
+                self._receipt = Receipt(_REASON).watch(self.task)
+            self._scope.cancel(self._receipt or _REASON)
 
     def leave(
         self,
@@ -43,6 +55,9 @@ class BlockScope:
         trace: TracebackType | None,
     ) -> BaseException | None:
         """Leave the scope, and return the block's error without the scope's own cancellation."""
+        self._is_open = False
+        if self._receipt is not None:
+            self._receipt.close()
         try:
             is_absorbed = self._scope.__exit__(kind, error, trace)
         except BaseException as rest:  # noqa: BLE001 - the rest of an exception group

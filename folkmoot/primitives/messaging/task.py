@@ -33,7 +33,6 @@ from folkmoot.primitives.grants.guarded_grant import (
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.primitives.values.encoding import Undecodable, Values
 from folkmoot.system.interrupts import is_from_signal
-from folkmoot.transport.backend import may_have_been_cancelled
 
 V = TypeVar("V")
 
@@ -50,8 +49,8 @@ class Task(Grant, Generic[V]):
     raises an `Exception`, or calls `sys.exit()` with a failing code. Any other interruption puts
     the job back without counting the attempt.
 
-    Closing the cluster cancels the block. On asyncio, a block that reaches its end before that
-    cancellation is delivered is still acknowledged.
+    Closing the cluster cancels the block. A block that reaches its end before that cancellation
+    is delivered is still acknowledged.
     """
 
     _was_told = False
@@ -134,8 +133,8 @@ class Task(Grant, Generic[V]):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> bool | None:
-        if error is None and not may_have_been_cancelled():  # it may have swallowed that
-            self._has_returned = True
+        if error is None and self._scope and not self._scope.may_have_been_interrupted:
+            self._has_returned = True  # rather than swallowed a cancellation
         return await super().__aexit__(kind, error, trace)
 
     async def body_ended(self, error: BaseException | None) -> None:
