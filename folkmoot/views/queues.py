@@ -92,7 +92,7 @@ async def diagnose_queues(ask: Ask) -> list[Finding]:
 
 def _blocked(name: str, figures: Mapping[str, float]) -> Finding:
     cause = "behind a job with their key"
-    if figures["running_age"]:
+    if (figures["running_age"] or 0) >= figures["blocked_age"]:
         cause = f"while a job has been running for {figures['running_age']:,.0f} s"
     text = f"queue {name!r}: ready jobs ({figures['ready']:,}) have waited up to "
     text += f"{figures['ready_age']:,.0f} s {cause}"
@@ -100,7 +100,9 @@ def _blocked(name: str, figures: Mapping[str, float]) -> Finding:
     advice = (
         f"`folkmoot queue status {quoted}` shows why, and `folkmoot queue running {quoted}` lists "
         f"the jobs. If one hangs, `folkmoot queue revoke {quoted} JOB --bury` makes it a dead "
-        "letter, and `--fail` retries it instead. Pass `ttl=` to worker() to limit each attempt."
+        "letter, and `--fail` retries it instead. Pass `ttl=` to worker() to limit each attempt. "
+        f"If one waits for a delay or a retry, `folkmoot queue delayed {quoted}` shows how long, "
+        "and `queue.discard(JOB)` deletes it."
     )
     return Finding(State.WARNING, "blocked jobs", text, advice)
 

@@ -47,7 +47,7 @@ class QueueCensus:
             machine: Any = resource.machine
             if is_built_in(type(machine)):  # neither broken, nor a custom type named "queue"
                 resource.touched = 0
-                self._store(resource.name, machine.figures(now_ms), now_ms)
+                self._store(resource.name, machine, now_ms)
         return len(resources)
 
     def totals(self) -> dict[str, int]:
@@ -73,21 +73,23 @@ class QueueCensus:
         column = self._columns[figure]
         return nlargest(count, column, key=column.__getitem__)
 
-    def _store(self, name: str, figures: Mapping[str, Any], now_ms: int) -> None:
+    def _store(self, name: str, machine: Any, now_ms: int) -> None:
+        figures = machine.figures(now_ms)
+        blocked_ms = _blocked_ms(figures, by_delay=machine.is_blocked_by_delay())
         for figure in _TALLIES:
             if figures[figure]:
                 self._columns[figure][name] = figures[figure]
-        ages_ms = figures["oldest_ready_ms"], figures["oldest_running_ms"], _blocked_ms(figures)
+        ages_ms = figures["oldest_ready_ms"], figures["oldest_running_ms"], blocked_ms
         for figure, age_ms in zip(AGES, ages_ms, strict=True):
             if age_ms is not None:
                 self._columns[figure][name] = age_ms - now_ms
 
 
-def _blocked_ms(figures: Mapping[str, Any]) -> int | None:
+def _blocked_ms(figures: Mapping[str, Any], *, by_delay: bool) -> int | None:
     """Return how long ready jobs have waited for a job that has their key or occupies a worker."""
     ready_ms: int | None = figures["oldest_ready_ms"]
     running_ms: int | None = figures["oldest_running_ms"]
-    if ready_ms is not None and running_ms is not None:
+    if ready_ms is not None and running_ms is not None and not by_delay:
         return min(ready_ms, running_ms)
     return ready_ms if figures["blocked"] else None
 

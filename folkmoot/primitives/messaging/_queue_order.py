@@ -67,6 +67,15 @@ class QueueOrder:
         first = self._by_age.first()
         return None if first is None else first[0]
 
+    def longest_free(self) -> int | None:
+        """Return the ID of the free item with the earliest due time."""
+        first = self._by_age.first()
+        return None if first is None else first[1]
+
+    def waits_for_delay(self, item: Item) -> bool:
+        """Return whether the first item with its key is delayed."""
+        return bool(item.key) and self._oldest[item.key].is_delayed
+
     def behind(self, item: Item) -> int:
         """Return how many items wait for this one, if it is the first with its key."""
         return 0 if item.older is not None else self._behind.get(item.key, 0)

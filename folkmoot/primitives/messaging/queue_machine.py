@@ -404,6 +404,11 @@ class QueueMachine(ConfigurableMachine):
             "oldest_running_ms": _age(now_ms, self._started.get(next(iter(self._delivered), 0))),
         }
 
+    def is_blocked_by_delay(self) -> bool:
+        """Return whether the oldest ready job waits for a delayed job with its key."""
+        job = self._order.longest_free()
+        return job is not None and self._order.waits_for_delay(self._items[job])
+
     @query
     def status(self, context: QueryContext) -> tuple[QueueFigures, list[BlockerRow]]:
         """Return the figures, and the running or delayed jobs that block the most others."""
