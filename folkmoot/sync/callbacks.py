@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from contextlib import ExitStack
 from functools import partial
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, overload
 
@@ -19,6 +20,7 @@ from folkmoot.primitives.watching.callbacks import (
     check_callback,
     next_item,
     opening_of,
+    stuck_callback_reported,
     subscribe,
     take_timeout,
 )
@@ -44,19 +46,27 @@ class _Delivery(Loop):
         super().__init__(title)
         self.stream: Any = None
         self._reading = Asking()
+        self._item: object = None
+        """What the thread is handling."""
+        self._until_stopped = ExitStack()
 
     def stop(self) -> None:
         if self.stream is not None:
             self.stream.close()
         self._reading.close()
+        self._until_stopped.close()
 
     async def subscribe(self, client: SessionDriver[Any], timeout: Duration | None) -> None:
         if not self.is_closed:
+            reports = stuck_callback_reported(client, self.title, lambda: self._item)
+            self._until_stopped.enter_context(reports)
             await subscribe(self.stream, client, Deadline(timeout))
 
     async def next(self, client: SessionDriver[Any]) -> object:
+        self._item = None
         with self._reading.until_closed():
-            return await next_item(self.stream, client)
+            self._item = await next_item(self.stream, client)
+            return self._item
         raise StopAsyncIteration
 
 

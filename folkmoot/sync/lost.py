@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
+from folkmoot.core.diagnostics.loggers import client as logger
 from folkmoot.core.runtime import native
 from folkmoot.sync.host import Gate, Host
 from folkmoot.sync.process import this_process
@@ -19,6 +20,15 @@ if TYPE_CHECKING:
     from threading import Event
 else:  # the methods that gevent's class adds would not work
     Event = native.original(threading, "Event")
+
+_EXITED = (
+    "on_lost callback %r called sys.exit(%r), which ends only its thread: to stop the program, "
+    "call os.kill(os.getpid(), signal.SIGTERM)"
+)
+_REFUSED = (
+    "a grant was lost, but its on_lost callback %r cannot start a thread, and will not run: raise "
+    "the process's thread or memory limit"
+)
 
 
 class Lost(Event):
@@ -74,11 +84,30 @@ class Lost(Event):
 
     def add(self, callback: Callable[[], object]) -> None:
         """Call this in a new thread or greenlet once it is set; now, if it is."""
-        self._callbacks.append(
-            this_process().host.starter(partial(_call, callback), "folkmoot on_lost")
-        )
+        self._callbacks.append(_starter(this_process().host, callback, partial(_call, callback)))
         if self._flag:
             self.set()
+
+
+def _starter(host: Host, callback: object, function: Callable[[], object]) -> Callable[[], None]:
+    """Return what starts a callback's thread, and logs the failures that Python would not."""
+    is_thread = not host.starts_greenlets  # gevent passes an exit on to the main greenlet
+
+    def run() -> None:
+        try:
+            function()
+        except SystemExit as error:
+            if is_thread and threading.main_thread().is_alive():
+                logger.warning(_EXITED, callback, error.code)
+            raise
+
+    start = host.starter(run, "folkmoot on_lost")
+
+    def start_or_report() -> None:
+        if start() is False:
+            logger.error(_REFUSED, callback)
+
+    return start_or_report
 
 
 def _call(callback: Callable[[], object]) -> None:
@@ -86,7 +115,7 @@ def _call(callback: Callable[[], object]) -> None:
     # A future already belongs to an event loop, which runs it.
     if inspect.isawaitable(result) and not asyncio.isfuture(result):
         # Always in a real thread: greenlets would share the running loop.
-        Host().starter(lambda: asyncio.run(_awaited(result)), "folkmoot on_lost")()
+        _starter(Host(), callback, lambda: asyncio.run(_awaited(result)))()
 
 
 async def _awaited(awaitable: Awaitable[object]) -> None:

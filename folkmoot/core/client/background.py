@@ -37,6 +37,8 @@ CLOSED = (ClosedError, SessionClosed, StopAsyncIteration)
 _PERMANENT = (*CLOSED, LeaseLost, ResourceDeleted, ResourceBroken, UsageError)
 _FIRST_SLOW_DELAY_S = 1.0
 SLOW_DELAY_MAX_S = 30.0
+STUCK_S = 60.0
+"""A call of the application that holds up a loop is reported after once or twice this time."""
 
 logger = loggers.client
 
@@ -150,6 +152,29 @@ class Periodic:
         if self._function is not None:
             self._function()
             self._client.expire_after(self, self._interval_s)
+
+
+def stuck_calls_reported(
+    client: SessionDriver[Any], title: object, effect: str, argument: Callable[[], object]
+) -> Periodic:
+    """Return a block that warns once of each call that does not return.
+
+    `argument` returns what the call in progress was given, or None. Polling keeps calls cheap.
+    """
+    seen: object = None
+    rounds = 0
+
+    def check() -> None:
+        nonlocal seen, rounds
+        current = argument()
+        seen, rounds = current, rounds + 1 if current is seen else 0
+        if current is not None and rounds == 1:
+            client.warn(
+                f"{title} has not returned for over {STUCK_S:g} s, {effect}: give its blocking "
+                "calls a timeout"
+            )
+
+    return Periodic(client, STUCK_S, check)
 
 
 @contextmanager

@@ -54,6 +54,7 @@ from folkmoot.core.session.requests import Request, RequestTable
 from folkmoot.core.session.session import SessionClient
 from folkmoot.core.session.timeouts import Pending, Timeouts
 from folkmoot.core.types import ConnectionState, Duration, SessionLifetime, seconds
+from folkmoot.transport import shelter
 from folkmoot.transport.link import Transport
 from folkmoot.transport.shelter import SHELTER, shelter_task
 
@@ -164,6 +165,8 @@ class SessionDriver(ABC, Generic[Handle]):
         self.has_taken_over = False
         """Whether its session may have grants from a hand-over that it has not acquired yet."""
         self._tasks: TaskGroup | None = None
+        self._started: dict[Waiter[None], object] = {}
+        """The end of each task from `start_task`, and what it runs for."""
         self._due = NEVER
         self._turned_at = NEVER
         self._holding_check_at = -NEVER
@@ -219,6 +222,8 @@ class SessionDriver(ABC, Generic[Handle]):
         assert self._tasks is not None, "left before it was entered"
         await self.leave(hurried=exc is not None and not isinstance(exc, Exception))
         self._loop_scope.cancel()
+        if self._started:
+            self._tasks.start_soon(self._report_survivors)
         self._tasks.cancel_scope.cancel()
         try:
             if exc is None or isinstance(exc, Exception):
@@ -423,8 +428,24 @@ class SessionDriver(ABC, Generic[Handle]):
 
     async def _run_task(self, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
         SHELTER.set(self._shelter)
-        with suppress(CancelledError):  # or cancelling this task would cancel the whole group
-            await function()
+        self._started[ended := Waiter[None]()] = getattr(function, "__self__", function)
+        try:
+            with suppress(CancelledError):  # or cancelling this task would cancel the whole group
+                await function()
+        finally:
+            del self._started[ended]
+            ended.set_result(None)
+
+    async def _report_survivors(self) -> None:
+        """Name the tasks that resist cancellation. No task group or event loop can abandon them."""
+        with real_time.move_on_after(shelter.CLEANUP_TIMEOUT_S, shield=True):
+            for ended in tuple(self._started):
+                await ended.wait()
+        for owner in dict.fromkeys(map(repr, self._started.values())):
+            self.warn(
+                f"the session has ended, but close() is still waiting for {owner}, whose function "
+                "ignores cancellation: let it propagate, and give its blocking calls a timeout"
+            )
 
     def warn(self, text: str) -> None:
         """Log what goes wrong where no caller could be told."""

@@ -23,6 +23,7 @@ from folkmoot.core.client.background import (
     Periodic,
     report_end,
     slower,
+    stuck_calls_reported,
 )
 from folkmoot.core.client.deadline import LEAVE_S
 from folkmoot.core.client.resource import ResourceHandle
@@ -37,7 +38,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.runtime import real_time, reloader
 from folkmoot.core.runtime.wakeup import Waiter
-from folkmoot.core.session.claim_states import Input
+from folkmoot.core.session.claim_states import Input, State
 from folkmoot.core.session.requests import CLOSED, EXPIRED, Ending
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.base.grant_machine import HeldMachine
@@ -109,8 +110,13 @@ class Candidacy(Loop, Generic[T]):
         self._resource, self.client = nomination.resource, nomination.resource.client
         self._acquire, self._lease = nomination.acquire, nomination.lease
         self._is_running = True
+        title = f"a function of {self.title}"
+        effect = "although its term has ended, which can delay the next leader"
         try:
-            with Periodic(self.client, reloader.POLL_S, self._stop_in_reloader):
+            with (
+                Periodic(self.client, reloader.POLL_S, self._stop_in_reloader),
+                stuck_calls_reported(self.client, title, effect, self._ended_term),
+            ):
                 self._stop_in_reloader()
                 while (term := await self._next_term()) is not None:
                     self._stop_in_reloader()
@@ -175,6 +181,11 @@ class Candidacy(Loop, Generic[T]):
     @property
     def _is_leader(self) -> bool:
         return self.term is not None and self.term.held
+
+    def _ended_term(self) -> T | None:
+        """Return the term that has ended while its functions still run."""
+        term = self._leading
+        return term if term is not None and claim_of(term).state is not State.HELD else None
 
     def _stop_in_reloader(self) -> None:
         if not self.is_closed and reloader.is_reloader_parent():

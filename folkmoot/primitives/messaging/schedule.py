@@ -9,6 +9,8 @@ The machine behind it is in `schedule_machine.py`.
 
 from __future__ import annotations
 
+import math
+import shlex
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Protocol, Unpack
 
@@ -16,7 +18,9 @@ import anyio
 import attrs
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.client.background import Periodic
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
+from folkmoot.core.diagnostics.reminder import Reminder
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
     ConditionFailed,
@@ -36,6 +40,7 @@ from folkmoot.primitives.grants.guarded_grant import (
     WrongFunction,
     call_with,
     check_function,
+    claim_of,
 )
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
 
@@ -116,6 +121,7 @@ class Schedule(Held):
     def __init__(self, resource: ResourceHandle, occurrences: Occurrences | None = None) -> None:
         super().__init__(resource)
         self._occurrences = occurrences
+        self._skips = Reminder(-math.inf)
 
     @property
     def next_due(self) -> float:
@@ -172,7 +178,7 @@ class Schedule(Held):
                 await retry.after(error)
                 continue  # if it has fired, that is so for all
             else:
-                await self._work(function, firing, ends_on_error=ends_on_error)
+                await self._work(function, firing, overlap=overlap, ends_on_error=ends_on_error)
             retry.succeeded()
             now = when.now()
             if overlap and when.last(now) > due:
@@ -203,13 +209,15 @@ class Schedule(Held):
         function: Callable[[Firing], Awaitable[object]],
         firing: Firing,
         *,
+        overlap: bool,
         ends_on_error: bool,
     ) -> None:
         was_called = False
         try:
             async with firing:
-                was_called = True
-                await call_with(function, firing)
+                with self._skips_reported(firing, overlap=overlap):
+                    was_called = True
+                    await call_with(function, firing)
         except Exception as error:
             job = f"the job of {self!r} due at {firing.due:.0f}"
             if not was_called:
@@ -219,10 +227,33 @@ class Schedule(Held):
                     raise
                 self._client.log_error(job, error)
 
+    def _skips_reported(self, firing: Firing, *, overlap: bool) -> Periodic:
+        """Return a block that warns, ever more seldom, once its job costs a later occurrence."""
+        when, client, session = self._when(), self._client, self._client.session_id
+        limit = when.after(when.after(firing.due) if overlap else firing.due)
+
+        def check() -> None:
+            if (
+                when.now() >= limit
+                and claim_of(firing).is_granted
+                and self._skips.is_due(client.now())
+            ):
+                client.warn(
+                    f"the job of {self!r} still runs {when.now() - firing.due:,.1f} s after it was "
+                    "due, so later occurrences are skipped in every process. If it hangs, restart "
+                    f"this process or run `folkmoot session end {session}`"
+                )
+
+        return Periodic(client, min(max(limit - when.now(), 0) + SOON_S, RETRY_S), check)
+
     def _warn_of_clock(self, fired: float, now: float) -> None:
         """Another has fired it: nothing to say, unless that was far ahead of its time."""
         if fired > now + AHEAD_S:
-            text = "`await schedule.forget()` lets it fire again"
+            text = (
+                "this clock is behind, or another was ahead. Correct that clock. If it was ahead, "
+                "then call `schedule.forget()`, or run `folkmoot resource delete "
+                f"{shlex.quote(self.name)}` and restart the schedule's processes"
+            )
             error = ConditionFailed(f"it has fired for a time {fired - now:.0f} s from now: {text}")
             self._client.log_error(f"the clock of a process that runs {self!r}", error)
 

@@ -13,9 +13,11 @@ from anyio.lowlevel import checkpoint
 
 from folkmoot.core.client.background import (
     BackgroundRetry,
+    Periodic,
     is_stopped_by_close,
     report_end,
     starting,
+    stuck_calls_reported,
 )
 from folkmoot.core.client.deadline import NO_DEADLINE, Deadline, Retry
 from folkmoot.core.diagnostics.usage_hints import instead
@@ -73,6 +75,13 @@ async def subscribe(stream: Stream[Any], client: SessionDriver[Any], deadline: D
     what = f"the callback on {stream!r} was not subscribed"
     with starting(client, what, deadline, opening_of(stream, client)):
         await stream.__aenter__()
+
+
+def stuck_callback_reported(
+    client: SessionDriver[Any], title: object, item: Callable[[], object]
+) -> Periodic:
+    """Return a block that warns if a callback stays busy with one item."""
+    return stuck_calls_reported(client, title, "and receives no events meanwhile", item)
 
 
 def take_timeout(watch: Callable[..., object], options: dict[str, Any]) -> Duration | None:
@@ -167,6 +176,8 @@ class Callback:
         self._stream: Stream[Any] = stream
         self._function: Callable[[Any], object] = function
         self._is_closed = self._is_calling = False
+        self._item: object = None
+        """The argument of the call in progress."""
         self._calls = Calls()
         self._deadline = Deadline(timeout)
         self._opening = opening_of(stream, client)
@@ -216,7 +227,7 @@ class Callback:
         IN_CALLBACK.set(True)
         self._calls.begin()
         try:
-            with self._scope:
+            with self._scope, stuck_callback_reported(self._client, self, lambda: self._item):
                 await subscribe(self._stream, self._client, self._deadline)
                 self._started.set()
                 now, yield_at = self._client.now, 0.0
@@ -237,7 +248,7 @@ class Callback:
             self._finished.set()
 
     async def _call(self, item: object) -> None:
-        self._is_calling = True
+        self._is_calling, self._item = True, item
         try:
             result = self._function(item)
             if inspect.isawaitable(result):
@@ -248,7 +259,7 @@ class Callback:
             if not is_stopped_by_close(self._client, error):
                 self._client.log_error(repr(self), error)
         finally:
-            self._is_calling = False
+            self._is_calling, self._item = False, None
 
     def __repr__(self) -> str:
         return f"<callback {self._function!r} on {self._stream!r}>"
