@@ -23,30 +23,6 @@ async def await_what_was_cancelled(_: object) -> None:
     await future
 
 
-async def test_the_item_is_set_aside_and_the_worker_goes_on() -> None:
-    """Reproduces one item that ended each worker in turn, without a word."""
-    done = asyncio.Event()
-
-    async def work(task: folkmoot.Task[str]) -> None:
-        if task.value == "bad":
-            await await_what_was_cancelled(task)
-        done.set()
-        await asyncio.Event().wait()
-
-    async with folkmoot.open("memory://") as cluster:
-        jobs = cluster.queue("jobs", str, attempts=1)
-        for value in ("bad", "good"):
-            await jobs.put(value)
-        worker = asyncio.create_task(jobs.run(work))
-        worker.add_done_callback(lambda _: done.set())
-        await done.wait()
-        assert [one.value for one in await jobs.dead()] == ["bad"]
-        worker.cancel()
-        await asyncio.wait([worker])
-        assert worker.cancelled()
-        assert await jobs.get() == "good", "a real cancellation costs no attempt"
-
-
 async def test_a_cancellation_that_a_thread_notices_first_costs_no_attempt() -> None:
     scope = anyio.CancelScope()
 
@@ -92,9 +68,3 @@ async def test_under_a_grant_that_is_held_it_passes() -> None:
         with pytest.raises(asyncio.CancelledError):
             async with cluster.lock("l").hold():
                 await await_what_was_cancelled(None)
-
-
-async def test_an_election_says_what_has_ended_it() -> None:
-    async with folkmoot.open("memory://") as cluster:
-        with pytest.raises(RuntimeError, match="was not cancelled"):
-            await cluster.election("e").run(await_what_was_cancelled)

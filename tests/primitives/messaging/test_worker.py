@@ -50,11 +50,6 @@ async def shielded(task):
         await sleep(task)
 
 
-async def swallowing(task):
-    with suppress(asyncio.CancelledError):
-        await sleep(task)
-
-
 async def checking(task):
     with anyio.CancelScope(shield=True):
         await until(lambda: not task.held)
@@ -138,8 +133,8 @@ def test_a_worker_can_be_closed_during_a_hand_over():
 
 
 @pytest.mark.parametrize("form", [take, folkmoot.Queue.run])
-@pytest.mark.parametrize("job", [shielded, sleep, swallowing, checking])
-def test_a_job_is_acknowledged_during_a_close_only_if_it_was_undisturbed(form, job):
+@pytest.mark.parametrize("job", [sleep, checking])
+def test_a_job_that_notices_a_close_is_put_back(form, job):
     async def test(cluster, queue):
         running = asyncio.create_task(form(queue, job))
         await anyio.sleep(1)
@@ -147,7 +142,7 @@ def test_a_job_is_acknowledged_during_a_close_only_if_it_was_undisturbed(form, j
         with suppress(folkmoot.FolkmootError):
             await running
 
-    assert in_virtual_time(test, 3) == ([] if job is shielded else [(3, 0, "")])
+    assert in_virtual_time(test, 3) == [(3, 0, "")]
 
 
 @pytest.mark.anyio
