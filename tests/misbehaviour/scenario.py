@@ -220,8 +220,10 @@ class Scenario:
     async def check_progress(self):
         cell, journal = self.cell, self.journal
         if self.has_values:
-            await self.send("last")
             own = cell.has(kind="topic map")  # otherwise either client may get the item
+            if own:
+                await self.until(self.has_progressed)  # or a snapshot could contain the item
+            await self.send("last")
             await self.until(lambda: "last" in (journal["rival done"] if own else self.done))
         else:
             await self.until(self.has_progressed)

@@ -33,6 +33,7 @@ from folkmoot.primitives.grants.guarded_grant import (
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.primitives.values.encoding import Undecodable, Values
 from folkmoot.system.interrupts import is_from_signal
+from folkmoot.transport.backend import is_stray_cancellation
 
 V = TypeVar("V")
 
@@ -57,6 +58,8 @@ class Task(Grant, Generic[V]):
     """Whether the block may know that it has to stop, so that its return proves nothing."""
     _has_returned = False
     """Whether the block is known to have reached its end."""
+    _stray: BaseException | None = None
+    """The cancellation of another task that the block has let escape, which is its own fault."""
 
     def __init__(self, holding: Claim, values: Values[V], retry_delay_s: float) -> None:
         super().__init__(holding)
@@ -135,6 +138,8 @@ class Task(Grant, Generic[V]):
     ) -> bool | None:
         if error is None and self._scope and not self._scope.may_have_been_interrupted:
             self._has_returned = True  # rather than swallowed a cancellation
+        elif error is not None and is_stray_cancellation(error):
+            self._stray = error
         return await super().__aexit__(kind, error, trace)
 
     async def body_ended(self, error: BaseException | None) -> None:
@@ -158,7 +163,8 @@ class Task(Grant, Generic[V]):
             return self._failure(None, False, str(ending.detail)) if is_late else UNUSED
         if error is None:
             return None
-        return self._failure(None, False, text_of(error, repr)) if is_failure(error) else UNUSED
+        has_failed = error is self._stray or is_failure(error)
+        return self._failure(None, False, text_of(error, repr)) if has_failed else UNUSED
 
     async def _release(self, outcome: Outcome | None) -> None:
         self._was_told = True  # the end of the block must not overrule this decision
