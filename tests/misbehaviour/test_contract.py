@@ -98,17 +98,24 @@ def features(cell):
     return {*cell, *rules}
 
 
+ALWAYS = [
+    {"form": "take", "fault": "finishes swallows strays", "runtime": "asyncio trio"},
+    {"form": "run", "fault": "finishes swallows strays cancelled", "runtime": "asyncio"},
+    {"form": "election.run", "fault": "strays"},
+    {"form": "on_message", "fault": "hangs", "runtime": "asyncio threads"},
+    {"form": "grant.on_lost", "fault": "threadless"},
+    {"form": "http.events", "fault": "restored"},
+]
+"""Cells that reach code of their own under a rule that they share with others."""
+
+
 def sample():
-    """Return the simulated cells, and enough real ones to cover every value and rule."""
-    chosen = [cell for cell in CELLS if is_simulated(cell)]
-    # These reach code that no other runtime has.
-    chosen += [one for one in CELLS if one.has(form="take", fault=table.CLOSES, runtime="trio")]
-    chosen += [one for one in CELLS if one.has(form="grant.on_lost", fault="threadless exits")]
-    chosen += [one for one in CELLS if one.has(form="http.events", fault="restored")]
+    """Choose cells greedily until they cover every value and rule. Ties go to virtual time."""
+    chosen = [cell for cell in CELLS if any(cell.has(**selection) for selection in ALWAYS)]
     covers = {cell: features(cell) for cell in CELLS}
     missing = set().union(*covers.values()).difference(*map(covers.get, chosen))
     while missing:
-        chosen.append(max(CELLS, key=lambda cell: len(covers[cell] & missing)))
+        chosen.append(max(CELLS, key=lambda one: (len(covers[one] & missing), is_simulated(one))))
         missing -= covers[chosen[-1]]
     return chosen
 
