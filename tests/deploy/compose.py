@@ -13,6 +13,7 @@ UP = DEPLOY.line("compose up --build")
 STATUS = DEPLOY.line("compose exec folkmoot-1")
 DOWN = DEPLOY.line("compose down")
 ROLL = DEPLOY.block("--force-recreate")
+DRAIN = '"folkmoot-$node" drain'
 LOGS = DEPLOY.line("compose logs")
 HOST_URL = DEPLOY.line("folkmoot://127.0.0.1")
 PROJECT_URL = DEPLOY.line("folkmoot://folkmoot-1")
@@ -26,8 +27,8 @@ MISTAKES = {
     ),
     "secret": Mistake("/certs/typo.*", {"environment": {TLS: "/certs/typo"}}),
     "certificate": Mistake("client.*app.*node.*", {"environment": {TLS: "/certs/client-app"}}),
-    "owner": Mistake("Permission denied.*|chown.*", {"user": "1234:7400"}),
-    "memory": Mistake("exit.* .?137", {"mem_limit": "16m"}),
+    "owner": Mistake("belongs to uid.*", {"user": "1234:7400"}),
+    "memory": Mistake("raise its memory limit", {"mem_limit": "32m"}),
 }
 
 
@@ -82,7 +83,7 @@ class Compose(Deployment):
         return self.run(UP, succeeds)
 
     def roll(self, succeeds=True):
-        as_admin = ROLL.where("--if-safe", "--if-safe --tls /certs/client-admin")
+        as_admin = ROLL.where(DRAIN, f"-e {TLS}=/certs/client-admin {DRAIN}")
         return self.run(as_admin if "tls.json" in self.files else ROLL, succeeds)
 
     repair_installation, repair_rollout = install, roll

@@ -24,11 +24,11 @@ MISTAKES = {
     "secret": Mistake('secret "typo" not found', "tls.secretName=typo,admin.secretName=typo"),
     "certificate": Mistake("client.*admin.*node.*", "tls.secretName=folkmoot-admin-tls"),
     "owner": Mistake(
-        "Permission denied.*|chown.*",
+        "belongs to uid.*",
         "podSecurityContext.runAsUser=1234,podSecurityContext.runAsGroup=0,"
         "podSecurityContext.fsGroup=null",
     ),
-    "memory": Mistake("OOM.?[Kk]illed", "resources.limits.memory=16Mi"),
+    "memory": Mistake("raise its memory limit", "resources.limits.memory=32Mi"),
 }
 
 

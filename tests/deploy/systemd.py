@@ -30,6 +30,16 @@ CONFIG = "/etc/folkmoot/folkmoot.toml"
 UNITS = "/etc/systemd/system"
 PACKAGES = "/opt/folkmoot/lib/*/site-packages"
 INSTALL_TLS = "install -m 640 -g folkmoot -t /etc/folkmoot/tls"
+
+
+def _in_the_unit(cause, directives):
+    return Mistake(
+        cause,
+        rf"printf '%s\n' '[Service]' {directives} | systemctl edit --stdin folkmoot",
+        f"rm -r {UNITS}/folkmoot.service.d; systemctl daemon-reload",
+    )
+
+
 MISTAKES = {
     "image": Mistake(
         "No module named 'msgpack'", f"mv {PACKAGES}/msgpack /opt", f"mv /opt/msgpack {PACKAGES}"
@@ -49,16 +59,12 @@ MISTAKES = {
         sed -i s,folkmoot/tls,folkmoot/other, {CONFIG}""",
         f"sed -i s,folkmoot/other,folkmoot/tls, {CONFIG}",
     ),
-    "owner": Mistake(
-        "Permission denied.*|chown.*",
-        "install -d -m 700 -o root /var/lib/folkmoot/data",
-        "chown folkmoot /var/lib/folkmoot/data",
+    "owner": _in_the_unit(
+        "belongs to uid.*",
+        "User=nobody Group=folkmoot StateDirectory= ReadWritePaths=/var/lib/folkmoot",
     ),
-    "memory": Mistake(  # these hosts have no memory controller, so MemoryMax= would do nothing
-        "MemoryError|Cannot allocate memory",
-        r"printf '[Service]\nLimitDATA=16M\n' | systemctl edit --stdin folkmoot",
-        f"rm -r {UNITS}/folkmoot.service.d; systemctl daemon-reload",
-    ),
+    # These hosts have no memory controller, so MemoryMax= would do nothing.
+    "memory": _in_the_unit("raise its memory limit", "LimitAS=64M"),
 }
 
 

@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("folkmoot.server")
 
+START_MEMORY_BYTES = 64 << 20
+"""What an empty server allocates after the command line has loaded, with a margin."""
 WATCH_INTERVAL_S = 0.25
 """How often the server looks at its own role, to log when it changes."""
 DRAW_INTERVAL_S = 0.1
@@ -155,6 +157,8 @@ def server(
     outdated member within a second or two of detecting it, but cannot undo what it has already
     done.
     """
+    _report_low_memory(options)  # before the imports, which may exhaust it
+
     import anyio
 
     from folkmoot.cli.common.blocked_output import STDERR, STDOUT, written_by_thread
@@ -261,6 +265,18 @@ def _joining(join: str | None, replaces: int | None, *, reader: bool) -> dict[st
         "join.replaces": replaces,
         "join.votes": False if reader else None,
     }
+
+
+def _report_low_memory(options: Options) -> None:
+    """Warn in advance, because a process that exceeds its limit is killed without a message."""
+    from folkmoot.system.free_memory import FreeMemory
+
+    free_bytes = FreeMemory(0)()
+    if free_bytes is not None and free_bytes < START_MEMORY_BYTES:
+        options.notice(
+            f"only {free_bytes >> 20} MiB of memory is available, so the server may fail or be "
+            "killed: raise its memory limit (see docs/capacity.md)"
+        )
 
 
 def _memory_reserve() -> int:

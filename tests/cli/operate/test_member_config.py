@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from folkmoot.cli import app
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.operate.server import member_config
 from folkmoot.system.free_memory import FreeMemory
@@ -26,3 +27,10 @@ def test_a_server_program_keeps_a_reserve_unless_it_is_told_otherwise(
     members = ("1=127.0.0.1:7410,127.0.0.1:7400",)
     config = member_config(Options(), 1, None, "data", members, given, None)
     assert config.storage.memory_reserve_bytes == expected_mib * MIB
+
+
+@pytest.mark.parametrize("free_bytes", [20 << 20, 1 << 30, None])
+def test_a_server_reports_too_little_memory_before_anything_else(free_bytes, monkeypatch, capsys):
+    monkeypatch.setattr(FreeMemory, "__call__", lambda self: free_bytes)
+    assert app.run(["server", "--set", "unknown=1"]) == 2
+    assert ("raise its memory limit" in capsys.readouterr().err) == (free_bytes == 20 << 20)
