@@ -80,7 +80,11 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         self._settings = Settings(prefix, expiry, group_expiry, capacity, capacities)
         found = find_url(url)
         cluster = folkmoot.sync.open(
-            found, tls=tls, token=token, require_url=True, session_lifetime="process"
+            found,
+            tls=tls,
+            token=token,
+            require_url=True,
+            session_lifetime="process" if str(found).startswith("shared://") else None,
         )
         self._bridge = Bridge(cluster, timeout)
         if found and self._bridge.cluster.is_embedded and found == find_url():

@@ -242,6 +242,12 @@ def test_a_url_is_required():
         ChannelLayer()
 
 
+@pytest.mark.parametrize("url", ["memory://", "folkmoot://127.0.0.1", "shared://./unused"])
+def test_no_kind_of_url_causes_a_warning(url, caplog):
+    ChannelLayer(url)
+    assert not caplog.text
+
+
 def test_a_frozen_clock_expires_nothing(new):
     layer = new()
     with freezegun.freeze_time("2020-01-01"):
