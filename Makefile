@@ -108,7 +108,7 @@ faults-all: faults ## a cell for each primitive under each fault: some hours
 load: $(STAMP) ## overload, a TLS failover, a stalled watcher, a million events
 	$(BIN)/python -m benchmarks.load $(ARGS)
 
-evidence: $(STAMP) ## run all long checks (hours), or ARGS="load faults", and write docs/evidence.md
+evidence: $(STAMP) ## run all long checks (hours), or ARGS="load faults", and write docs/internals/evidence.md
 	$(BIN)/python -m tests.evidence $(ARGS)
 
 soak: $(STAMP) ## an hour under load with a fault each half minute: does anything grow?

@@ -56,6 +56,7 @@ plugins:
 
 not_in_nav: |
   histories.md
+  history.md
   examples/*
   clients/*
 
@@ -93,7 +94,6 @@ nav:
       - recipes.md
       - shell-jobs.md
       - testing.md
-      - Linearizability checker: history.md
       - machines.md
       - machines-advanced.md
       - Migration:
@@ -161,7 +161,7 @@ nav:
   - Contributors:
       - contributing.md
       - architecture.md
-      - evidence.md
+      - internals/evidence.md
       - Internals:
           - internals/raft.md
           - internals/members.md

@@ -3,7 +3,7 @@
 docs/internals/results.md says what to run. Each result stands between `<!-- NAME: COMMAND -->` and
 `<!-- end -->`, and is replaced by the tables that the command prints, whether it passes or fails.
 A passing result omits the rows that only help to diagnose a failure.
-The row of docs/evidence.md that is marked `<!-- NAME -->` is then derived from that result.
+The row of evidence.md that is marked `<!-- NAME -->` is then derived from that result.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tests import thorough
 
 ROOT = Path(__file__).parent.parent
 PAGE = ROOT / "docs" / "internals" / "results.md"
-SUMMARY = ROOT / "docs" / "evidence.md"
+SUMMARY = ROOT / "docs" / "internals" / "evidence.md"
 BLOCK = re.compile(
     r"<!-- (?P<name>[\w-]+): python (?P<args>[^\n]+) -->\n(?P<result>.*?)<!-- end", re.S
 )

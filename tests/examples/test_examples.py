@@ -49,6 +49,7 @@ PRINTS = {
         r"refused: 100 tokens: 1 to 3 can be taken",
         r"after a restart 8 tokens are known to be taken",
     ],
+    "presence": [r"the restored copies match"],
     "embedded_member": [
         r"member 3 is up, start number [123]",
         r"member [123] leads, and leaves",
