@@ -365,7 +365,9 @@ def _(it: Multiplexer) -> None:
     for resource in resources.values():
         if isinstance(resource.machine, MapMachine):
             times = {key: expiry[0] for key, expiry in resource.machine._expiries.items()}
-            assert times == deadlines.get(resource.id, {}), f"{resource.name!r} has other deadlines"
+            assert times == dict(it._deadlines.of(resource.id)), (
+                f"{resource.name!r} has other deadlines"
+            )
         topic = resource.machine
         if isinstance(topic, TopicMachine) and topic._is_trimming and topic._messages:
             assert deadlines[resource.id]["age"] <= it.time, "the next trimming step is not due"
@@ -525,7 +527,10 @@ def _(it: Deadlines) -> None:
         for resource_id, times in it._times.items()
         for key, time in times.items()
     }
-    assert len(it) == len(stored)
+    assert len(it) == len(stored) + sum(map(len, it._overflows.values()))
+    for resource_id, overflow in it._overflows.items():
+        assert overflow
+        assert overflow._times[resource_id].keys().isdisjoint(it._times.get(resource_id, ()))
     assert set().union(*it._buckets) == stored
     assert _rises(it._starts)
     for start, end, bucket in zip(it._starts, [*it._starts[1:], None], it._buckets, strict=True):

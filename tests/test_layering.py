@@ -39,6 +39,8 @@ HARMLESS = {"random.Random", "datetime.time", "datetime.timedelta", "uuid.UUID",
 HARMLESS |= {"os.strerror"}  # words for an error's number
 # `hash` and `id` differ from one replica to the next.
 IMPURE_CALLS = {"open", "print", "input", "eval", "exec", "__import__", "hash", "id", "Random"}
+CHOOSES_SHARDS = "folkmoot.core.util.sharded_dict", "hash"
+"""The only exception. `test_large_collections.py` shows that no result depends on the shards."""
 
 
 def sources() -> dict[str, str]:
@@ -104,7 +106,8 @@ def purity_faults(module: str, tree: ast.Module) -> Iterator[str]:
     for node in nodes(tree):
         match node:
             case ast.Call(func=ast.Name(id=called)) if called in IMPURE_CALLS:
-                yield f"{module}:{node.lineno} is pure and calls {called}()"
+                if (module, called) != CHOOSES_SHARDS:
+                    yield f"{module}:{node.lineno} is pure and calls {called}()"
 
 
 def has_machine(tree: ast.Module) -> bool:

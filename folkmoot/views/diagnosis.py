@@ -36,6 +36,12 @@ class Finding(NamedTuple):
     advice: str = ""
 
 
+SIZES_ADVISED = {
+    "deadlines": (1_000_000, "TTLs and delays, if many end together,"),
+    "resources": (1_000_000, "resources"),
+}
+
+
 def judged(
     topic: str, text: str, advice: str, *, warns: bool = False, fails: bool = False
 ) -> Finding:
@@ -234,3 +240,13 @@ def of_report(report: Mapping[str, Any]) -> Iterator[Finding]:
     yield from of_settings(settings)
     yield from of_host(report["host"])
     yield of_descriptors(report["connections_max"], settings["limits"]["connections_max"])
+    yield from of_sizes(report)
+
+
+def of_sizes(report: Mapping[str, Any]) -> Iterator[Finding]:
+    """Warn of the counts with which a server's longest turn still grows."""
+    for key, (count_max, what) in SIZES_ADVISED.items():
+        if report.get(key, 0) > count_max:
+            text = f"{report[key]:,} {what} can pause every server, and cause an election"
+            advice = f"Keep at most {count_max:,} in one cluster."
+            yield judged("size", text, advice, warns=True)

@@ -28,12 +28,13 @@ from __future__ import annotations
 import enum
 from array import array
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Protocol
 
 import attrs
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.util.disposal import STEP_ITEMS
 
 ONE: Sequence[int] = (0,)
 """The ordinals of an entry that owns a single item."""
@@ -74,7 +75,10 @@ class Parts:
 
     def extend(self, parts: Iterable[tuple[int, int]]) -> None:
         """Add several."""
-        self._numbers.fromlist([*chain.from_iterable(parts)])  # faster than `extend`
+        if type(parts) is Parts:
+            self._numbers += parts._numbers  # noqa: SLF001 - of this class
+        else:
+            self._numbers.fromlist([*chain.from_iterable(parts)])  # faster than `extend`
 
     def __iter__(self) -> Iterator[tuple[int, int]]:
         numbers = iter(self._numbers)
@@ -82,6 +86,13 @@ class Parts:
 
     def __len__(self) -> int:
         return len(self._numbers) // 2
+
+
+class Unbooked(chain[tuple[int, int]]):
+    """Superseded items, as (index, ordinal), that are too many to enter in the ledger at once.
+
+    Their source must never change again. The ordinal may be 0.
+    """
 
 
 @lazy_attrs.define(eq=False)
@@ -106,6 +117,19 @@ class Ledger:
     """Resources that were deleted while they may have had items: all of them are dead."""
     restated: dict[int, bytes] = attrs.field(factory=dict)
     """Entries that are kept as another operation -> packed (name, arguments)."""
+    unbooked: list[Unbooked] = attrs.field(factory=list)
+    """Superseded items that are not listed above yet. A freeze books them all before it ends."""
+
+    def book_some(self) -> bool:
+        """Move some items out of `unbooked`. Return False if it was empty."""
+        if not self.unbooked:
+            return False
+        items = list(islice(self.unbooked[-1], STEP_ITEMS))
+        self.superseded.extend([index for index, ordinal in items if not ordinal])
+        self.superseded_parts.extend([item for item in items if item[1]])
+        if len(items) < STEP_ITEMS:
+            self.unbooked.pop()
+        return True
 
     def extend(self, later: Ledger) -> None:
         """Go on with what came behind it."""
@@ -116,6 +140,7 @@ class Ledger:
         self.named.update(later.named)
         self.restated.update(later.restated)
         self.deleted += later.deleted
+        self.unbooked += later.unbooked
 
 
 Trim = Callable[[int, str, list[Any], Sequence[int]], tuple[str, list[Any]]]

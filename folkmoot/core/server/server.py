@@ -55,6 +55,7 @@ from folkmoot.core.server.joining import (
     removed,
 )
 from folkmoot.core.server.member_loop import MemberLoop
+from folkmoot.core.server.memory_upkeep import MemoryUpkeep
 from folkmoot.core.server.migration import check_log, replace_log
 from folkmoot.core.server.peer import Peers
 from folkmoot.core.server.progress_report import Progress, Reporter, of_snapshot
@@ -71,6 +72,7 @@ from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.recovery import discard_log, has_no_log, is_unused
 from folkmoot.core.types import NodeId
+from folkmoot.core.util import disposal
 from folkmoot.core.version import __version__
 from folkmoot.system import receipts
 from folkmoot.system.boot_id import boot_id
@@ -493,10 +495,11 @@ class Server:
         shelter_task()
         loop, replica, disk, clock = self.loop, self.replica, self.disk, self.clock
         writes_at_once = self.transport.can_write_at_once
-        with self._unmarking():
+        upkeep = MemoryUpkeep(replica.multiplexer)
+        with self._unmarking(), disposal.in_steps():
             now = clock()
             while True:
-                wait_s = min(max(replica.due_at - now, 0.0), IDLE_S)
+                wait_s = 0.0 if upkeep.is_busy else min(max(replica.due_at - now, 0.0), IDLE_S)
                 await self.wakeup.wait(wait_s)
                 if loop.stop_by is not None and loop.may_stop(clock()):
                     break
@@ -518,6 +521,8 @@ class Server:
                     if now - before >= DELAY_MIN_S:
                         replica.timings.delayed(Delay.DISK, before, now)
                     loop.durable(number, now)
+                if begun >= upkeep.due_at:
+                    upkeep.run(replica.multiplexer, begun)
                 now = clock()
                 if replica.raft.state.term != self._downtime.recorded_term:
                     self._downtime.record(now)

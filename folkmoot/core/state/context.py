@@ -26,6 +26,7 @@ from folkmoot.core.protocol.choice import CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.protocol.event_kinds import ESCAPED
 from folkmoot.core.protocol.fault_record import Fault, bounded
 from folkmoot.core.protocol.levels import LEVEL_1_ITEMS_MAX, PROGRAM, Levels, level_of
+from folkmoot.core.protocol.snapshot_data import Unbooked
 from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
 from folkmoot.core.state.context_checks import (
     STALE_CONTEXT,
@@ -573,7 +574,10 @@ class EntryContext(ReadContext):
             indexes, parts = list(indexes), list(parts)
             owned.remove_all(indexes, parts)
         self._superseded_items.extend(indexes)
-        self._changes.ledger.superseded_parts.extend(parts)
+        if type(parts) is Unbooked:
+            self._changes.ledger.unbooked.append(parts)
+        else:
+            self._changes.ledger.superseded_parts.extend(parts)
 
     def withhold(self) -> None:
         """Let no machine change anything until the next one is called with a context."""

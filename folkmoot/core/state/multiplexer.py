@@ -54,7 +54,7 @@ from folkmoot.core.state.entry_frame import DUE_MAX, EntryFrame
 from folkmoot.core.state.fault_votes import decode_findings
 from folkmoot.core.state.journal import Journal, decode_loss_report
 from folkmoot.core.state.leases.table import BOOT_TICK
-from folkmoot.core.state.machine import Registry
+from folkmoot.core.state.machine import Registry, is_built_in
 from folkmoot.core.state.machine_faults import EarlierFaults, MachineFault
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_directory import Directory, deleted
@@ -350,7 +350,21 @@ class Multiplexer:
         """Whether the next snapshot may be smaller: items have died, or records may have shrunk."""
         ledger = self._changes.ledger
         have_died = ledger.superseded or ledger.superseded_parts or ledger.deleted
-        return bool(have_died) or self._changes.may_have_shrunk
+        return bool(have_died or ledger.unbooked) or self._changes.may_have_shrunk
+
+    def book_some(self) -> bool:
+        """Continue the bookkeeping of a large `clear`. Return False if none was left."""
+        return self._changes.ledger.book_some()
+
+    @property
+    def deadline_count(self) -> int:
+        """The number of TTLs, delays and other deadlines of all resources."""
+        return len(self._deadlines)
+
+    @property
+    def has_custom_types(self) -> bool:
+        """Whether this server has a state machine of the application."""
+        return not all(map(is_built_in, self._registry.machines.values()))
 
     @property
     def freezing(self) -> Freeze | None:

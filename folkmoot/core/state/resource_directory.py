@@ -18,7 +18,7 @@ Leaving. `close` gives up what the session has in a resource, as if the session 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
@@ -69,6 +69,7 @@ from folkmoot.core.state.resource_types import ResourceTypes
 from folkmoot.core.state.sessions import Session, SessionTable, hash_secret
 from folkmoot.core.state.signature import Between, Count, Milliseconds, Request, Size
 from folkmoot.core.state.snapshot_freeze import Changes
+from folkmoot.core.util.sharded_dict import PLAIN_MAX, sharded
 from folkmoot.core.util.sorted_keys import SortedKeys
 from folkmoot.transport.codec import pack
 
@@ -153,7 +154,7 @@ class Directory(LeaseCommands):
         self._sessions = sessions
         self._deadlines = deadlines
         self._changes = changes
-        self._by_name: dict[str, Resource] = {}
+        self._by_name: MutableMapping[str, Resource] = {}
         self._names = SortedKeys[str]()
 
     @command
@@ -669,6 +670,8 @@ class Directory(LeaseCommands):
         self._changes.add_resource(resource)
         self.resources[resource.id] = resource
         self._by_name[resource.name] = resource
+        if len(self.resources) == PLAIN_MAX:
+            self._by_name = sharded(self._by_name)
         self.quotas.add(resource)
         (self._names.load if is_restored else self._names.add)(resource.name)
 

@@ -32,6 +32,7 @@ from folkmoot.core.state.machine_faults import MachineFault, NotSaved, check_cau
 from folkmoot.core.state.queue_census import QueueCensus
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session
+from folkmoot.core.util.disposal import STEP_ITEMS
 from folkmoot.transport.codec import pack
 
 _BIN_32, _ARRAY_32 = b"\xc6", b"\xdd"
@@ -201,7 +202,9 @@ class Freeze:
             key, snapshot = self._copies.popitem()
             record = self._frozen.records[key] = Session.encode(snapshot)
             bytes_max -= _RECORD_BYTES + len(record)
-        return not (self._pending or self._copies)
+        while bytes_max > 0 and self.ledger.book_some():
+            bytes_max -= _RECORD_BYTES * STEP_ITEMS
+        return not (self._pending or self._copies or self.ledger.unbooked)
 
     def things(self) -> dict[RecordKey, Session | Resource | None]:
         """Return all that had changed."""
@@ -227,7 +230,7 @@ class Freeze:
         """End the freeze, and return what it made. Raises MachineFault where something `failed`."""
         for one in self.failed:
             raise MachineFault(str(one)) from one.cause
-        pending = len(self._pending) + len(self._copies)
+        pending = len(self._pending) + len(self._copies) + len(self.ledger.unbooked)
         assert not pending, f"{pending} records of {self.index} are pending"
         assert self._changes.freezing is self, f"the freeze at {self.index} has ended"
         self._changes.freezing = None

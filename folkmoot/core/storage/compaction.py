@@ -27,6 +27,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
+from collections import defaultdict
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from itertools import compress, islice
 from typing import Any
@@ -38,7 +39,7 @@ from folkmoot.core.budget.disk import DiskSpace
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Kind
 from folkmoot.core.protocol.lease_scope import SCOPE_FIELDS, LeaseScope
-from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKey
+from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, Parts, RecordKey
 from folkmoot.core.protocol.snapshot_files import SnapshotFileEntry
 from folkmoot.core.storage.compaction_plan import to_rewrite
 from folkmoot.core.storage.files import Files
@@ -154,8 +155,8 @@ class Compaction:
         """Note in the files, and for the log in `_dead` and `_masks`, what is superseded."""
         ledger = self._frozen.ledger
         firsts = [one.entry.first_index for one in self._old]
-        found: dict[int, list[int]] = {at: [] for at in range(-1, len(firsts))}
-        parts: dict[int, list[tuple[int, int]]] = {}
+        found = {at: array("Q") for at in range(-1, len(firsts))}  # lists would be slow to free
+        parts = defaultdict[int, Parts](Parts)
         for chunk in _chunks(ledger.superseded):
             for index in chunk:
                 if index > self.after:
@@ -174,10 +175,9 @@ class Compaction:
                         mask[ordinal] = 0
                 else:
                     at = bisect_right(firsts, index) - 1
-                    parts.setdefault(at, []).append((index, ordinal))
+                    parts[at].append((index, ordinal))
             yield
-        unknown = found.pop(-1) + [index for index, _ in parts.pop(-1, ())]
-        self.unfounded += len(unknown)
+        self.unfounded += len(found.pop(-1)) + len(parts.pop(-1, ()))
         for at, one in enumerate(self._old):
             if not (found[at] or at in parts):
                 continue

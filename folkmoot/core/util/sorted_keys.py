@@ -21,9 +21,13 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator
 from typing import Generic, TypeVar
 
+from folkmoot.core.util.disposal import Pieces
+
 K = TypeVar("K", str, int, tuple[int, int], tuple[int, int, int])
 
 _BUCKET = 512
+_FREED_TOGETHER_MAX = 32
+"""More buckets than this are freed in steps."""
 _ROUGH_MAX = 16384
 _LATE_MAX = 4096
 """Loaded keys that are collected before they are poured into buckets."""
@@ -173,3 +177,5 @@ class SortedKeys(Generic[K]):
         parts = [bucket[start : start + size] for start in range(0, len(bucket), size)]
         self._buckets[at : at + 1] = parts
         self._lasts[at : at + 1] = [part[-1] for part in parts]
+        if type(self._buckets) is list and len(self._buckets) > _FREED_TOGETHER_MAX:
+            self._buckets = Pieces(self._buckets)

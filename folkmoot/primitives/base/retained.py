@@ -8,6 +8,8 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 
+from folkmoot.core.util.disposal import STEP_ITEMS, dispose, emptying
+
 PAGE_BYTES_MAX = 256 << 10
 """Bytes of messages in one page (at least one message comes in any case)."""
 
@@ -42,6 +44,10 @@ class Retained:
         self.size_bytes = 0
         self.floor = 0
         self.head = 0
+
+    def __del__(self) -> None:
+        if len(self._messages) > STEP_ITEMS:
+            dispose(emptying(self._messages, STEP_ITEMS))
 
     def __len__(self) -> int:
         return len(self._messages) - self._start

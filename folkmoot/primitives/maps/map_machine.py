@@ -33,12 +33,13 @@ Which entry owns which key's value and expiry: see `_map_compaction.py`.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence, Set
+from collections.abc import Collection, Mapping, MutableMapping, Sequence, Set
 from itertools import islice, repeat, takewhile
 from typing import Annotated, Any, ClassVar, Self, TypedDict, cast
 
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
 from folkmoot.core.protocol.levels import LEVEL_1_ITEMS_MAX
+from folkmoot.core.protocol.snapshot_data import Unbooked
 from folkmoot.core.state.deadlines import WALL
 from folkmoot.core.state.machine import (
     ITEM_BYTES,
@@ -48,6 +49,7 @@ from folkmoot.core.state.machine import (
     Retention,
     command,
     frees,
+    is_built_in,
     needs,
     needs_level,
     query,
@@ -59,6 +61,7 @@ from folkmoot.core.state.signature import (
     Key,
     Value,
 )
+from folkmoot.core.util.sharded_dict import PLAIN_MAX, sharded, unordered_items
 from folkmoot.core.util.sorted_keys import SortedKeys
 from folkmoot.primitives.maps._expiry import (
     EPOCH,
@@ -137,6 +140,11 @@ def _level_for_many(values: Many, ttl: int = FOREVER) -> int:
     return 2 if _item_count(values, ttl) > LEVEL_1_ITEMS_MAX else 1
 
 
+def _uninterned(key: str) -> str:
+    """Copy a key. msgpack interns those of a dict, and Python's table of them is one dict too."""
+    return (key + " ")[:-1]
+
+
 class MapMachine(HistoryMachine):
     """Keys to values, each with a version and perhaps a time to live.
 
@@ -176,15 +184,15 @@ class MapMachine(HistoryMachine):
 
     def __init__(self, config: Mapping[str, object]) -> None:
         super().__init__(config)
-        self._values: dict[str, bytes] = {}
+        self._values: MutableMapping[str, bytes] = {}
         self._size_bytes = 0
-        self._versions: dict[str, int] = {}
+        self._versions: MutableMapping[str, int] = {}
         self._keys = SortedKeys[str]()
-        self._ordinals: dict[str, int] = {}
-        self._expiries: dict[str, Expiry] = {}
+        self._ordinals: MutableMapping[str, int] = {}
+        self._expiries: MutableMapping[str, Expiry] = {}
         self._uses_wall = False
         """False only if no key expires by wall time. It spares other maps the checks."""
-        self._owners: dict[str, int] = {}
+        self._owners: MutableMapping[str, int] = {}
         self._owned: dict[int, dict[str, None]] = {}
 
     @property
@@ -336,6 +344,9 @@ class MapMachine(HistoryMachine):
         if count:
             context.retain(_item_count(values, ttl))
             context.worked(_item_count(values, ttl))
+        if len(self._values) >= PLAIN_MAX:
+            self._folkmoot_shard()
+            values = {_uninterned(key): value for key, value in values.items()}
         # Other types can override `_put`, and an overdue key has an event of its own.
         has_overdue = self._uses_wall and any(self._is_expired(context, key) for key in values)
         if count > 1 and self.type_name in HISTORY_TYPES and not has_overdue:
@@ -645,7 +656,9 @@ class MapMachine(HistoryMachine):
             if name not in (KEPT, "set_many") and not self.__module__.startswith("folkmoot."):
                 name = "set"  # an application's subclass has never needed to restate
             count, ttl, parts = living(name, args, ordinals)
-            for position, key, value, expires in parts:
+            is_large = len(self._values) >= PLAIN_MAX
+            for position, decoded, value, expires in parts:
+                key = _uninterned(decoded) if is_large else decoded
                 if value is not None:
                     self._restore_value(context, key, value)
                     if position:
@@ -690,6 +703,8 @@ class MapMachine(HistoryMachine):
         if before is None:
             self._keys.add(key)
             self._size_bytes += len(key) + len(value)
+            if type(self._values) is dict and len(self._values) >= PLAIN_MAX:
+                self._folkmoot_shard()
         else:
             self._size_bytes += len(value) - len(before)
             context.supersede(
@@ -715,14 +730,14 @@ class MapMachine(HistoryMachine):
                 self._limit(context, key, ttl, ordinal)
         stored, versions, ordinals = self._values, self._versions, self._ordinals
         before, parts = list(map(stored.get, values)), []
-        for key, old_ordinal in zip(values, map(ordinals.get, values), strict=True):
-            if old_ordinal:
-                parts.append((versions[key], old_ordinal))
-            elif key in stored:
-                context.supersede(versions[key])
-            else:
+        for key, old in zip(values, before, strict=True):
+            if old is None:
                 self._keys.add(key)
                 self._size_bytes += len(key)
+            elif key in ordinals:
+                parts.append((versions[key], ordinals[key]))
+            else:
+                context.supersede(versions[key])
         context.supersede_all((), parts)
         stored.update(values)
         versions.update(zip(values, repeat(context.index)))
@@ -741,6 +756,13 @@ class MapMachine(HistoryMachine):
         elif sessions := subscriptions.matching(payloads[0][0]):
             context.folkmoot_publish_all(sessions, "set", payloads)
         self._folkmoot_record_sets(context, payloads, sum(map(len, values)) + new_bytes + old_bytes)
+
+    def _folkmoot_shard(self) -> None:
+        """Prepare for many more keys. An application's subclass may rely on real dicts."""
+        if is_built_in(type(self)):
+            self._values, self._versions = sharded(self._values), sharded(self._versions)
+            self._ordinals, self._expiries = sharded(self._ordinals), sharded(self._expiries)
+            self._owners = sharded(self._owners)
 
     def _check_room(self, context: Context, key: str) -> None:
         """Raise where the calling session cannot own a key."""
@@ -803,6 +825,8 @@ class MapMachine(HistoryMachine):
         self._values[key] = value
         self._versions[key] = context.index
         self._keys.load(key)
+        if type(self._values) is dict and len(self._values) >= PLAIN_MAX:
+            self._folkmoot_shard()
         self._size_bytes += len(key) + len(value)
 
     def _restore_expiry(self, context: RestoreContext, key: str, ttl: int, ordinal: int) -> None:
@@ -818,18 +842,20 @@ class MapMachine(HistoryMachine):
         versions, self._versions = self._versions, {}
         ordinals, self._ordinals = self._ordinals, {}
         expiries, self._expiries = self._expiries, {}
-        parts = [(versions.pop(key), ordinal) for key, ordinal in ordinals.items()]
-        context.supersede_all(versions.values(), parts)
+        if type(versions) is dict:
+            parts = [(versions.pop(key), ordinal) for key, ordinal in ordinals.items()]
+            parts += [(index, ordinal) for _, index, ordinal in expiries.values() if ordinal]
+            ones = [index for _, index, ordinal in expiries.values() if not ordinal]
+            context.supersede_all([*versions.values(), *ones], parts)
+        else:
+            of_values = ((index, ordinals.get(key, 0)) for key, index in unordered_items(versions))
+            of_expiries = (expiry[1:] for _, expiry in unordered_items(expiries))
+            context.supersede_all((), Unbooked(of_values, of_expiries))
         if expiries:
-            owners = expiries.values()
-            context.supersede_all(
-                [index for _, index, ordinal in owners if not ordinal],
-                [(index, ordinal) for _, index, ordinal in owners if ordinal],
-            )
             context.clear_deadlines()
 
     def _publish_clear(
-        self, context: Context, removed: dict[str, bytes], ordered: SortedKeys[str]
+        self, context: Context, removed: Mapping[str, bytes], ordered: SortedKeys[str]
     ) -> None:
         subscriptions = self._subscriptions
         if (

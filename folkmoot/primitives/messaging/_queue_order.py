@@ -6,9 +6,11 @@ is free.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, MutableMapping
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.util.disposal import dispose
+from folkmoot.core.util.sharded_dict import sharded, unordered_items
 from folkmoot.core.util.sorted_keys import SortedKeys
 
 Rank = tuple[int, int, int]
@@ -55,12 +57,21 @@ class QueueOrder:
 
     def __init__(self) -> None:
         self._ready: SortedKeys[Rank] = SortedKeys()
-        self._oldest: dict[str, Item] = {}
-        self._youngest: dict[str, Item] = {}
+        self._oldest: MutableMapping[str, Item] = {}
+        self._youngest: MutableMapping[str, Item] = {}
         self._by_age: SortedKeys[tuple[int, int]] = SortedKeys()
-        self._behind: dict[str, int] = {}
+        self._behind: MutableMapping[str, int] = {}
         self.ready_count = 0
         """The size of `_ready`."""
+
+    def __del__(self) -> None:
+        if self._behind:
+            dispose(_unlinking(self._oldest))
+
+    def shard(self) -> None:
+        """Prepare for many more keys."""
+        self._oldest, self._youngest = sharded(self._oldest), sharded(self._youngest)
+        self._behind = sharded(self._behind)
 
     def free_since(self) -> int | None:
         """Return the earliest due time of a free item."""
@@ -160,3 +171,13 @@ class QueueOrder:
     def _is_first(self, item: Item) -> bool:
         """Say whether no older item with the same key is in its way."""
         return not item.key or self._oldest[item.key] is item
+
+
+def _unlinking(oldest: Mapping[str, Item]) -> Iterator[None]:
+    """Take the chains of a deleted queue apart. A server may never collect these cycles."""
+    for _, item in unordered_items(oldest):
+        while (younger := item.younger) is not None:
+            item.younger = younger.older = None
+            item = younger
+            yield
+        yield

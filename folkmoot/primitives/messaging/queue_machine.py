@@ -30,7 +30,7 @@ later: the job's worker, further deliveries, and whether it is dead.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, MutableMapping, Sequence
 from heapq import nlargest
 from itertools import chain, islice
 from operator import attrgetter
@@ -48,12 +48,14 @@ from folkmoot.core.state.machine import (
     Retention,
     command,
     frees,
+    is_built_in,
     needs,
     needs_level,
     operates,
     query,
 )
 from folkmoot.core.state.signature import Between, Count, Key, Milliseconds, Request, Size, Value
+from folkmoot.core.util.sharded_dict import PLAIN_MAX, sharded
 from folkmoot.core.util.sorted_keys import SortedKeys
 from folkmoot.primitives.base.grant_queue import (
     Tokens,
@@ -175,7 +177,7 @@ class QueueMachine(ConfigurableMachine):
         self._limits = self._size, self._attempts
         self._is_pinned = False
         """Whether `limit` has set a value, which would be lost if the queue were removed."""
-        self._items: dict[int, Item] = {}
+        self._items: MutableMapping[int, Item] = {}
         self._size_bytes = 0
         self._order = QueueOrder()
         self._delayed = 0
@@ -216,8 +218,7 @@ class QueueMachine(ConfigurableMachine):
         context.accept()
         index = context.index
         item = Item(index, index, value, priority, key, index)
-        self._items[index] = item
-        self._size_bytes += len(key) + len(value)
+        self._folkmoot_store(item)
         self._order.enter(item)
         self._add(context, item, delay_ms)
         self._serve(context)
@@ -669,8 +670,7 @@ class QueueMachine(ConfigurableMachine):
             value, priority, delay_ms, key, order, number, tries = rest
             index = context.index
             item = Item(number or index, index, value, priority, key, order or index)
-            self._items[item.id] = item
-            self._size_bytes += len(key) + len(value)
+            self._folkmoot_store(item)
         item.tries, item.due = self._tried.get(item.id, tries), context.time + delay_ms
         if item.id in self._dead:
             return
@@ -804,6 +804,13 @@ class QueueMachine(ConfigurableMachine):
         if not tokens:
             del self._takers[session]
         return self._items[item]
+
+    def _folkmoot_store(self, item: Item) -> None:
+        self._items[item.id] = item
+        self._size_bytes += len(item.key) + len(item.value)
+        if len(self._items) == PLAIN_MAX and is_built_in(type(self)):
+            self._items = sharded(self._items)
+            self._order.shard()
 
     def _check_room(self) -> None:
         if len(self._items) + self._left_out - len(self._dead) >= self._size:

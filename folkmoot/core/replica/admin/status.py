@@ -161,6 +161,7 @@ class StatusReport:
             **self.metrics(now),
             **self.history(now),
             **self.self_report(),
+            "deadlines": self._local.multiplexer.deadline_count,
             "resource_types": dict(kinds),
             "shortest_session_timeout_s": min(
                 (one.timeout_ms / 1000 for one in islice(sessions, COUNTED_MAX)), default=None

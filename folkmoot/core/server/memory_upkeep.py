@@ -1,0 +1,37 @@
+"""Reclaims a server's memory between its turns, in slices. No result depends on when it runs."""
+
+from __future__ import annotations
+
+import time
+from weakref import ref
+
+from folkmoot.core.server import garbage_collector
+from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.util import disposal
+
+EVERY_S = 0.25
+SLICE_S = 0.002
+
+
+class MemoryUpkeep:
+    """Finishes large clears, frees large collections, and keeps cycle collections short."""
+
+    def __init__(self, state: Multiplexer) -> None:
+        self.due_at = 0.0
+        self.is_busy = False
+        """Whether work is left, so that the server should not sleep."""
+        self._state = ref(state)
+        self._may_freeze = not state.has_custom_types
+        """A custom machine's data may have cycles, which would never be freed once set aside."""
+
+    def run(self, state: Multiplexer, now: float) -> None:
+        """Do one slice of work."""
+        if state is not self._state():
+            self._state = ref(state)
+            garbage_collector.free_replaced_state()
+        elif self._may_freeze:
+            garbage_collector.keep_collections_short()
+        until = time.perf_counter() + SLICE_S
+        while (is_busy := state.book_some() or disposal.step()) and time.perf_counter() < until:
+            pass
+        self.is_busy, self.due_at = is_busy, now if is_busy else now + EVERY_S
