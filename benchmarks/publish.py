@@ -20,6 +20,7 @@ from benchmarks.systems import Etcd, missing_go
 ROOT = Path(__file__).parent.parent
 PUBLISHED = report.RESULTS / "published.json"
 PUBLISHED_EVERYDAY = report.RESULTS / "everyday.json"
+PUBLISHED_SLOW_SYNC = report.RESULTS / "slow-sync.json"
 SYSTEMS = ["folkmoot", "etcd"]
 GROUPS = {
     "Many connections, against etcd's Go client": ["C64w", "C64r", "C64l", "C500w"],
@@ -27,14 +28,15 @@ GROUPS = {
     "Many tasks per client, against etcd's Python client": ["W2", "R2", "W3"],
 }
 HEADLINES = {
+    "mutex-redis": "Acquire and release a mutex, on `shared://`",
+    "mutex": "The same",
     "example": "Lock, write and release, on `shared://`",
-    "mutex": "Acquire and release a mutex, on `shared://`",
     "example-tls": "Lock, write and release, on three servers with TLS",
     "C64w": "Writes from 64 connections, on three servers",
     "C64r": "Reads from 64 connections, on three servers",
-    "W2": "Writes from 64 tasks of one Python client, on three servers",
 }
 """The workloads that the README shows, with their titles there."""
+SLOW_SYNC_ROWS = ["example", "lock", "mutex-redis", "example-default", "mutex-postgresql"]
 WORKLOADS = [name for names in GROUPS.values() for name in names]
 ROWS = [*WORKLOADS, "memory"]
 
@@ -64,6 +66,10 @@ def _summary(results: Results, everyday: Results) -> str:
 
 def _everyday_table(results: Results, *peers: str) -> str:
     names = [name for name, (_, peer) in report.EVERYDAY.items() if peer in peers]
+    return _table(results, names)
+
+
+def _table(results: Results, names: list[str]) -> str:
     return "\n".join([report.EVERYDAY_HEADER, *(report.everyday_line(results, n) for n in names)])
 
 
@@ -132,7 +138,8 @@ def render(results: Results, everyday: Results) -> list[tuple[Path, str]]:
             throughput="\n".join([report.HEADER, *lines]),
             conditions=_conditions(results),
             redis=_everyday_table(everyday, "redis"),
-            others=_everyday_table(everyday, "filelock", "etcd"),
+            others=_everyday_table(everyday, "redis-default", "filelock", "postgresql", "etcd"),
+            slow_sync=_table(Results.load(PUBLISHED_SLOW_SYNC), SLOW_SYNC_ROWS),
             everyday_conditions=report.conditions(everyday),
         ),
         _fill(
@@ -161,7 +168,8 @@ def write(results: Results) -> None:
     results.save(PUBLISHED)
 
 
-def write_everyday(everyday: Results) -> None:
+def write_everyday(everyday: Results, slow_sync: Results) -> None:
+    slow_sync.save(PUBLISHED_SLOW_SYNC)
     _write_docs(Results.load(PUBLISHED), everyday)
     everyday.save(PUBLISHED_EVERYDAY)
 

@@ -32,6 +32,7 @@ WORKLOADS = {
 EVERYDAY = {
     "example": ("Lock, write and release", "redis"),
     "lock": ("Lock and release, with a new name", "redis"),
+    "mutex-redis": ("Acquire and release a mutex", "redis"),
     "get": ("`cluster.map(name).get(key)`", "redis"),
     "set": ("`cluster.map(name).set(key, value)`", "redis"),
     "set_many": ("`set_many()` of 1,000 keys", "redis"),
@@ -40,7 +41,11 @@ EVERYDAY = {
     "workers-write": ("Eight workers: write", "redis"),
     "workers-read": ("Eight workers: read", "redis"),
     "workers-lock": ("Eight workers: lock and release", "redis"),
-    "mutex": ("A mutex on `shared://`: acquire and release", "filelock"),
+    "example-default": ("Lock, write and release", "redis-default"),
+    "lock-default": ("Lock and release, with a new name", "redis-default"),
+    "mutex-redis-default": ("Acquire and release a mutex", "redis-default"),
+    "mutex": ("Acquire and release a mutex", "filelock"),
+    "mutex-postgresql": ("Acquire and release a mutex", "postgresql"),
     "example-tls": ("Lock, write and release, over TLS on three servers", "etcd"),
 }
 """The title and the peer of each row of `benchmarks.everyday`."""
@@ -61,7 +66,9 @@ NAMES = {
     "etcd": "etcd",
     "zookeeper": "ZooKeeper",
     "redis": "Redis",
+    "redis-default": "Redis, default persistence",
     "filelock": "filelock",
+    "postgresql": "PostgreSQL",
 }
 EVERYDAY_HEADER = (
     "| Workload | Peer | Folkmoot, ops/s | Peer, ops/s | Folkmoot ÷ peer (range) |\n"
@@ -131,12 +138,14 @@ def line(*cells: str) -> str:
 def conditions(results: Results) -> str:
     settings = results.settings
     versions = ", ".join(f"{NAMES[name]} {number}" for name, number in settings["versions"].items())
+    delay = settings.get("sync_delay_ms")
+    emulation = f"\nEmulated disk: each system's syncs are delayed by {delay} ms." if delay else ""
     return (
         f"Measured on {settings['date']}: {versions}, Python {settings['python']} "
         f"{'with' if settings['uvloop'] else 'without'} uvloop.\n"
         f"Host: {settings['cores']} cores ({settings['processor']}), "
         f"{settings['busy_percent']}% busy before the run. "
-        f"Rounds: {settings['repeats']} of {settings['seconds']:g} s."
+        f"Rounds: {settings['repeats']} of {settings['seconds']:g} s.{emulation}"
     )
 
 

@@ -130,9 +130,10 @@ def workers(system: str, folder: str, count: int, threads: int) -> Iterator[list
 
 
 @contextmanager
-def redis_server(folder: str) -> Iterator[None]:
+def redis_server(folder: str, *, durable: bool = True) -> Iterator[None]:
     options = ["--port", "0", "--unixsocket", f"{folder}/redis.sock", "--dir", folder]
-    options += ["--appendonly", "yes", "--appendfsync", "always"]
+    if durable:
+        options += ["--appendonly", "yes", "--appendfsync", "always"]
     with subprocess.Popen(["redis-server", *options], stdout=subprocess.DEVNULL) as server:
         try:
             yield

@@ -61,7 +61,7 @@ def run(directory: Path, *arguments: str, tests: str = FIXTURES) -> str:
     (directory / "test_it.py").write_text(tests)
     (directory / "pytest.ini").write_text(
         "[pytest]\nasyncio_mode = auto\nasyncio_default_fixture_loop_scope = function\n"
-        "filterwarnings = error\naddopts = --strict-markers\n"
+        "filterwarnings = error\naddopts = --strict-markers -p no:schemathesis\n"
     )
     environment = {name: os.environ[name] for name in ("PATH", "HOME") if name in os.environ}
     environment["PYTHONPATH"] = str(Path(__file__).parents[2])  # installed may be another clone
