@@ -183,8 +183,10 @@ def _instead(url: str) -> str:
     """Say what to write for text that means nothing as it stands."""
     if re.fullmatch(r":?memory:?/*", url.strip()):
         return f"write {MEMORY!r}"
-    if slip := re.fullmatch(r"shared?:(?://)?(\D.*)", url.strip(), re.IGNORECASE):
+    if slip := re.fullmatch(r"(?:folkmoot\+)?shared?:(?://)?(\D.*)", url.strip(), re.IGNORECASE):
         return f"write {SHARED + slip[1]!r}"
+    if re.match(r"rediss?://", url):
+        return f"Folkmoot cannot use a Redis server; {_ACCEPTED}"
     return _servers_in(url) or _ACCEPTED
 
 

@@ -39,6 +39,13 @@ def positive(name: str, value: N) -> N:
     return value
 
 
+def name_prefix(name: str, value: object) -> str:
+    """Return the value of a prefix setting. Raises ConfigError unless it is a string."""
+    if not isinstance(value, str):
+        raise ConfigError(f"{name}={value!r}: pass a string, or omit it")
+    return value
+
+
 class Bridge:
     """Calls functions with a started async cluster. The timeout includes connecting."""
 
@@ -69,9 +76,15 @@ class Bridge:
         call = _Call(partial(self._perform, function, self.timeout_s))
 
         async def give_back() -> None:
-            await call.task
-            if undo is not None and call.error is None:
-                await self._perform(lambda cluster: undo(cluster, call.value), self.timeout_s)
+            if undo is None:
+                return
+            call.thread.undoing += 1
+            try:
+                await call.task
+                if call.error is None:
+                    await self._perform(lambda cluster: undo(cluster, call.value), None)
+            finally:
+                call.thread.undoing -= 1
 
         return await call.result(give_back)
 
@@ -111,10 +124,10 @@ class _Call(Generic[R]):
         self._function = function
         self._ended = asyncio.get_running_loop().create_future()
         process = thread.this_process()
-        self._thread = process.thread or process.start()
+        self.thread = process.thread or process.start()
 
     async def result(self, if_cancelled: Callable[[], Awaitable[None]]) -> R:
-        self._thread.post(self._start)
+        self.thread.post(self._start)
         try:
             await self._ended
         except asyncio.CancelledError:
@@ -128,7 +141,7 @@ class _Call(Generic[R]):
         self.task.cancel()
 
     def _start(self) -> None:
-        self.task = self._thread.start_cleanup(self._run)
+        self.task = self.thread.start_cleanup(self._run)
 
     async def _run(self) -> None:
         try:

@@ -22,8 +22,8 @@ import limits.storage
 from limits.storage.base import TimestampedSlidingWindow
 
 import folkmoot.sync
-from folkmoot import Cluster, CounterMap, FolkmootError, ResourceDeleted
-from folkmoot.integrations._bridge import Bridge, unix_time
+from folkmoot import Cluster, CounterMap, FolkmootError, ResourceDeleted, UsageError
+from folkmoot.integrations._bridge import Bridge, name_prefix, unix_time
 from folkmoot.integrations._url import find_url
 
 _SCHEMES = ["folkmoot", "folkmoots", "folkmoot+shared"]
@@ -38,6 +38,17 @@ def _stored(key: str) -> str:
     if len(key) <= _KEY_LENGTH_MAX and key.isprintable():
         return key
     return hashlib.sha256(key.encode(errors="surrogatepass")).hexdigest()
+
+
+def _cluster_url(uri: str) -> str | None:
+    """Translate a storage URI. `open()` would suggest URLs that `limits` does not accept."""
+    own = uri.removeprefix("async+").removeprefix("folkmoot+")
+    if own == "shared://" or own.startswith(("folkmoot:///", "folkmoot://.", "shared://shared:")):
+        raise UsageError(
+            f"storage_uri={uri!r}: write folkmoot+shared://PATH for a directory, or "
+            "folkmoot://HOST:PORT for a cluster"
+        )
+    return find_url(None if own == "folkmoot://" else own, "storage_uri")
 
 
 class _Counters(TimestampedSlidingWindow):
@@ -55,11 +66,10 @@ class _Counters(TimestampedSlidingWindow):
     ) -> None:
         super().__init__()
         self.wrap_exceptions = wrap_exceptions
-        own = uri.removeprefix("async+").removeprefix("folkmoot+")
-        url = find_url(None if own == "folkmoot://" else own, "storage_uri")
+        url = _cluster_url(uri)
         cluster = folkmoot.sync.open(url, tls=tls, token=token, require_url=True)
         self._bridge = Bridge(cluster, timeout)
-        self._name = f"{key_prefix}/counters"
+        self._name = name_prefix("key_prefix", key_prefix) + "/counters"
         self._blocking = cluster.counter_map(self._name)
         self._is_local = self._bridge.cluster.is_embedded or str(url).startswith("shared://")
         self._written_at = -math.inf

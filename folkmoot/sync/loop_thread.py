@@ -67,6 +67,8 @@ class LoopThread:
         """Differs from `threading.Lock` if the process was monkey-patched after the start."""
         self.posted: deque[Callable[[], object]] = deque()
         """What the loop has yet to call."""
+        self.undoing = 0
+        """How many cancelled calls have yet to return data to a cluster. The exit waits briefly."""
         self.lender: Lender | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._wake: Callable[[], object]

@@ -34,6 +34,7 @@ from folkmoot.transport import shelter
 END_WITHIN_S = 2.0
 """The end of the program waits so long for sessions to be closed; else they expire by themselves.
 """
+UNDO_WITHIN_S = 5.0
 _OWN_THREADS = ("folkmoot.", "folkmoot-")
 """Name prefixes of the threads that end when the sessions are closed."""
 
@@ -116,6 +117,7 @@ def _end() -> None:
 
     async def finish() -> None:
         await wait_while(_stop_workers, None)  # first, so that their jobs can work as usual
+        await wait_while(lambda: thread.undoing > 0, UNDO_WITHIN_S)
         thread.is_ending = True
         # Daemon threads work until the process is gone: closed now, the sessions would hand their
         # locks to others too early. Left open, they expire after that.

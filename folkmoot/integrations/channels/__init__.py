@@ -21,7 +21,7 @@ from channels.layers import BaseChannelLayer
 import folkmoot.sync
 from folkmoot import Cluster, ConnectionState, UsageError
 from folkmoot.integrations import django
-from folkmoot.integrations._bridge import Bridge, positive
+from folkmoot.integrations._bridge import Bridge, name_prefix, positive
 from folkmoot.integrations._url import find_url
 from folkmoot.integrations.channels._router import Router
 from folkmoot.integrations.channels._store import RETRY_S, TEMPORARY, Settings, Store
@@ -77,6 +77,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         super().__init__(positive("expiry", expiry), positive("capacity", capacity), capacities)
         self.group_expiry = positive("group_expiry", group_expiry)
         self.extensions = ["groups", "flush"]
+        prefix = name_prefix("prefix", prefix)
         self._settings = Settings(prefix, expiry, group_expiry, capacity, capacities)
         found = find_url(url)
         cluster = folkmoot.sync.open(
@@ -144,19 +145,17 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
 
     async def _receive_named(self, channel: str) -> bytes:
         while True:
+            router = self._routers.get(self._bridge.cluster)
+            if router is not None and (data := router.named.claim(channel)) is not None:
+                return data
             try:
-                key = await self._bridge.wait(lambda one: self._router(one).named.first(channel))
-                if (data := await self._take(channel, key)) is not None:
-                    return data
+                if not await self._bridge.call(
+                    lambda one: self._router(one).named.fetch(channel),
+                    lambda one, fetched: self._router(one).named.put_back(channel, fetched),
+                ):
+                    await self._bridge.wait(lambda one: self._router(one).named.wait(channel))
             except TEMPORARY:
                 await asyncio.sleep(RETRY_S)
-
-    async def _take(self, channel: str, key: str) -> bytes | None:
-        letter = await self._bridge.call(
-            lambda cluster: self._router(cluster).named.take(channel, key),
-            lambda cluster, taken: self._router(cluster).named.put_back(channel, key, taken),
-        )
-        return None if letter is None else letter.data
 
     async def group_add(self, group: str, channel: str) -> None:
         """Add any process's channel to a group, or renew its membership."""

@@ -39,7 +39,7 @@ class Inbox:
     """This process's channels. Its coroutines run in the cluster's loop."""
 
     def __init__(self, store: Store) -> None:
-        self.process = secrets.token_hex(8)
+        self.process = store.new_process()
         self.buffers = Buffers(store.settings.capacity_of)
         self.groups = Groups(store, self.process)
         self.is_open = False
@@ -154,7 +154,7 @@ class Inbox:
             if self.buffers.put([target], letter):
                 logger.warning("channel %r is full, and lost a message: raise its capacity", target)
         elif full := self.buffers.put(self.groups.members(target), letter):
-            logger.info("a message to group %r skipped %d full channels", target, full)
+            self._store.drops.note(target, full)
 
     async def _tidy(self) -> None:
         self._has_chores.clear()

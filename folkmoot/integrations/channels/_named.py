@@ -2,14 +2,27 @@
 
 Each is a map whose keys sort in sending order. A queue would redeliver after a crash, which the
 specification forbids, and would keep expired messages forever if nobody read them.
+
+Receiving has two steps, so that it can be cancelled anywhere: `fetch()` moves the oldest message
+into this process, and `claim()` hands it over without waiting. If a cancelled call leaves a message
+behind, the next call claims it, or `put_back()` returns it to the map.
 """
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 import time
+from weakref import WeakValueDictionary
 
+import anyio
+
+from folkmoot.integrations._bridge import unix_time
 from folkmoot.integrations.channels._store import Letter, Store
+
+HOLD_S = 0.5
+"""How long a cancelled call's message waits for the next call in this process."""
+_Fetched = tuple[str, Letter]
 
 
 class NamedChannels:
@@ -18,6 +31,8 @@ class NamedChannels:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._sent_ns = 0
+        self._fetched: dict[str, _Fetched] = {}
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def send(self, channel: str, letter: Letter) -> bool:
         """Append a message. Return False if the channel is full."""
@@ -30,18 +45,47 @@ class NamedChannels:
         await self._write(channel, key, letter)
         if await messages.size() <= capacity or key in await messages.keys(limit=capacity):
             return True
-        return await self.take(channel, key) is None  # concurrent senders took the last places
+        return await self._take(channel, key) is None  # concurrent senders took the last places
 
-    async def first(self, channel: str) -> str:
-        """Wait for a message, and return the key of the oldest."""
+    async def wait(self, channel: str) -> None:
+        """Wait until the map has a message."""
         messages = self._store.map(f"named/{channel}")
-        if not (keys := await messages.keys(limit=1)):
-            async with messages.watch() as changes:
-                while not (keys := await messages.keys(limit=1)):
-                    await anext(changes)
-        return keys[0]
+        async with messages.watch() as changes:
+            while not await messages.keys(limit=1):
+                await anext(changes)
 
-    async def take(self, channel: str, key: str) -> Letter | None:
+    async def fetch(self, channel: str) -> _Fetched | None:
+        """Make the oldest message ready for `claim()`. Concurrent calls share one attempt."""
+        messages = self._store.map(f"named/{channel}")
+        lock = self._locks.setdefault(channel, asyncio.Lock())
+        is_first = not lock.locked()
+        async with lock:
+            while is_first and channel not in self._fetched:
+                if not (keys := await messages.keys(limit=1)):
+                    break
+                with anyio.CancelScope(shield=True):  # a timeout here would lose the message
+                    if (letter := await self._take(channel, keys[0])) is not None:
+                        self._fetched[channel] = keys[0], letter
+                        break
+            return self._fetched.get(channel)
+
+    def claim(self, channel: str) -> bytes | None:
+        """Remove and return the fetched message, if there is one. Any thread may call this."""
+        _, letter = self._fetched.pop(channel, ("", None))
+        return letter.data if letter is not None and letter.deadline > unix_time() else None
+
+    async def put_back(self, channel: str, fetched: _Fetched | None) -> None:
+        """Undo `fetch()`, unless the message is claimed soon."""
+        if fetched is not None:
+            await asyncio.sleep(HOLD_S)
+            async with self._locks.setdefault(channel, asyncio.Lock()):
+                if self._fetched.get(channel) is fetched and self.claim(channel) is not None:
+                    await self._write(channel, *fetched)
+
+    def clear(self) -> None:
+        self._fetched.clear()
+
+    async def _take(self, channel: str, key: str) -> Letter | None:
         """Remove and return a message, unless it has expired or another reader has it."""
         if (found := await self._store.map(f"named/{channel}").pop(key)) is None:
             return None
@@ -51,11 +95,6 @@ class NamedChannels:
                 return None
             data += part
         return Letter(deadline, data)
-
-    async def put_back(self, channel: str, key: str, letter: Letter | None) -> None:
-        """Undo `take()`."""
-        if letter is not None:
-            await self._write(channel, key, letter)
 
     async def _write(self, channel: str, key: str, letter: Letter) -> None:
         (first, *rest), deadline = letter.parts(), letter.deadline

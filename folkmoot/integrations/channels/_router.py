@@ -9,7 +9,7 @@ from functools import partial
 from folkmoot.integrations._bridge import unix_time
 from folkmoot.integrations.channels._inbox import Inbox
 from folkmoot.integrations.channels._named import NamedChannels
-from folkmoot.integrations.channels._store import Letter, Store, for_each, logger, process_of
+from folkmoot.integrations.channels._store import Letter, Store, for_each, process_of
 
 FLUSH_POLL_S = 0.02
 
@@ -40,7 +40,7 @@ class Router:
             if route.endswith("!"):
                 await self._publish(route[:-1], group, letter)
             elif not await self.named.send(route, letter):
-                logger.info("a message to group %r skipped the full channel %r", group, route)
+                self._store.drops.note(group, 1)
 
         keys = await self._store.routes(group).keys(prefix=f"{group}/")
         routes = (key.partition("/")[2].partition("!") for key in keys)
@@ -74,6 +74,7 @@ class Router:
         for kind in ("groups", "named"):
             maps += [f"{kind}/{name}" for name in await store.existing(kind)]
         await for_each(lambda name: store.map(name).clear(), maps)
+        self.named.clear()
         await for_each(self._flush_process, await store.existing("inbox"))
 
     async def _flush_process(self, process: str) -> None:

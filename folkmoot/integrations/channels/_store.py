@@ -11,7 +11,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import re
+import secrets
 import zlib
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -37,6 +39,8 @@ GROUP_MAPS = 16
 """A session can own 10,000 keys of each map, and needs one for each of its groups."""
 PART_BYTES = 256 << 10
 CONCURRENCY = 256
+WARN_EVERY_S = 60.0
+_PROCESS = re.compile(r"[0-9a-f]{16}-([1-9][0-9]*)")
 
 
 def process_of(channel: str) -> str:
@@ -88,11 +92,34 @@ class Settings(NamedTuple):
         return self.capacity
 
 
+class Drops:
+    """Logs each group message that skips full channels, and warns of the total once a minute."""
+
+    def __init__(self) -> None:
+        self._count = 0
+
+    def note(self, group: str, count: int) -> None:
+        logger.info("a message to group %r skipped %d full channels", group, count)
+        if not self._count:
+            asyncio.get_running_loop().call_later(WARN_EVERY_S, self._report, group)
+        self._count += count
+
+    def _report(self, group: str) -> None:
+        logger.warning(
+            "full channels lost %d group message(s) in the last minute, first in %r: raise the "
+            "layer's capacity, or call group_discard() when a consumer ends",
+            self._count,
+            group,
+        )
+        self._count = 0
+
+
 class Store:
     """A layer's resources in one cluster, for use in its loop."""
 
     def __init__(self, cluster: Cluster, settings: Settings) -> None:
         self.cluster, self.settings = cluster, settings
+        self.drops = Drops()
         self._recent: dict[str, Any] = {}
 
     def _keep(self, key: str, proxy: P) -> P:
@@ -102,8 +129,13 @@ class Store:
         self._recent[key] = proxy
         return proxy
 
+    def new_process(self) -> str:
+        """Return a process name. It includes the topic's retention, so that all senders agree."""
+        return f"{secrets.token_hex(8)}-{math.ceil(self.settings.expiry_s * 1000)}"
+
     def inbox(self, process: str) -> Topic[Any]:
-        name, age = f"{self.settings.prefix}/inbox/{process}", self.settings.expiry_s
+        name, match = f"{self.settings.prefix}/inbox/{process}", _PROCESS.fullmatch(process)
+        age = int(match[1]) / 1000 if match else self.settings.expiry_s
         topic = self.cluster.topic(name, count=10_000, bytes=32 << 20, age=age, remove_idle=True)
         return self._keep(f"inbox/{process}", topic)
 

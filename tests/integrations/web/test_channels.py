@@ -11,7 +11,7 @@ import pytest
 from asgiref.sync import async_to_sync
 
 import folkmoot
-from folkmoot.integrations.channels import ChannelLayer, _inbox
+from folkmoot.integrations.channels import ChannelLayer, _inbox, _store
 from tests.polling import until
 from tests.thorough import scaled
 
@@ -77,11 +77,13 @@ async def test_large_messages(pair):
         await sender.send(channel, {"n": data * 4})
 
 
-async def test_capacity(pair, caplog):
+async def test_capacity(pair, caplog, monkeypatch):
+    monkeypatch.setattr(_store, "WARN_EVERY_S", 0.05)
     sender, receiver, channel = await pair(channel_capacity={"j*": 2, re.compile("spec"): 2})
     await sender.group_add("g", channel)
     for n in range(3):
         await sender.group_send("g", {"n": n})
+    await until(lambda: "lost 1 group message" in caplog.text)
     if pair.kind == "foreign":
         await sender.send(channel, {"n": 3})
         await until(lambda: "lost a message" in caplog.text)
@@ -91,7 +93,6 @@ async def test_capacity(pair, caplog):
     assert await unread(receiver, channel) == [1]
 
 
-@other_settings
 async def test_expiry_frees_capacity_and_ends_memberships(pair, new):
     _, receiver, channel = await pair(capacity=1, group_expiry=0.1)
     await new(expiry=0.1).send(channel, {"n": 0})
@@ -134,6 +135,61 @@ async def test_cancelled_receives_lose_nothing(pair):
             receiving = receiver.receive(channel)
         assert await asyncio.wait_for(receiving, 20) == {"n": n}
         await sending
+
+
+@pytest.fixture
+def popped(monkeypatch):
+    """Delay the reply to each removal of a message, and list the removed keys."""
+    pop, keys = folkmoot.Map.pop, []
+
+    async def slow_pop(self, key):
+        value = await pop(self, key)
+        keys.append(key)
+        await asyncio.sleep(0.1)
+        return value
+
+    monkeypatch.setattr(folkmoot.Map, "pop", slow_pop)
+    return keys
+
+
+async def test_polling_faster_than_the_server_replies(new, popped):
+    layer, found = new(), []
+    for n in range(3):
+        await layer.send("jobs", {"n": n})
+
+    async def has_all():
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0.01):
+                found.append((await layer.receive("jobs"))["n"])
+        return len(found) == 3
+
+    await until(has_all)
+    assert found == [0, 1, 2]
+
+
+async def test_a_reply_after_the_timeout_loses_no_message(new, popped):
+    layer = new()
+    await layer.send("jobs", END)
+    layer._bridge.timeout_s = 0.09
+    assert await asyncio.wait_for(layer.receive("jobs"), 20) == END
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_exiting_after_a_cancelled_receive_loses_no_message(new, popped):
+    layer = new()
+    async_to_sync(layer.send)("jobs", {"n": 1})
+
+    async def in_child():
+        receiving = asyncio.create_task(layer.receive("jobs"))
+        while not popped:  # noqa: ASYNC110 - set in another thread
+            await asyncio.sleep(0)
+        assert receiving.cancel()
+
+    child = multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(in_child()))
+    child.start()
+    child.join()
+    assert child.exitcode == 0
+    assert async_to_sync(unread)(layer, "jobs") == [1]
 
 
 async def test_named_channel_with_concurrent_senders_and_readers(new):
@@ -232,9 +288,18 @@ async def test_mistakes_raise_in_the_caller(new):
             await layer.send(channel, message)
     with pytest.raises(folkmoot.UsageError, match="another process"):
         await layer.receive(await new().new_channel())
-    for name in ("expiry", "group_expiry", "capacity", "timeout", "channel_capacity"):
+    for name in ("expiry", "group_expiry", "capacity", "timeout", "channel_capacity", "prefix"):
         with pytest.raises(folkmoot.ConfigError, match=name):
             new(**{name: {"a": "1"}})
+
+
+@pytest.mark.parametrize(
+    ("url", "advice"),
+    [("redis://127.0.0.1:6379", "cannot use a Redis"), ("folkmoot+shared://./a", "'shared://./a'")],
+)
+def test_the_url_of_another_back_end(url, advice):
+    with pytest.raises(folkmoot.UsageError, match=advice):
+        ChannelLayer(url)
 
 
 def test_a_url_is_required():

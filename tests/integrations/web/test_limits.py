@@ -95,6 +95,11 @@ def test_a_silent_server_times_out(new):
 
 
 def test_mistakes_are_refused(new):
+    for uri in ("folkmoot:///srv/data", "folkmoot+shared://", "folkmoot+shared://shared://./data"):
+        with pytest.raises(folkmoot.UsageError, match=r"write folkmoot\+shared://PATH"):
+            new(uri=uri)
+    with pytest.raises(folkmoot.ConfigError, match="key_prefix=None"):
+        new(key_prefix=None)
     with pytest.raises(NotImplementedError, match="MovingWindow"):
         new("moving-window")
     with pytest.raises(TypeError, match="socket_timeout"):
