@@ -163,7 +163,7 @@ async def _stop_holders() -> bool:
     return not late
 
 
-def waits_for(call: Call) -> bool:
+def waits_for(call: Call[Any]) -> bool:
     """Return whether the call comes from a critical section, whose end the exit awaits."""
     return bool(call.blocks) or any(one.is_inside for one in guards_of(call.caller, _claims()))
 
