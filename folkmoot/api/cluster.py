@@ -259,9 +259,9 @@ class Cluster:
                 self._record(path, stack)
             REDIRECTION.started.add(self)
             if (address := await REDIRECTION.address_for(self)) is not None:
-                from folkmoot.transport.tcp import TcpTransport
+                from folkmoot.api.redirected_transport import RedirectedTransport
 
-                self._client.use([address], await stack.enter_async_context(TcpTransport()))
+                self._client.use([address], await stack.enter_async_context(RedirectedTransport()))
             elif self._addresses is not None:
                 transport = await self._reach_server(stack, self._transport())
                 self._client.use(self._addresses, transport)

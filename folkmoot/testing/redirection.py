@@ -9,9 +9,12 @@ import time, get a session that lasts only for the test.
 
 from __future__ import annotations
 
+import os
+import socket
 import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
+from weakref import WeakSet
 
 from folkmoot.api.background_task import BackgroundTask
 from folkmoot.api.cluster import Cluster
@@ -23,7 +26,11 @@ from folkmoot.sync import thread, views
 from folkmoot.sync.cluster import _CLUSTERS, _OPEN
 from folkmoot.sync.mutex import _HELD
 from folkmoot.sync.workers import sharing
-from folkmoot.transport.tcp import TcpTransport
+from folkmoot.system.processes import at_fork
+from folkmoot.transport.tcp import TcpTransport, _TcpListener
+
+_TRANSPORTS: WeakSet[TcpTransport] = WeakSet()
+"""The transports of this process's servers."""
 
 
 @contextmanager
@@ -59,10 +66,23 @@ class _Server:
     async def _run(self, started: Callable[[], None]) -> None:
         config = NodeConfig(client_listen="127.0.0.1:0")
         async with TcpTransport() as transport:
+            _TRANSPORTS.add(transport)
             self._node = Node(config, machines=self._machines, transport=transport)
             async with self._node:
                 started()
                 await self._node.wait_stopped()
+
+
+def _drop_inherited_ports() -> None:
+    """In a forked child, release the ports, so that they refuse clients once their servers stop."""
+    while _TRANSPORTS:
+        for listener in _TRANSPORTS.pop()._listeners:
+            if isinstance(listener, _TcpListener) and (descriptor := listener._raw.fileno()) >= 0:
+                with socket.socket() as unused:  # the listener still owns the descriptor's number
+                    os.dup2(unused.fileno(), descriptor, inheritable=False)
+
+
+at_fork(after_in_child=_drop_inherited_ports)
 
 
 @contextmanager

@@ -91,6 +91,10 @@ def add_async(cluster):
 
 def add_at(url):
     return add_async(folkmoot.open(url))
+
+def lock_at(url):
+    with folkmoot.sync.open(url) as cluster:
+        cluster.lock("l").acquire(timeout=10)
 """
 POOL_TESTS = """
 import copy, multiprocessing, folkmoot, pytest, app
@@ -115,6 +119,10 @@ def test_pool_of_an_earlier_test(pool, folkmoot_app_cluster):
     assert pool.submit(copy.copy, app.count).result().add() == 3
     assert copy.deepcopy(app.count).add() == 4
     assert folkmoot_app_cluster.counter("count").get() == 4
+
+def test_a_worker_s_own_cluster_does_not_wait_for_an_earlier_server(pool, folkmoot_app_cluster):
+    with pytest.raises(folkmoot.Unavailable, match="as an argument"):
+        pool.submit(app.lock_at, "shared://./real").result()
 
 def test_without_the_fixture(pool):
     assert pool.submit(app.count.add).result() == 1
