@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -179,7 +180,7 @@ class Callback(Background[_Delivery]):
             if not loop.is_closed and inspect.iscoroutine(result := self._function(item)):
                 result.close()
                 self._log(_async_error(self._function))
-        except Exception as error:
+        except (Exception, asyncio.CancelledError) as error:  # no task can cancel this thread
             session = self._cluster._session  # noqa: SLF001 - `session()` can raise in a fork
             has_ended = session.state is ConnectionState.CLOSED or session.cluster.client.has_ended
             if isinstance(error, CLOSED) and has_ended:
@@ -188,7 +189,7 @@ class Callback(Background[_Delivery]):
                 self._log(error)
         self._revision = getattr(loop.stream, "revision", 0)
 
-    def _log(self, error: Exception) -> None:
+    def _log(self, error: BaseException) -> None:
         logger.error("%r has failed: %r", self, error, exc_info=error)
 
     def __repr__(self) -> str:

@@ -149,6 +149,22 @@ def test_the_restart_waits_for_a_worker_that_gevent_has_yet_to_patch(tmp_path):
     assert "patch_all()" in warning
 
 
+def test_a_callback_outlives_a_cancellation_in_its_own_event_loop(cluster, caplog):
+    topic, seen = cluster.topic("t"), queue.Queue()
+
+    async def handle(value):
+        if value == "bad":
+            asyncio.current_task().cancel()
+        await asyncio.sleep(0)
+        seen.put(value)
+
+    with topic.on_message(lambda message: asyncio.run(handle(message.value))):
+        topic.publish("bad")
+        topic.publish("good")
+        assert seen.get(timeout=10) == "good"
+    assert "has failed: CancelledError" in caplog.text
+
+
 def test_closing_under_a_callback_s_lock_is_no_failure(caplog):
     holds = threading.Event()
 
