@@ -59,7 +59,8 @@ OVERLOAD_SHARE = 0.25
 """Under overload a command waits to be sent for this part of its timeout. If all waited to the end,
 each would be sent too late for its answer, and the queue would outlast the overload by far."""
 _CONFIGURE_ADVICE = (
-    "; these arguments apply only when a resource is created: call its configure(), if it has one"
+    "; these arguments apply only when a resource is created: call its configure(), if it has one "
+    "that takes them, or use a new name"
 )
 
 Operation = Callable[[Any, Any, *Args], R]

@@ -110,3 +110,11 @@ def test_position_that_a_restore_discarded(tmp_path):
                 assert await heard(reader, cluster.topic(name), kept) == ["end"]
 
     anyio.run(test)
+
+
+@pytest.mark.anyio
+async def test_remove_idle_for_an_existing_topic_has_a_remedy_besides_configure():
+    async with folkmoot.open("memory://") as cluster:
+        await cluster.topic("t", age=60).publish(1)
+        with pytest.warns(UserWarning, match="remove_idle.*use a new name"):
+            await cluster.topic("t", age=60, remove_idle=True).publish(2)
