@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from functools import partial
+from operator import call
 
 from folkmoot.integrations._bridge import unix_time
 from folkmoot.integrations.channels._inbox import Inbox
@@ -34,7 +35,12 @@ class Router:
         return True
 
     async def broadcast(self, group: str, data: bytes) -> None:
+        """Send to a group's recent processes while its routes are read, and then to the others.
+
+        A process that no longer has members ignores the message.
+        """
         letter = Letter(unix_time() + self._settings.expiry_s, data)
+        recent = self._store.recent_process_routes(group)
 
         async def send(route: str) -> None:
             if route.endswith("!"):
@@ -42,9 +48,10 @@ class Router:
             elif not await self.named.send(route, letter):
                 self._store.drops.note(group, 1)
 
-        keys = await self._store.routes(group).keys(prefix=f"{group}/")
-        routes = (key.partition("/")[2].partition("!") for key in keys)
-        await for_each(send, [*{name + mark for name, mark, _tag in routes}])
+        async def send_to_others() -> None:
+            await for_each(send, [*await self._store.read_routes(group) - recent])
+
+        await for_each(call, [send_to_others, *(partial(send, route) for route in recent)])
 
     async def add(self, group: str, channel: str) -> None:
         if "!" not in channel:

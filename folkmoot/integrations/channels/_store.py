@@ -52,14 +52,14 @@ def shard_of(group: str) -> int:
     return zlib.crc32(group.encode()) % GROUP_MAPS
 
 
-async def for_each(function: Callable[[str], Awaitable[object]], names: Sequence[str]) -> None:
-    """Call a function concurrently with all names, then raise the first error."""
-    if len(names) == 1:
-        await function(names[0])
+async def for_each(function: Callable[[P], Awaitable[object]], items: Sequence[P]) -> None:
+    """Call a function concurrently with all items, then raise the first error."""
+    if len(items) == 1:
+        await function(items[0])
         return
     results: list[object] = []
-    for start in range(0, len(names), CONCURRENCY):
-        calls = map(function, names[start : start + CONCURRENCY])
+    for start in range(0, len(items), CONCURRENCY):
+        calls = map(function, items[start : start + CONCURRENCY])
         results += await asyncio.gather(*calls, return_exceptions=True)
     for result in results:
         if isinstance(result, BaseException):
@@ -151,6 +151,16 @@ class Store:
 
     def routes(self, group: str) -> Map[Any]:
         return self.map(f"groups/{shard_of(group)}")
+
+    async def read_routes(self, group: str) -> set[str]:
+        """Return where a group's messages go: `PROCESS!`, or the name of a channel."""
+        keys = await self.routes(group).keys(prefix=f"{group}/")
+        routes = {"".join(key.partition("/")[2].partition("!")[:2]) for key in keys}
+        self._keep(f"routes/{group}", routes)
+        return routes
+
+    def recent_process_routes(self, group: str) -> set[str]:
+        return {route for route in self._recent.get(f"routes/{group}", ()) if route.endswith("!")}
 
     async def existing(self, kind: str) -> list[str]:
         """Return the last name component of each resource under `PREFIX/KIND/`."""
