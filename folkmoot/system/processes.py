@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 CAN_SUPERVISE = sys.platform != "win32"
 """Whether the system has the process groups and signals that `cli/jobs` needs."""
 _PIPE_POLL_S = 0.01
+_TCP_LISTEN = "0A"
 
 if sys.platform == "win32":
     import subprocess
@@ -190,3 +191,19 @@ def is_running(pid: int) -> bool:
     except ProcessLookupError:
         return False
     return True
+
+
+def listening_ports(pid: int) -> set[int]:
+    """Return the TCP ports that a process listens on; empty if the system does not reveal them."""
+    opened, ports = set[str](), set[int]()
+    with suppress(OSError), os.scandir(f"/proc/{pid}/fd") as descriptors:
+        for descriptor in descriptors:
+            with suppress(FileNotFoundError):  # closed meanwhile
+                opened.add(os.readlink(descriptor))
+    for family in "tcp", "tcp6":
+        with suppress(OSError), open(f"/proc/{pid}/net/{family}", encoding="ascii") as table:
+            for row in map(str.split, table):
+                address, state, inode = row[1], row[3], row[9]
+                if state == _TCP_LISTEN and f"socket:[{inode}]" in opened:
+                    ports.add(int(address.rpartition(":")[2], 16))
+    return ports

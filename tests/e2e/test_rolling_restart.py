@@ -100,6 +100,8 @@ def test_each_mistake_stops_the_restart_and_names_its_cause(tmp_path, monkeypatc
         do("member wait 1")
         assert "is down: it may be stopped" in do("drain 3 --if-safe --timeout 30")
         do("member wait 9", 2)
+        cluster.server(2).kill()
+        assert "start it without draining" in do("drain 3 --if-safe --timeout 30", 69)
 
 
 @pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root")
@@ -130,3 +132,40 @@ def test_the_advised_command_repairs_a_wrong_owner(monkeypatch, capsys):
             assert f"{name} belongs to uid 0" in error
             subprocess.run(["sh", "-c", error.split("`")[1]], check=True)
             as_server(0)
+
+
+@pytest.fixture(scope="module")
+def sole_server():
+    with local_cluster(nodes=1, port=0, tls=True) as cluster:
+        certificates.issue(cluster.directory / "certs", "node", "2")
+        certificates.make_authority(cluster.directory / "other", "test")
+        certificates.issue(cluster.directory / "other", "node", "1")
+        cluster.start()
+        anyio.run(cluster.wait_ready, 60)
+        yield cluster
+
+
+@pytest.mark.parametrize(
+    ("options", "code", "cause"),
+    [
+        ("", 0, "is valid\n"),
+        ("--set admin.listen=127.0.0.2:{port}", 0, "is valid\n"),
+        ("--set admin.listen=127.0.0.1:{taken}", 73, "already in use"),
+        ("--set admin.listen=0.0.0.0:{port}", 73, "given twice"),
+        ("--node-id 2 --member 2=127.0.0.2:{port},127.0.0.1:{port}", 73, "belongs to member 1"),
+        ("--data-dir new --reader", 73, "need --join"),
+        ("--tls certs/node-2", 73, "Use the certificate of node/1"),
+        ("--tls other/node-1", 73, "not signed by an authority"),
+    ],
+)
+def test_check_of_a_running_sole_server(sole_server, options, code, cause, monkeypatch, capsys):
+    monkeypatch.chdir(sole_server.directory)
+    port = sole_server.addresses[0].rpartition(":")[2]
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        options = options.format(port=port, taken=other.getsockname()[1])
+        line = f"--config node-1.toml --tls certs/node-1 --timeout 30 {options}"
+        assert cause in check(capsys, line, code)
+
+
+def test_a_sole_server_is_not_told_to_restore_others(sole_server):
+    assert "needs downtime" in run(sole_server.url, "drain 1 --if-safe --timeout 30", 69)

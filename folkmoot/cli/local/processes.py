@@ -24,6 +24,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import anyio
 import attrs
@@ -393,10 +394,17 @@ def check_ports(members: Sequence[Member], advice: str) -> None:
                 raise ConfigError(f"port {port} on {host} cannot be used: {cause}; {advice}")
 
 
+def bind_address(address: str) -> tuple[socket.AddressFamily, tuple[Any, ...]]:
+    """Resolve a listen address as a server does, preferring IPv4. Raises OSError."""
+    found = socket.getaddrinfo(*parse_address(address), type=socket.SOCK_STREAM)
+    family, *_, place = min(found, key=lambda one: one[0] != socket.AF_INET)
+    return family, place
+
+
 def why_taken(address: str) -> OSError | None:
     """Return why nothing could listen there now, if that is so."""
     try:
-        family, *_, place = socket.getaddrinfo(*parse_address(address), type=socket.SOCK_STREAM)[0]
+        family, place = bind_address(address)
         with socket.socket(family) as probe:
             allow_rebinding(probe)
             probe.bind(place)

@@ -8,8 +8,9 @@ import shutil
 import socket
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from functools import partial
+from ipaddress import ip_address
 from itertools import chain
 from pathlib import Path
 from statistics import median
@@ -17,10 +18,11 @@ from typing import Any
 
 import anyio
 
-from folkmoot.cli.local.processes import why_taken
+from folkmoot.cli.local.processes import bind_address, why_taken
 from folkmoot.cli.storage.log import holder_of
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import FolkmootError, StorageError
+from folkmoot.core.replica.membership.founding import check_founder, required_node_id
 from folkmoot.core.server.self_report import host_facts, settings_of
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.storage import applied_file, hard_state, manifest, rescue_folder
@@ -31,7 +33,7 @@ from folkmoot.core.storage.segment import Segment
 from folkmoot.core.storage.snapshot_file import read_header
 from folkmoot.core.storage.stored_snapshot import file_names
 from folkmoot.node import check_plain_text
-from folkmoot.system import clocks, disk, ownership, volumes
+from folkmoot.system import clocks, disk, ownership, processes, volumes
 from folkmoot.system.descriptors import raise_limit, room_for_links
 from folkmoot.transport.address import cause_of, check_reachable, parse_address
 from folkmoot.transport.credentials import KEY, credentials_in
@@ -72,14 +74,13 @@ def examine(
 
 def obstacles(config: NodeConfig, status: Mapping[str, Any]) -> list[Finding]:
     """Return only the findings that would prevent a start, after the running server has stopped."""
-    is_running = bool(holder_of(Path(config.data_dir or "")))
     tests: _Tests = {
         "data directory": _directory,
         "certificate": _credentials,
         "keyring": _keyring,
         "audit trail": _audit,
         "addresses": _addresses,
-        "ports": partial(_ports, may_be_in_use=is_running),
+        "ports": partial(_ports, freed=_freed_ports(config)),
         "identity": partial(_identity, status=status),
     }
     return [one for one in _run(tests, config) if one.state is State.CRITICAL]
@@ -132,21 +133,23 @@ def _holder(config: NodeConfig) -> Iterator[Finding]:
 
 def _identity(config: NodeConfig, status: Mapping[str, Any]) -> Iterator[Finding]:
     """Find a data directory or a certificate that is not this member's."""
-    directory, address = Path(config.data_dir or ""), config.member().peer_address
+    directory = Path(config.data_dir or "")
     wrong = partial(judged, "identity", advice=_OTHER_DIRECTORY, fails=True)
     found = None
     if (directory / manifest.NAME).exists():
         found = current_manifest(DirectoryFiles(directory)).identity
     if found is None or found.is_blank:
-        if status.get("cluster_id") and not config.join.addresses:
-            yield wrong(f"the cluster already exists, but {directory} is new")
+        if not config.join.addresses:
+            if status.get("cluster_id"):
+                yield wrong(f"the cluster already exists, but {directory} is new")
+            check_founder(config)
         return
     if status.get("cluster_id") and found.cluster_id.hex() not in ("", status["cluster_id"]):
         yield wrong(f"{directory} belongs to another cluster")
     name = Bootstrap.decode(found.bootstrap).cluster
     if name is not None and config.cluster not in (name, NodeConfig().cluster):
         yield wrong(f"{directory} belongs to cluster {name!r}, not {config.cluster!r}")
-    if any(one.node_id == found.node_id and one.peer_address != address for one in config.members):
+    if required_node_id(config, found) not in (0, found.node_id):
         yield wrong(f"{directory} belongs to member {found.node_id}")
     known = {one["node_id"]: one.get("certificate") for one in status.get("members", ())}
     own, wanted = credentials_in(config.tls, of_server=True), known.get(found.node_id)
@@ -246,7 +249,26 @@ def _addresses(config: NodeConfig) -> Iterator[Finding]:
                 yield judged("addresses", f"{address}: {cause_of(error)}", advice, warns=True)
 
 
-def _ports(config: NodeConfig, *, may_be_in_use: bool = False) -> Iterator[Finding]:
+def _freed_ports(config: NodeConfig) -> Container[int]:
+    """Return the ports that stopping the running server may free: all, if its own are unknown."""
+    if holder := holder_of(Path(config.data_dir or "")):
+        _, pid, *_ = holder.split()
+        return processes.listening_ports(int(pid)) or range(1 << 16)
+    return ()
+
+
+def _overlap(first: str, second: str) -> bool:
+    """Whether two listen addresses need the same port of the same interface."""
+    try:
+        (family, place), (other_family, other) = bind_address(first), bind_address(second)
+    except OSError:  # `why_taken` reports that
+        return False
+    is_wildcard = any(ip_address(one[0]).is_unspecified for one in (place, other))
+    is_same_port = family == other_family and place[1] == other[1] != 0
+    return is_same_port and (is_wildcard or place == other)
+
+
+def _ports(config: NodeConfig, *, freed: Container[int] = ()) -> Iterator[Finding]:
     own = config.member()
     addresses = {
         "client_listen": config.client_listen or own.client_address,
@@ -255,10 +277,10 @@ def _ports(config: NodeConfig, *, may_be_in_use: bool = False) -> Iterator[Findi
     }
     for setting, address in addresses.items():
         if address:
-            error = why_taken(address)
-            is_expected = error is None or (may_be_in_use and error.errno == errno.EADDRINUSE)
+            error, port = why_taken(address), parse_address(address)[1]
+            is_expected = error is None or (port in freed and error.errno == errno.EADDRINUSE)
             trouble = cause_of(error) if error and not is_expected else ""
-            if [*addresses.values()].count(address) > 1:
+            if sum(_overlap(address, one) for one in addresses.values() if one) > 1:
                 trouble = "it is given twice"
             advice = (
                 f"Use a free address on this host ({setting}), or stop the process that uses it."

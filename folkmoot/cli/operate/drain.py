@@ -95,11 +95,20 @@ async def _drain_if_safe(options: Options, node: int) -> int:
         others = [one for one in view.members if one.node_id != node]
         states = "".join(f"; member {one.node_id} is {one.state}" for one in others)
         raise Unavailable(
-            f"member {node} must not be stopped: {risk}{states}. Restore the other members first"
+            f"member {node} must not be stopped: {risk}{states}. {_remedy(view, member)}"
         )
     text = f"member {node} is {'drained' if is_up else 'down'}: it may be stopped"
     options.out.show({"node_id": node, "drained": is_up, "may_stop": True}, text)
     return ExitCode.OK
+
+
+def _remedy(view: ClusterView, member: MemberView) -> str:
+    """Say how to proceed with a member that the quorum needs."""
+    if member.status is None:  # it may still be voting, unseen from here
+        return "It does not respond: if its server is not running, start it without draining"
+    if sum(one.voter for one in view.members) < 3:
+        return "With fewer than three voters, a restart needs downtime: skip this step to accept it"
+    return "Restore the other members first"
 
 
 def _other_voters(view: ClusterView, member: MemberView) -> list[MemberView]:

@@ -6,6 +6,7 @@ Unlike `doctor`, it ignores risks and the cluster's health, so it passes during 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 import anyio
@@ -15,6 +16,7 @@ from folkmoot.cli.common.members import STATUS_TIMEOUT_S, look
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.operate import doctor_host
 from folkmoot.cli.operate.doctor_checkup import is_silence
+from folkmoot.cli.storage.log import holder_of
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import FolkmootError
 from folkmoot.core.state.machine import Machine, Registry
@@ -30,8 +32,11 @@ def check_server(options: Options, config: NodeConfig, machines: Sequence[type[M
     status: Mapping[str, Any] = {}
     refusal = ""
     options.tls_directory = config.tls.directory
+    others = _other_members(config)
     try:
-        status = anyio.run(_ask_others, config, options.timeout_or(STATUS_TIMEOUT_S))
+        status = anyio.run(
+            _ask, others or _running_server(config), options.timeout_or(STATUS_TIMEOUT_S)
+        )
     except FolkmootError as error:
         refusal = "" if is_silence(error) else str(error)
     obstacles = [
@@ -40,13 +45,18 @@ def check_server(options: Options, config: NodeConfig, machines: Sequence[type[M
     ]
     if obstacles:
         raise CannotStart(f"the server would not start. {' '.join(obstacles)}")
+    if refusal and not others:
+        raise CannotStart(
+            f"the running server does not accept these credentials: {refusal}. Use a certificate "
+            "from its CA. To change the CA, or to turn TLS on or off, stop the server first"
+        )
     if refusal:
         raise CannotStart(
             f"the other members would not accept this server: {refusal}. Check their addresses, "
             "and use a certificate from this cluster's CA"
         )
     text = "the configuration is valid"
-    if _other_members(config) and not status:
+    if others and not status:
         text += ", but no other member responded to confirm it"
     options.out.show({"valid": True, "cluster_reached": bool(status)}, text)
 
@@ -58,6 +68,10 @@ def _other_members(config: NodeConfig) -> list[str]:
     return [one for one in found if one != config.member().client_address]
 
 
-async def _ask_others(config: NodeConfig, timeout_s: float) -> Mapping[str, Any]:
-    others = _other_members(config)
-    return (await look(others, timeout_s=timeout_s)).best if others else {}
+def _running_server(config: NodeConfig) -> list[str]:
+    """Without other members, only this server can judge a certificate that is not installed yet."""
+    return [config.member().client_address] if holder_of(Path(config.data_dir or "")) else []
+
+
+async def _ask(addresses: Sequence[str], timeout_s: float) -> Mapping[str, Any]:
+    return (await look(addresses, timeout_s=timeout_s)).best if addresses else {}

@@ -36,7 +36,12 @@ from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.levels import calls_of
 from folkmoot.core.raft import Configuration, Raft
 from folkmoot.core.raft.trace import Committed
-from folkmoot.core.replica.membership.founding import founded_alone, new_identity
+from folkmoot.core.replica.membership.founding import (
+    check_founder,
+    founded_alone,
+    new_identity,
+    required_node_id,
+)
 from folkmoot.core.replica.membership.handshake import Met
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay
 from folkmoot.core.runtime.wakeup import Wakeup
@@ -242,18 +247,9 @@ class Server:
             if joined := await join_again(self.transport, config, found, levels, calls):
                 return joined
         if found is None or found.is_blank:
-            if config.join.replaces or not config.join.votes:
-                raise ConfigError(
-                    "--replaces and --reader (join.replaces, join.votes) need --join: without it "
-                    "this server would create a separate cluster"
-                )
+            check_founder(config)
             return founded_alone(identity) if config.is_embedded else identity
-        # A member that joined later may be missing from the list of initial members.
-        is_first = bool(Bootstrap.decode(found.bootstrap).configuration.members)
-        is_listed = is_first or found.node_id in {one.node_id for one in config.members}
-        if config.members and is_listed:
-            return identity
-        return attrs.evolve(identity, node_id=NodeId(0))
+        return attrs.evolve(identity, node_id=required_node_id(config, found))
 
     def _joins_as(self, new_id: bytes) -> bytes | None:
         """Return the directory ID to join with, or None if this server is already a member.

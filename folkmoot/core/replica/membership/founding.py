@@ -32,6 +32,7 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.errors import ConfigError
 from folkmoot.core.protocol.identity import NO_CLUSTER, Identity
 from folkmoot.core.protocol.levels import Calls, Levels
 from folkmoot.core.raft import Configuration
@@ -217,6 +218,23 @@ def new_identity(
 ) -> Identity:
     """Return what a new directory begins with, of a program that knows these levels and calls."""
     return Identity(directory_id, config.node_id, Bootstrap.of(config, levels, calls).encode())
+
+
+def check_founder(config: NodeConfig) -> None:
+    """Raise ConfigError if a server that would create a cluster was meant to join one."""
+    if config.join.replaces or not config.join.votes:
+        raise ConfigError(
+            "--replaces and --reader (join.replaces, join.votes) need --join: without it "
+            "this server would create a separate cluster"
+        )
+
+
+def required_node_id(config: NodeConfig, found: Identity) -> NodeId:
+    """Return the node ID that a used data directory must have, or 0 if any will do."""
+    # A member that joined later may be missing from the list of initial members.
+    is_first = bool(Bootstrap.decode(found.bootstrap).configuration.members)
+    is_listed = is_first or found.node_id in {one.node_id for one in config.members}
+    return config.node_id if config.members and is_listed else NodeId(0)
 
 
 def founded_alone(identity: Identity) -> Identity:
