@@ -34,7 +34,6 @@ from typing import Any, Protocol
 import attrs
 
 from folkmoot.core import lazy_attrs
-from folkmoot.core.util.disposal import STEP_ITEMS
 
 ONE: Sequence[int] = (0,)
 """The ordinals of an entry that owns a single item."""
@@ -120,14 +119,14 @@ class Ledger:
     unbooked: list[Unbooked] = attrs.field(factory=list)
     """Superseded items that are not listed above yet. A freeze books them all before it ends."""
 
-    def book_some(self) -> bool:
-        """Move some items out of `unbooked`. Return False if it was empty."""
+    def book_some(self, count: int) -> bool:
+        """Move up to `count` items out of `unbooked`. Return False if it was empty."""
         if not self.unbooked:
             return False
-        items = list(islice(self.unbooked[-1], STEP_ITEMS))
+        items = list(islice(self.unbooked[-1], count))
         self.superseded.extend([index for index, ordinal in items if not ordinal])
         self.superseded_parts.extend([item for item in items if item[1]])
-        if len(items) < STEP_ITEMS:
+        if len(items) < count:
             self.unbooked.pop()
         return True
 

@@ -70,6 +70,7 @@ from folkmoot.core.state.sessions import (
 )
 from folkmoot.core.state.snapshot_freeze import Changes, Freeze
 from folkmoot.core.types import OPERATOR_SUFFIX
+from folkmoot.core.util.disposal import STEP_ITEMS
 from folkmoot.transport.codec import is_plain, pack, unpack
 
 __all__ = ["Applied", "Ended", "Kept", "MachineFault", "Multiplexer", "Opened", "Results"]
@@ -354,7 +355,7 @@ class Multiplexer:
 
     def book_some(self) -> bool:
         """Continue the bookkeeping of a large `clear`. Return False if none was left."""
-        return self._changes.ledger.book_some()
+        return self._changes.ledger.book_some(STEP_ITEMS)
 
     @property
     def deadline_count(self) -> int:

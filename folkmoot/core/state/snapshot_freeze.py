@@ -202,7 +202,7 @@ class Freeze:
             key, snapshot = self._copies.popitem()
             record = self._frozen.records[key] = Session.encode(snapshot)
             bytes_max -= _RECORD_BYTES + len(record)
-        while bytes_max > 0 and self.ledger.book_some():
+        while bytes_max > 0 and self.ledger.book_some(STEP_ITEMS):
             bytes_max -= _RECORD_BYTES * STEP_ITEMS
         return not (self._pending or self._copies or self.ledger.unbooked)
 

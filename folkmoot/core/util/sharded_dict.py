@@ -80,7 +80,7 @@ class ShardedDict(MutableMapping[K, V]):
             return default
         return shard.pop(key)
 
-    def update(self, other: Any = (), /) -> None:  # type: ignore[override]
+    def update(self, other: Any = (), /) -> None:
         """Set the items of a mapping, or of an iterable of pairs."""
         first, shards = self._first, self._shards
         for key, value in other.items() if isinstance(other, Mapping) else other:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import secrets
 from functools import partial
-from operator import call
 
 from folkmoot.integrations._bridge import unix_time
 from folkmoot.integrations.channels._inbox import Inbox
@@ -51,7 +50,8 @@ class Router:
         async def send_to_others() -> None:
             await for_each(send, [*await self._store.read_routes(group) - recent])
 
-        await for_each(call, [send_to_others, *(partial(send, route) for route in recent)])
+        sends = [partial(send_to_others), *(partial(send, route) for route in recent)]
+        await for_each(lambda start: start(), sends)
 
     async def add(self, group: str, channel: str) -> None:
         if "!" not in channel:
