@@ -216,6 +216,8 @@ class Grant:
         try:
             self._body.close_block()
             if self._process is this_process():
+                if error is not None:
+                    error = _unless_stray(error)
                 body_ended = partial(self._body_ended, self._process.host.local.caller, error)
                 if self._release_directly(body_ended):
                     self._body.leave()
@@ -427,6 +429,17 @@ class Locks:
         trace: TracebackType | None,
     ) -> None:
         self._stack.__exit__(kind, error, trace)
+
+
+def _unless_stray(error: BaseException) -> BaseException:
+    """Return a block's error, but count a cancellation that `asyncio.run()` leaked as a failure.
+
+    A real cancellation reaches a block only in a running loop, or from anyio, which adds a message.
+    """
+    is_in_loop = asyncio._get_running_loop()  # noqa: SLF001 - the public form raises
+    if isinstance(error, asyncio.CancelledError) and not (error.args or is_in_loop):
+        return RuntimeError("the block raised CancelledError, although nothing had cancelled it")
+    return error
 
 
 G = TypeVar("G", bound=Grant)

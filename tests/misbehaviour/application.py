@@ -125,6 +125,8 @@ class Culprit(Application):
         raise ValueError("a mistake")
 
     async def strays(self, _):
+        if self.cell.has(runtime="threads"):
+            raise asyncio.CancelledError  # as asyncio.run() would
         (future := asyncio.Future()).cancel()
         await future
 

@@ -190,7 +190,7 @@ INAPPLICABLE = {
         "kind": "schedule election semaphore lock limiter barrier double_barrier",
     },
     "it has no job object to fail": {"fault": "postpones", "form": _other_than("worker run take")},
-    "only asyncio has stray cancellations": {"fault": "strays", "runtime": "threads trio cli http"},
+    "only asyncio has stray cancellations": {"fault": "strays", "runtime": "trio cli http"},
     "it uses no threads": {"fault": "threadless", "runtime": "asyncio trio cli http"},
     "it runs in its caller's thread": {
         "fault": "threadless",

@@ -101,7 +101,7 @@ def features(cell):
 ALWAYS = [
     {"form": "take", "fault": "finishes swallows strays", "runtime": "asyncio trio"},
     {"form": "run", "fault": "finishes swallows strays cancelled", "runtime": "asyncio"},
-    {"form": "election.run", "fault": "strays"},
+    {"form": "take election.run", "fault": "strays"},
     {"form": "on_message", "fault": "hangs", "runtime": "asyncio threads"},
     {"form": "grant.on_lost", "fault": "threadless"},
     {"form": "http.events", "fault": "restored"},
