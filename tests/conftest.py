@@ -77,7 +77,9 @@ def pytest_runtestloop() -> Generator[None, object, object]:
         try:
             return (yield)
         finally:
-            gc.unfreeze()  # pytest's final collection must still find unclosed resources
+            gc.unfreeze()
+            gc.collect()  # finds unclosed resources, which pytest then reports
+            gc.freeze()  # or pytest and the interpreter would scan everything several more times
 
 
 @pytest.fixture(scope="session")
