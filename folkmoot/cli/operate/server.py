@@ -22,9 +22,10 @@ from folkmoot.cli.common.exits import CannotStart, ExitCode, failure_of, leaves
 from folkmoot.cli.common.invocation import typed
 from folkmoot.cli.common.machines import load_machine, machine_option
 from folkmoot.cli.common.options import CliCommand, Options
+from folkmoot.cli.operate import systemd
 from folkmoot.core.budget.host import default_memory_reserve
 from folkmoot.core.server.garbage_collector import collect_rarely, keep_giving_back, set_aside
-from folkmoot.system import interrupts, processes, systemd
+from folkmoot.system import interrupts, processes
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -36,8 +37,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("folkmoot.server")
 
-START_MEMORY_BYTES = 64 << 20
-"""What an empty server allocates after the command line has loaded, with a margin."""
 WATCH_INTERVAL_S = 0.25
 """How often the server looks at its own role, to log when it changes."""
 DRAW_INTERVAL_S = 0.1
@@ -269,14 +268,11 @@ def _joining(join: str | None, replaces: int | None, *, reader: bool) -> dict[st
 
 def _report_low_memory(options: Options) -> None:
     """Warn in advance, because a process that exceeds its limit is killed without a message."""
+    from folkmoot.core.budget.startup import memory_warning
     from folkmoot.system.free_memory import FreeMemory
 
-    free_bytes = FreeMemory(0)()
-    if free_bytes is not None and free_bytes < START_MEMORY_BYTES:
-        options.notice(
-            f"only {free_bytes >> 20} MiB of memory is available, so the server may fail or be "
-            "killed: raise its memory limit (see docs/capacity.md)"
-        )
+    if warning := memory_warning(FreeMemory(0)()):
+        options.notice(warning)
 
 
 def _memory_reserve() -> int:

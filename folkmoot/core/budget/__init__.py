@@ -12,6 +12,7 @@ Main types:
     memory.MemoryBudget   one per server: the reserve, and limits for buffers and snapshot restores
     reserve.Reserve       the thresholds that both budgets share
     host                  functions for commands and views, which have no running server
+    startup               whether a server has the memory to start
 
 Invariants:
 

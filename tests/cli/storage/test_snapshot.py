@@ -71,9 +71,8 @@ def test_a_stopped_members_snapshot_and_log_are_saved_and_nothing_there_changes(
 def test_restore_takes_every_option_of_the_server(saved: Path) -> None:
     server = app.program.get_command(None, "server")
     command = app.program.get_command(None, "snapshot").commands["restore"]
-    assert {one.name for one in server.params if not one.hidden} <= {
-        one.name for one in command.params
-    }
+    options = {one.name for one in server.params if not one.hidden}
+    assert options - {one.name for one in command.params} == {"only_check"}  # not a setting
     more = ["--insecure", "--log-level", "debug"]
     assert restore(saved, saved.parent / "new", *MACHINES, *more) == 0
     assert restore(saved, saved.parent / "secure", *MACHINES, "--tls", "certs") == 0
