@@ -231,15 +231,13 @@ class Schedule(Held):
         """Return a block that warns, ever more seldom, once its job costs a later occurrence."""
         when, client, session = self._when(), self._client, self._client.session_id
         limit = when.after(when.after(firing.due) if overlap else firing.due)
+        offset = when.now() - client.now()  # `check` may run outside a task, where `when` cannot
 
         def check() -> None:
-            if (
-                when.now() >= limit
-                and claim_of(firing).is_granted
-                and self._skips.is_due(client.now())
-            ):
+            now = client.now() + offset
+            if now >= limit and claim_of(firing).is_granted and self._skips.is_due(client.now()):
                 client.warn(
-                    f"the job of {self!r} still runs {when.now() - firing.due:,.1f} s after it was "
+                    f"the job of {self!r} still runs {now - firing.due:,.1f} s after it was "
                     "due, so later occurrences are skipped in every process. If it hangs, restart "
                     f"this process or run `folkmoot session end {session}`"
                 )

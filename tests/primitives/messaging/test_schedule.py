@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import anyio
 import pytest
 
 import folkmoot
+from folkmoot.core.client.background import Periodic
 from folkmoot.core.errors import ConditionFailed
 from folkmoot.core.session.requests import Ending
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
@@ -63,6 +66,25 @@ def test_what_was_missed_is_caught_up_after_all_went_down_during_a_job() -> None
 
     simulate(main)
     assert [round(due - ran[0]) for due in ran] == [0, 100]
+
+
+def test_a_long_job_is_reported_from_outside_any_task(monkeypatch, caplog) -> None:
+    """A client's turn can be a callback of the event loop, where anyio has no clock."""
+    run_out = Periodic.run_out
+    monkeypatch.setattr(
+        Periodic, "run_out", lambda self: asyncio.get_running_loop().call_soon(run_out, self)
+    )
+
+    async def worker() -> None:
+        async with folkmoot.open() as cluster:
+            with anyio.move_on_after(4):
+                await cluster.schedule("s", every=1).run(lambda _: anyio.sleep_forever())
+
+    async def main(simulation: Simulation) -> None:
+        await simulation.start(worker)
+
+    simulate(main)
+    assert "later occurrences are skipped" in caplog.text
 
 
 async def work(ran: list[float], job_s: float = 0.0, **how: bool) -> None:
