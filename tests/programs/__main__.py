@@ -99,6 +99,7 @@ def _run_many(first: int, count: int | None, seconds: float, suite: Suite) -> in
         "failed": counts["failed"],
         "steps": f"{counts['steps']:,}",
         "guarded bodies": f"{counts['bodies']:,}",
+        "bodies begun while a lost holder left nested blocks": f"{counts['unwinding']:,}",
         "final writes during a close or hand-over": f"{counts['final writes']:,}",
         "faults": f"{sum(counts[name] for name in suite.faults):,}",
         "never happened": ", ".join(never) or "nothing",

@@ -16,7 +16,8 @@ LEVELS = "123"
 
 
 async def section(turn, name, grant, inner):
-    with turn.world.holding(turn.user, name, grant, WHOLE):
+    with turn.world.holding(turn.user, name, grant, WHOLE) as holder:
+        turn.nest.append(holder)
         await with_cleanup(turn, grant, inner)
 
 
@@ -104,6 +105,14 @@ async def job(turn, level, inner):
 FORMS = block, bare, decorator, lease, run, campaign, job
 
 
+async def last_statement(turn, inner):
+    try:
+        await inner()
+    finally:
+        for holder in turn.nest:
+            holder.is_unwinding = True
+
+
 async def nested_forms(turn):
     inner = turn.work
     for level in sorted(turn.random.sample(LEVELS, turn.random.randint(1, 3)), reverse=True):
@@ -113,5 +122,5 @@ async def nested_forms(turn):
         turn.world.tell(f"{turn.user.process.name} plans {form.__name__} at level {level}")
         if form is lease and not turn.plan.is_orderly:  # renewals may be refused
             turn.excused += LOSSES
-        inner = partial(form, turn, level, inner)
+        inner = partial(form, turn, level, partial(last_statement, turn, inner))
     await inner()

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 import anyio
 import attrs
@@ -364,7 +365,9 @@ async def audit_rate_limiter(turn: Turn) -> None:
                 await limiter.acquire()
             passed.append(simulation.time - start)
 
-    await asyncio.gather(*(impatient(number / 200) for number in range(100)))
+    # A server that low bounds limit to one command per commit cannot serve 200 callers a second.
+    with patch("folkmoot.core.replica.outstanding_commands.UNDER_WAY_COMMANDS", 100):
+        await asyncio.gather(*(impatient(number / 200) for number in range(100)))
     turn.demand(len(passed) >= 45, f"only {len(passed)} of 50 permits were used")
     turn.demand(len(passed) <= 3 + 100 * passed[-1], f"{len(passed)} have passed at once")
 

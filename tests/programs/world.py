@@ -52,11 +52,13 @@ class Holder:
     grant: folkmoot.Grant
     part: float
     stalls: int = attrs.field(repr=False)
+    is_unwinding: bool = attrs.field(default=False, repr=False)
+    """Its code has ended, and only the releases of nested blocks remain."""
 
     @property
     def is_inside(self) -> bool:
         """A body that stood still may go on before it is cancelled, but `held` tells it."""
-        if self.user.process.is_killed:
+        if self.user.process.is_killed or (self.is_unwinding and not self.grant.held):
             return False
         return self.grant.held or not (self.user.process.pauses or self.user.stalls > self.stalls)
 
@@ -108,6 +110,7 @@ class World:
             self.demand(grant.token > self._tokens.get(name, 0), f"an old token for {name}")
             self._tokens[name] = grant.token
         self.counts["bodies"] += 1
+        self.counts["unwinding"] += any(one.is_unwinding and one not in inside for one in holders)
         try:
             yield me
         finally:
@@ -125,6 +128,7 @@ class Turn:
         self.due: float | None = None
         """When the timeout runs out that was given last."""
         self.stalls = user.stalls
+        self.nest: list[Holder] = []
         self.excused: list[type[Exception]] = []
         """Errors that the step has asked for, as by a timeout."""
 
