@@ -22,10 +22,9 @@ from folkmoot.cli.common.exits import CannotStart, ExitCode, failure_of, leaves
 from folkmoot.cli.common.invocation import typed
 from folkmoot.cli.common.machines import load_machine, machine_option
 from folkmoot.cli.common.options import CliCommand, Options
-from folkmoot.cli.operate import systemd
 from folkmoot.core.budget.host import default_memory_reserve
 from folkmoot.core.server.garbage_collector import collect_rarely, keep_giving_back, set_aside
-from folkmoot.system import interrupts, processes
+from folkmoot.system import interrupts, processes, systemd
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -188,7 +187,7 @@ def server(
             )
         except Exception as error:  # noqa: BLE001 - told here, where telling cannot hold up the exit
             if failure := failure_of(error):
-                systemd.notify(failure.message)
+                systemd.notify(log, failure.message)
             return report(error, as_json=options.json, debug=options.debug)
 
 
@@ -348,7 +347,7 @@ async def serve(
     from folkmoot.shared.standalone import StandaloneNode
 
     collect_rarely()
-    systemd.notify("recovering its data, or joining")
+    systemd.notify(log, "recovering its data, or joining")
     node = (StandaloneNode if config.is_embedded else Node)(config, machines=machines)
     try:
         async with _shown(node), node, anyio.create_task_group() as tasks:
@@ -457,14 +456,14 @@ async def _report_changes(node: Node) -> None:
     import anyio
 
     if systemd.VARIABLE in os.environ:
-        await anyio.to_thread.run_sync(lambda: systemd.notify("started", is_ready=True))
+        await anyio.to_thread.run_sync(lambda: systemd.notify(log, "started", is_ready=True))
     before: dict[str, object] = {}
     while True:
         status = node.status()
         now = {key: status[key] for key in ("role", "term", "leader")}
         if now != before:
             log.info("%s", _standing(**now))
-            systemd.notify(_standing(**now))
+            systemd.notify(log, _standing(**now))
             before = now
         await anyio.sleep(WATCH_INTERVAL_S)
 

@@ -11,10 +11,8 @@ VARIABLE = "NOTIFY_SOCKET"
 _READY_TIMEOUT_S = 30.0
 """How long to wait if systemd's queue is full, as it can be during boot."""
 
-log = logging.getLogger("folkmoot.server")
 
-
-def notify(status: str, *, is_ready: bool = False) -> None:
+def notify(log: logging.Logger, status: str, *, is_ready: bool = False) -> None:
     """Set the line that `systemctl status` shows. Does nothing outside a `Type=notify` unit.
 
     `is_ready` also completes the unit's start. Only that message can block.
