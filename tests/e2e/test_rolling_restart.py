@@ -167,5 +167,16 @@ def test_check_of_a_running_sole_server(sole_server, options, code, cause, monke
         assert cause in check(capsys, line, code)
 
 
+def test_a_relative_tls_directory_follows_the_working_directory(
+    sole_server, tmp_path, monkeypatch, capsys
+):
+    certificates.make_authority(tmp_path / "certs", "test")
+    certificates.issue(tmp_path / "certs", "node", "1")
+    line = f"--config {sole_server.server(1).config_path} --tls certs/node-1 --timeout 30"
+    for directory, code in (sole_server.directory, 0), (tmp_path, 73):
+        monkeypatch.chdir(directory)
+        check(capsys, line, code)
+
+
 def test_a_sole_server_is_not_told_to_restore_others(sole_server):
     assert "needs downtime" in run(sole_server.url, "drain 1 --if-safe --timeout 30", 69)

@@ -10,6 +10,7 @@ from functools import cache
 from typing import Any, NamedTuple
 
 import anyio
+import attrs
 import click
 from anyio.abc import ByteStream
 
@@ -147,6 +148,13 @@ def _tls() -> TlsConfig:
     return client.tls
 
 
+def _credentials() -> Credentials | None:
+    """Return the cached certificates. A relative path names others after a change of directory."""
+    config = _tls()
+    directory = config.directory and os.path.abspath(config.directory)
+    return _read_once(attrs.evolve(config, directory=directory))
+
+
 @cache
 def _read_once(config: TlsConfig) -> Credentials | None:
     return credentials_in(config)
@@ -158,7 +166,7 @@ async def _connect(address: str) -> ByteStream:
 
         return await shared_directory.connect(root)
     host, port = parse_address(address)
-    credentials = _read_once(_tls())
+    credentials = _credentials()
     stream = await anyio.connect_tcp(host, port)
     if credentials is None:
         return stream
