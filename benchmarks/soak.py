@@ -2,8 +2,9 @@
 
 Three servers with TLS and default settings. Server 1 is paused like the others but never ended: a
 restart would hide a leak. The load is paced, so that each part of the run has the same work to do.
-Exits with 1 if an acknowledged increment is missing, a replay misses a change, a token falls, a
-server ends by itself, the use of a resource grows, or the cluster ends up slower than a new one.
+Exits with 1 if an acknowledged increment or job is missing, a replay misses a change, a token
+falls, a server ends by itself, the use of a resource grows, or the cluster ends up slower than a
+new one.
 """
 
 from __future__ import annotations
@@ -62,6 +63,9 @@ class Load:
         self.journal = one.map("journal", history=HISTORY)
         self.unreplayed: list[int] = []
         """The revisions of acknowledged writes to the journal, from the last replayed one."""
+        self.jobs = one.queue("jobs", int, retry_delay=0.1)
+        self.unfinished: set[int] = set()
+        """The acknowledged jobs that no worker has completed."""
         self.is_over = False
         self._numbers = itertools.count(first_number)
 
@@ -79,6 +83,8 @@ class Load:
                 (self.campaign, 2, 0.1),
                 (self.record, 1, 0.05),
                 (self.replay, 1, 10),
+                (self.job, 2, 0.1),
+                (self.worker, 2, 1),
             ):
                 for _ in range(workers):
                     tasks.start_soon(self._repeat, step, period_s)
@@ -167,6 +173,36 @@ class Load:
         assert set(expected) <= set(seen), f"a replay missed {set(expected) - set(seen)}"
         del self.unreplayed[: len(expected)]
         self.counts["replayed changes"] += len(seen)
+
+    async def job(self) -> None:
+        number = next(self._numbers)
+        self.unfinished.add(number)  # a worker may finish it before `put` returns
+        try:
+            await self.jobs.put(number)
+        except BaseException:
+            self.unfinished.discard(number)
+            raise
+
+    async def worker(self) -> None:
+        """Run jobs for ten seconds, and then stop as in a deploy."""
+        async with self.jobs.worker(self._run_job, concurrency=4, ttl=2, grace=1) as worker:
+            with anyio.move_on_after(10):
+                await worker.wait()
+
+    async def _run_job(self, task: folkmoot.Task[int]) -> None:
+        """One first attempt in 500 hangs, and one in 20 fails."""
+        if task.attempt == 1 and task.id % 500 == 0:
+            await anyio.sleep_forever()
+        elif task.attempt == 1 and task.id % 20 == 0:
+            await task.fail()
+        else:
+            self.unfinished.discard(task.value)
+
+    async def finish_jobs(self) -> None:
+        with anyio.move_on_after(60):
+            while self.unfinished:
+                await self.worker()
+        assert not self.unfinished, f"jobs never completed: {sorted(self.unfinished)}"
 
     async def work(self) -> None:
         await self.one.map("expiring").set(f"k{next(self._numbers)}", VALUE, ttl=5)
@@ -299,10 +335,12 @@ async def soak(
                 print(f"[{number + 1}/{rounds}] {fault}: {figures}", file=sys.stderr)
             load.is_over = True
         await cluster.wait_ready(30)
+        await load.finish_jobs()
         counted = await one.counter("count").get()
         totals = {"minutes": round(rounds * interval_s / 60), "faults": rounds, "counter": counted}
         print_counts("soak test", totals | dict(sorted(load.counts.items())))
-        idle = [step for step in ("lease", "campaign", "replayed changes") if not load.counts[step]]
+        steps = "lease", "campaign", "replayed changes", "job", "worker"
+        idle = [step for step in steps if not load.counts[step]]
         assert not idle, f"never succeeded: {idle}"
         assert 0 <= counted - load.counts["count"] <= load.counts["count failed"]
         return samples, await compare_with_new(cluster, load, min(rounds, COMPARISONS))
