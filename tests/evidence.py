@@ -86,6 +86,7 @@ AMOUNTS: dict[str, Callable[[Table], str]] = {
     "sim": _simulated,
     "disks": _simulated,
     "leases": _simulated,
+    "one-host": lambda table: f"{table['seeds']} seeds, {table['crashes']} crashes",
     "programs": _programs,
     "blocking": _programs,
     "applications": lambda table: f"{table['seeds']} runs, {table['faults']} faults",
@@ -102,6 +103,10 @@ AMOUNTS: dict[str, Callable[[Table], str]] = {
     ),
     "thorough": _tests,
     "contract": _tests,
+    "misbehaviour": _tests,
+    "machines": _tests,
+    "web": _tests,
+    "upgrade": _tests,
     "protocol": _conversations,
     "rules": _conversations,
     "shared": lambda table: (

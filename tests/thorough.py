@@ -1,6 +1,7 @@
 """How often randomized tests repeat: a sample in CI, and many times with `THOROUGH=1`.
 
 `python -m tests.thorough [PYTEST OPTIONS]` runs all such tests in full, for `make evidence`.
+Options that start with `tests/` select files or folders instead.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ def main(options: list[str]) -> int:
     """Run the files that are scaled or sampled, and print the result as a table."""
     paths = {one for one in TESTS.rglob("test_*.py") if _IMPORT.search(one.read_text("utf-8"))}
     paths |= {TESTS / one.partition("::")[0] for entries in SAMPLED.values() for one in entries}
+    if any(one.startswith("tests/") for one in options):
+        paths = set()
     with tempfile.TemporaryDirectory() as directory:
         report = Path(directory, "report.xml")
         command = [sys.executable, "-m", "pytest", "-q", "-n", "2", "--dist", "worksteal"]
