@@ -7,6 +7,7 @@ ef5a9e7b                 MANIFEST 2
 0.4.0, 581bcc88          MANIFEST 3 at feature level 3
 0.5.0                    MANIFEST 3 at feature level 4
 0.6.0                    MANIFEST 3 at feature level 5
+0.7.0                    MANIFEST 3 at feature level 6
 """
 
 import json

@@ -42,6 +42,7 @@ IS_SINCE_0_3 = IS_SINCE_0_2 and not folkmoot.__version__.startswith("0.2.")
 IS_SINCE_0_4 = hasattr(folkmoot.Cluster, "codec_of")
 IS_SINCE_0_5 = hasattr(folkmoot.Cluster, "lease")
 IS_SINCE_0_6 = hasattr(folkmoot.ClientConfig(), "count_downtime")
+IS_SINCE_0_7 = hasattr(folkmoot.ClientConfig(), "span_names")
 IS_SINCE_0_1 = hasattr(folkmoot.LimitsConfig(), "frame_operations_max")
 HAS_BACKUPS = any((Path(folkmoot.__file__).parent / "cli").rglob("snapshot.py"))
 
@@ -295,6 +296,50 @@ async def read_since_0_6(cluster: folkmoot.Cluster, part: str, since: int) -> li
     return list(json.loads(json.dumps(found)))
 
 
+async def _write_since_0_7(cluster: folkmoot.Cluster, part: str) -> None:
+    """Drop a dead letter, revoke a job in each way, and publish to a removable topic."""
+    jobs = cluster.queue(f"{part}/revoked", dead_letters=2, retry_delay=365 * 24 * HOUR_S)
+    fates: list[Any] = ["bury", "bury", "bury", "fail", "requeue"]
+    for number, fate in enumerate(fates):
+        await jobs.put(number)
+        await jobs.revoke((await jobs.obtain()).id, fate, reason=f"reason {number}")
+    await _removable_topic(cluster, part).publish("kept")
+
+
+def _removable_topic(cluster: folkmoot.Cluster, part: str) -> Any:
+    return cluster.topic(f"{part}/removable", age=365 * 24 * HOUR_S, remove_idle=True)
+
+
+def _slow_limiter(cluster: folkmoot.Cluster, part: str) -> Any:
+    return cluster.rate_limiter(f"{part}/overloaded", rate=1, per=24 * HOUR_S, burst=10)
+
+
+async def read_since_0_7(cluster: folkmoot.Cluster, part: str) -> dict[str, Any]:
+    """Return the data that 0.6.0 could not store, in JSON form."""
+    jobs, topic = cluster.queue(f"{part}/revoked"), _removable_topic(cluster, part)
+    async with topic.subscribe(since=1) as stream:  # before its creation, and therefore a gap
+        gap, message = await anext(stream), await anext(stream)
+    found = {
+        "settings": [await jobs.settings(), await topic.settings()],
+        "dropped": (await jobs.status()).dropped,
+        "dead": [[one.value, one.reason] for one in await jobs.dead()],
+        "ready": [one.value for one in await jobs.next(10)],
+        "delayed": (await jobs.describe()).delayed,
+        "topic": [type(gap).__name__, message.value],
+    }
+    return dict(json.loads(json.dumps(found)))
+
+
+async def owned_since_0_7(cluster: folkmoot.Cluster, part: str) -> dict[str, Any]:
+    """Return the running jobs, and the permits that a limiter's waiter leaves to others."""
+    jobs = await cluster.queue(f"{part}/taken").running()
+    limiter = await _slow_limiter(cluster, part).describe()
+    return {
+        "running": [[one.value, one.token, one.age is not None] for one in jobs],
+        "permits": limiter["available"],
+    }
+
+
 async def read_expiry_times(url: str) -> dict[str, list[float]]:
     """Return the `expires_at` values of each part. Only an export reports them exactly."""
     done = await anyio.run_process([*PROGRAM, "export", "--prefix=wall/", f"--url={url}"])
@@ -380,6 +425,10 @@ async def occupy(cluster: folkmoot.Cluster, part: str, tasks: anyio.abc.TaskGrou
         tasks.start_soon(cluster.barrier(f"{part}/barrier", parties=2).wait)
         schedule = cluster.schedule(f"{part}/schedule", every=HOUR_S)
         tasks.start_soon(schedule.run, lambda _: anyio.lowlevel.checkpoint())
+    if IS_SINCE_0_7:
+        limiter = _slow_limiter(cluster, part)
+        await limiter.acquire(5)
+        tasks.start_soon(limiter.acquire, 7)  # only this waiter keeps the other five unavailable
     await anyio.sleep(0.3)
 
 
@@ -402,6 +451,8 @@ async def _fill(
                 leases[part] = await _write_since_0_5(cluster, part)
             if IS_SINCE_0_6:
                 revisions[part] = await _write_since_0_6(cluster, part)
+            if IS_SINCE_0_7:
+                await _write_since_0_7(cluster, part)
             await occupy(cluster, part, tasks)
             if part == "snapshot":
                 await compact()
@@ -421,6 +472,9 @@ async def _fill(
                 part: [lease_id, await read_since_0_5(cluster, part, lease_id)]
                 for part, lease_id in leases.items()
             }
+        if IS_SINCE_0_7:
+            found["data since 0.7"] = {part: await read_since_0_7(cluster, part) for part in PARTS}
+            found["owned since 0.7"] = {one: await owned_since_0_7(cluster, one) for one in PARTS}
         found["histories"] = {
             part: [since, await read_since_0_6(cluster, part, since)]
             for part, since in revisions.items()
@@ -505,7 +559,8 @@ async def _join_and_leave(url: str) -> None:
 
 def _copy(work: Path, kept: Path) -> None:
     """Nothing is written at this moment, so the copy is what a kill would leave."""
-    shutil.copytree(work, kept, ignore=shutil.ignore_patterns("LOCK", "*.toml", "certs", "trust"))
+    omitted = "LOCK", "*.toml", "certs", "trust", ".shared"
+    shutil.copytree(work, kept, ignore=shutil.ignore_patterns(*omitted))
 
 
 async def _secured(work: Path, kept: Path) -> None:
@@ -561,6 +616,16 @@ async def _large_batches(work: Path, kept: Path) -> None:
         _copy(work, kept)
 
 
+async def _unsynced(work: Path, kept: Path) -> dict[str, int]:
+    """Copy a shared directory as a power cut leaves it, and then take a token that it lacks."""
+    async with folkmoot.open(f"shared://{work}") as cluster:
+        await cluster.counter("synced").add(7)
+        await (await cluster.lock("earlier").acquire()).release()
+        _copy(work, kept)
+        async with cluster.lock("lost").hold() as held:
+            return {"token": held.token}
+
+
 async def main(archive: str) -> None:
     with tempfile.TemporaryDirectory() as folder:
         work, kept = Path(folder), Path(folder) / "kept"
@@ -575,6 +640,8 @@ async def main(archive: str) -> None:
         }
         if IS_SINCE_0_2:
             await _secured(work / "secured", kept / "secured")
+        if IS_SINCE_0_7:
+            found["unsynced"] = await _unsynced(work / "unsynced", kept / "unsynced")
         if not IS_SINCE_0_1:
             await _large_batches(work / "large-batches", kept / "large-batches")
         (kept / "expected.json").write_text(json.dumps(found, indent=1))

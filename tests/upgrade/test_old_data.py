@@ -75,6 +75,8 @@ async def check_and_go_on(cluster: folkmoot.Cluster, expected: Any) -> dict[str,
             assert (
                 await old_data.owned_since_0_2(cluster, part) == expected["owned since 0.2"][part]
             )
+        if owned := expected.get("owned since 0.7"):
+            assert await old_data.owned_since_0_7(cluster, part) == owned[part]
         await cluster.lock(f"{part}/lock").break_lock()
         session, token = (await read_grants(cluster, part))["holder"]
         assert session == grants["waiters"][0]
@@ -103,13 +105,15 @@ async def check_since_0_4(cluster, expected, url=None, parts=PARTS):
         return
     for part in parts:
         assert await old_data.read_since_0_4(cluster, part) == expected["data since 0.4"][part]
+        if data := expected.get("data since 0.7"):
+            assert await old_data.read_since_0_7(cluster, part) == data[part]
     if url:
         times = {part: expected["expiry times"][part] for part in parts}
         assert await old_data.read_expiry_times(url) == times
 
 
 def test_every_release_and_format_has_an_archive() -> None:
-    assert {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"} <= {*ARCHIVES}
+    assert {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"} <= {*ARCHIVES}
     assert {"b0092ac6", "ef5a9e7b", "b5d269ed", "581bcc88"} <= {*ARCHIVES}
 
 
@@ -125,9 +129,20 @@ async def test_an_embedded_node_keeps_its_data(tmp_path: Path, expected: Any) ->
         await check_leases(cluster, expected["embedded"])
         await check_histories(cluster, expected["embedded"])
     oldest = "0.6.0" if expected["embedded"].get("histories") else "0.5.0"
+    if "data since 0.7" in expected["embedded"]:
+        oldest = "0.7.0"
     config = folkmoot.NodeConfig(data_dir=str(tmp_path / "embedded"))
     async with folkmoot.Node(config, machines=[Tally]) as node:
         assert node.server.replica.upgrade.status()["upgrade"]["oldest_release"] == oldest
+
+
+async def test_tokens_rise_after_the_loss_of_an_unsynced_tail(tmp_path: Path) -> None:
+    lost = extract("0.7.0", tmp_path)["unsynced"]["token"]
+    assert [*(tmp_path / "unsynced").glob("unsynced.*")]
+    async with folkmoot.open(tmp_path / "unsynced") as cluster:
+        assert await cluster.counter("synced").get() == 7
+        async with cluster.lock("lost").hold(timeout=5) as held:
+            assert held.token > lost + 1024  # beyond the longest tail
 
 
 @pytest.mark.parametrize(("name", "count"), [("one", 1), ("three", 3)])
