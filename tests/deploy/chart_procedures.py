@@ -11,6 +11,7 @@ from tests.e2e.deploy.files import objects
 SCALE_DOWN = KUBERNETES.block("member remove")
 REPLACE_VOLUME = KUBERNETES.block("pvc data-folkmoot-1")
 BACK_UP = KUBERNETES.line("create job backup-now")
+BACKED_UP = "kubectl wait --for condition=Complete job/backup-now --timeout 3m"
 RESTORE = KUBERNETES.block("helm get values")
 RESCUE = KUBERNETES.block("pod/rescue")
 ENABLE_TLS = KUBERNETES.block("--cascade").where(",tls.certManager.enabled=true", "")
@@ -98,8 +99,7 @@ def backups(system):
     system.install()
 
     def back_up():
-        system.run(f"""{BACK_UP}; kubectl wait --for condition=Complete job/backup-now --timeout 3m
-            kubectl delete job backup-now""")
+        system.run(f"{BACK_UP}; {BACKED_UP}; kubectl delete job backup-now")
         return system.run(f"{IN_ADMIN} ls {BACKUPS} | grep fm").split()
 
     def token():
@@ -175,6 +175,47 @@ def gateway(system):
         until(lambda: int(system.run("fm counter visits")) > 2)
 
 
+def access(system):
+    """Follow the comments on access control in values.yaml."""
+
+    def scrape():
+        """Request the metrics as the ServiceMonitor specifies, and return the HTTP status."""
+        (endpoint,) = manifests["ServiceMonitor", "folkmoot"]["spec"]["endpoints"]
+        ports = manifests["Service", "folkmoot-members"]["spec"]["ports"]
+        (port,) = [one["port"] for one in ports if one["name"] == endpoint["port"]]
+        tls, options = endpoint["tlsConfig"], f"--connect-to ::folkmoot-0.folkmoot-members:{port}"
+        keys = {
+            "cacert": tls["ca"]["secret"],
+            "cert": tls["cert"]["secret"],
+            "key": tls["keySecret"],
+        }
+        for option, key in keys.items():
+            text = secrets[key["name"]][key["key"]]
+            system.run(f"{IN_ADMIN} sh -c 'echo \"{text}\" >/tmp/{option}'")
+            options += f" --{option} /tmp/{option}"
+        url = f"{endpoint['scheme']}://{tls['serverName']}{endpoint['path']}"
+        return system.run(f"{IN_ADMIN} curl -s -o /dev/null -w %{{http_code}} {options} {url}")
+
+    with system.step("turn access control on"):
+        system.values += ",replicas=1,backup.enabled=true"
+        template = f"{INSTALL.where('install', 'template')} --set {system.values}"
+        operators = "tls.certManager.enabled=true,serviceMonitor.enabled=true"
+        manifests, secrets = objects(system.run(f"{template},{operators}")), {}
+        cert_manager.issue_all(manifests, secrets)
+        for name, data in secrets.items():
+            system.apply("Secret", name, stringData=data)
+        system.install()
+        system.run("fm access on")
+    with system.step("scrape the metrics"):
+        assert scrape() == "403"
+        system.run("fm access allow prometheus folkmoot/metrics read")
+        assert scrape() == "200"
+    with system.step("back up and upgrade"):
+        system.run(f"fm access allow backup '*' admin; {BACK_UP}; {BACKED_UP}")
+        system.upgrade("logLevel=debug")
+        system.wait_rolled_out()
+
+
 def ipv6(system):
     """The pods have only IPv4 addresses, so this checks the listeners on loopback."""
     values = (
@@ -217,6 +258,6 @@ def nodes(system):
         system.testbed("poweron", "node3")
 
 
-TESTS = [released, backups, advice, gateway, members, kustomize, ipv6]
+TESTS = [released, backups, advice, gateway, members, access, kustomize, ipv6]
 EXCLUSIVE = [nodes]
 """These disturb every namespace, so they run alone."""
