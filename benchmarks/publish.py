@@ -28,12 +28,12 @@ GROUPS = {
     "Many tasks per client, against etcd's Python client": ["W2", "R2", "W3"],
 }
 HEADLINES = {
-    "mutex-redis": "Acquire and release a mutex, on `shared://`",
+    "mutex-redis-default": "Acquire and release a mutex, on `shared://`",
     "mutex": "The same",
+    "mutex-postgresql": "The same",
     "example": "Lock, write and release, on `shared://`",
     "example-tls": "Lock, write and release, on three servers with TLS",
     "C64w": "Writes from 64 connections, on three servers",
-    "C64r": "Reads from 64 connections, on three servers",
 }
 """The workloads that the README shows, with their titles there."""
 SLOW_SYNC_ROWS = ["example", "lock", "mutex-redis", "example-default", "mutex-postgresql"]
@@ -58,7 +58,7 @@ def _summary(results: Results, everyday: Results) -> str:
     versions = set()
     for name, title in HEADLINES.items():
         run, peer = (results, "etcd") if name in WORKLOADS else (everyday, report.EVERYDAY[name][1])
-        comparison = verdict(median(run.ratios(peer, name)), report.NAMES[peer])
+        comparison = verdict(median(run.ratios(peer, name)), report.NAMES[peer.partition("-")[0]])
         lines.append(report.line(title, run.cell("folkmoot", name, "rate"), comparison))
         versions.add(_version(run, name))
     return "\n".join([*lines, "", f"Measured with Folkmoot {' and '.join(sorted(versions))}."])
