@@ -15,7 +15,8 @@ from tests.primitives.harness import Twins
 from tests.tables import TABLES, Operation
 from tests.thorough import scaled
 
-STEPS = scaled(300, 500)
+STEPS = scaled(150, 500)
+STEPS_AT_BOUNDS = scaled(120, 200)
 CASES = [
     pytest.param(machine, config, id=f"{machine.type_name}-{number}")
     for machine in BUILTIN_MACHINES
@@ -58,7 +59,9 @@ def test_so_it_is_at_its_bounds(machine: type[Machine], config: dict[str, Any]) 
     operations = with_queries(machine)
     for seed in range(scaled(1, 4)):
         with lowered(seed, PORTIONS, LIMITS):
-            check_machine(machine, operations, config, steps=200, seed=seed, twins=Twins)
+            check_machine(
+                machine, operations, config, steps=STEPS_AT_BOUNDS, seed=seed, twins=Twins
+            )
 
 
 def takes_requests(machine: type[Machine]) -> bool:

@@ -15,12 +15,14 @@ from anyio.streams.buffered import BufferedByteReceiveStream
 import folkmoot
 from folkmoot.cli.common.members import ask_member, look
 from folkmoot.cli.local.processes import local_cluster
+from tests.thorough import scaled
 from tests.upgrade import old_data
 from tests.upgrade.archives import HERE, extract, recorded_as
 
 pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.anyio, pytest.mark.timeout(180)]
 
 RELEASES = ["b5d269ed", "581bcc88", "77bfce76"]
+OLDEST_AND_NEWEST = [RELEASES[0], RELEASES[-1]]
 BEFORE_0_4 = {"b5d269ed"}
 ROOT = HERE.parents[1]
 
@@ -116,6 +118,7 @@ async def test_old_client_uses_every_primitive(release, old_environment, tmp_pat
         assert found[name] == with_old_server[name]  # the others contain log indexes or names
 
 
+@pytest.mark.parametrize("release", RELEASES if scaled(0, 1) else OLDEST_AND_NEWEST, indirect=True)
 async def test_cluster_upgrades_one_server_at_a_time_under_load(release, old_environment):
     with local_cluster(nodes=3, port=0) as servers:
         with mock.patch.dict(os.environ, old_environment):

@@ -14,6 +14,7 @@ import pytest
 
 import folkmoot
 from folkmoot.cli.local.processes import LocalCluster, LocalServer, plan
+from tests.thorough import scaled
 from tests.upgrade import old_data
 from tests.upgrade.archives import ARCHIVES, extract
 from tests.upgrade.old_data import PARTS, Tally, configure, read, read_grants, write
@@ -21,6 +22,11 @@ from tests.upgrade.old_data import PARTS, Tally, configure, read, read_grants, w
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 
 MACHINE = "tests.upgrade.old_data:Tally"
+ENCRYPTED = [one for one in ARCHIVES if one not in ("b0092ac6", "ef5a9e7b", "0.1.0")]
+SAMPLE = ["0.2.0", "0.5.0", "0.7.0"]
+each_encrypted_archive = pytest.mark.parametrize(
+    "expected", ENCRYPTED if scaled(0, 1) else SAMPLE, indirect=True
+)
 
 
 @pytest.fixture(scope="module")
@@ -159,11 +165,10 @@ async def test_servers_keep_their_data_and_sessions(
         await check_histories(cluster, expected[name])
 
 
+@each_encrypted_archive
 @pytest.mark.usefixtures("expected")
 async def test_an_encrypted_server_keeps_its_rules_and_knows_its_tokens(tmp_path: Path) -> None:
     work = tmp_path / "secured"
-    if not work.is_dir():
-        pytest.skip("that release had neither")
     async with old_data.secured_server(work, lay_out(work, 1).url) as run_as_root:
         assert await run_as_root("get jobs/map key") == "behind the snapshot\n"
         assert await run_as_root("--json access ls") == (work / "policy.json").read_text()
@@ -172,11 +177,10 @@ async def test_an_encrypted_server_keeps_its_rules_and_knows_its_tokens(tmp_path
         assert "client/cron" not in await run_as_root("--json status --sessions")
 
 
+@each_encrypted_archive
 @pytest.mark.usefixtures("expected")
 async def test_an_encrypted_backup_is_restored_with_its_rules(tmp_path: Path) -> None:
     old, new = tmp_path / "secured", tmp_path / "restored"
-    if not old.is_dir():
-        pytest.skip("that release had neither")
     new.mkdir()
     servers = lay_out(new, 1)
     keyring = shutil.copy(old / "keyring", new)

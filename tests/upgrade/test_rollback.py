@@ -131,7 +131,8 @@ def test_nothing_beyond_the_old_release_comes_in_force_by_itself(release, old):
     assert not changed, "leave released commands unchanged, and mark new ones with needs_level"
 
 
-@each_release
+# In CI, this test returns to the later release, and `test_three_servers` to the earlier one.
+@pytest.mark.parametrize("release", [*LEVELS][-scaled(1, 2) :], indirect=True)
 async def test_shared_directory(release, old, new, tmp_path):
     version = oldest_release(LEVELS[release])
     url, layout = f"shared://{tmp_path}/data", Layout(f"{tmp_path}/data")
