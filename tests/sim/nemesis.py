@@ -222,12 +222,14 @@ class Nemesis:
             self.world.newcomers.replace(self.rng.choice(members))
 
     def restore_members(self) -> None:
-        """Let all vote again, however often that takes to ask."""
+        """Ask that all members vote, until that is committed. A new leader may have lost it."""
         leader = self.world.leader()
         present = None if leader is None else leader.raft.configuration
         if leader is None or present is None or present.voters != self.world.members.keys():
             self._change_to(list(self.world.members), [])
-            self.world.scheduler.after(0.1, self.restore_members)
+        elif leader.raft.commit_index >= present.index:
+            return
+        self.world.scheduler.after(0.1, self.restore_members)
 
     def _change_to(self, voters: list[NodeId], learners: list[NodeId]) -> None:
         """Ask the leader, if that changes anything: each entry makes the log longer that those who

@@ -248,3 +248,20 @@ def compactions_that_lack_space(world: Simulation) -> None:
         member.disk.housekeeping._steps = iter(write, None)
     if not world.is_healing:
         world.scheduler.after(0.3, compactions_that_lack_space, world)
+
+
+def promotion_by_a_silenced_leader(world: Simulation) -> None:
+    """Two members become learners. The leader that is asked to promote them reaches nobody."""
+
+    def demote() -> None:
+        leader, followers = parts(world)
+        others = [one.node_id for one in followers]
+        world.nemesis._change_to([leader.node_id, *others[2:]], others[:2])
+
+    def silence() -> None:
+        leader, _ = parts(world)
+        assert len(leader.raft.configuration.learners) == 2
+        world.nemesis.silence([*leader.connections])
+
+    world.scheduler.at(2.0, demote)
+    world.scheduler.at(world.options.duration_s - 0.01, silence)

@@ -54,3 +54,10 @@ def test_a_follower_left_behind_while_it_compacts_goes_over() -> None:
         outcome = simulate(options, scripts.left_behind_while_it_compacts)
         installed += outcome.counts["snapshots installed"]
     assert installed, "the follower was not left far enough behind"
+
+
+def test_the_operator_repeats_a_change_that_was_never_committed() -> None:
+    """Reproduces a false alarm: it stopped asking when a deposed leader had appended the change."""
+    options = Options(seed=1, nodes=5, clients=0, duration_s=4.0, member_rate=0.1, silence_rate=0.1)
+    run = simulate(options, scripts.promotion_by_a_silenced_leader)
+    assert run.counts["elections"] > 1
