@@ -241,6 +241,16 @@ async def test_finishing_a_closed_directory(old, new, tmp_path):
     assert LOCKED_OUT in await old.run(f"{url} get m key", fails=True)
 
 
+@each_release
+async def test_an_old_leader_cannot_finish(release, old, new):
+    with local_cluster(nodes=1, port=0) as servers:
+        with mock.patch.dict(os.environ, old.environment):
+            servers.start()
+        await servers.wait_ready(60)
+        refusal = await new.run(f"--url {servers.url} upgrade finish --yes", fails=True)
+        assert f"member 1 runs {oldest_release(LEVELS[release])}: upgrade it" in refusal
+
+
 @pytest.mark.parametrize("release", [*LEVELS][: scaled(1, 2)], indirect=True)
 async def test_three_servers(release, old, new):
     version = oldest_release(LEVELS[release])

@@ -71,15 +71,18 @@ async def _ready_leader(options: Options) -> tuple[MemberView, Mapping[str, Any]
     """Return the leader and its report on the upgrade. Raises if it cannot be finished."""
     from folkmoot.cli.common.members import find_leader
     from folkmoot.core.errors import BadCommand, NoLeader
+    from folkmoot.core.protocol.releases import lacks_newest_level
 
     view = await find_leader(options)
     if view.leader is None:
         raise NoLeader(f"no leader: {view.up} of {len(view.members)} members responded")
-    older = f"member {view.leader.node_id} runs {view.best['version']}: upgrade it"
-    state = view.best.get("upgrade", {"obstacle": older})
-    if state["obstacle"]:
-        raise BadCommand(f"the upgrade cannot be finished, because {state['obstacle']}")
-    return view.leader, state
+    if lacks_newest_level(version := view.best["version"]):  # its report ends at its own level
+        obstacle = f"member {view.leader.node_id} runs {version}: upgrade it"
+    else:
+        obstacle = view.best["upgrade"]["obstacle"]
+    if obstacle:
+        raise BadCommand(f"the upgrade cannot be finished, because {obstacle}")
+    return view.leader, view.best["upgrade"]
 
 
 async def _finish(options: Options) -> int:

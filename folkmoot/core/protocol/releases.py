@@ -59,6 +59,12 @@ def oldest_release(level: int) -> str:
     return RELEASES[level].version if level in RELEASES else f"a release with feature level {level}"
 
 
+def lacks_newest_level(version: str) -> bool:
+    """Return whether a release, such as "0.6.0", is too old for the newest feature level."""
+    own, needed = (one.split(".")[:2] for one in (version, RELEASES[max(RELEASES)].version))
+    return [*map(int, own)] < [*map(int, needed)]
+
+
 def waiting_above(level: int) -> list[str]:
     """Return what the levels above this one bring."""
     return [text for one, release in RELEASES.items() if one > level for text in release.brings]
