@@ -52,7 +52,7 @@ help: ## list these targets
 demo: $(RUN) ## three local servers at work; the leader is killed and the cluster recovers
 	@$(BIN)/folkmoot demo
 
-test: $(TEST) ## run the quick suite: about 4 minutes on two cores
+test: $(TEST) ## run the quick suite: 4 to 5 minutes on two cores
 	$(BIN)/$(PYTEST) $(QUICK) $(ARGS)
 
 test-long: $(STAMP) $(BIN)/uwsgi $(TSC) ## run all other tests: real processes, faults, simulated clusters
