@@ -149,7 +149,7 @@ def _tls() -> TlsConfig:
 
 
 def _credentials() -> Credentials | None:
-    """Return the cached certificates. A relative path names others after a change of directory."""
+    """Return the certificates, cached by absolute path because the working directory can change."""
     config = _tls()
     directory = config.directory and os.path.abspath(config.directory)
     return _read_once(attrs.evolve(config, directory=directory))
