@@ -22,6 +22,7 @@ from anyio.abc import ByteStream, SocketAttribute, SocketStream, TaskGroup, Task
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, TooLarge, UsageError
 from folkmoot.system.descriptors import is_one_of_the_last
+from folkmoot.system.event_loop import accept_stream
 from folkmoot.transport.address import cause_of, format_address, parse_address
 from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.secure_stream import SecureStream
@@ -175,9 +176,10 @@ class HttpServer:
 
     async def _accept(self, listener: Any, tasks: TaskGroup) -> None:
         shelter_task()
+        raw = listener.extra_attributes[SocketAttribute.raw_socket]()
         while True:
             with suppress(*_GONE):  # no descriptor is left, or the other side has gone already
-                tasks.start_soon(self._serve, await listener.accept())
+                tasks.start_soon(self._serve, await accept_stream(raw))
             await anyio.sleep(1 / ACCEPTS_PER_S)
 
     async def _serve(self, stream: SocketStream) -> None:

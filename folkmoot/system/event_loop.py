@@ -7,25 +7,47 @@ start a thread for that, so these functions use the proactor's own operations in
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import socket
 import sys
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 
 import anyio
+from anyio.abc import SocketStream
 
 
 async def accept(listener: socket.socket) -> socket.socket:
-    """Wait for a connection."""
-    if (loop := _proactor()) is not None:
-        sock, _ = await loop.sock_accept(listener)
-    else:
-        await anyio.wait_readable(listener)
-        sock, _ = listener.accept()
-    sock.setblocking(False)
-    return sock
+    """Wait for a connection. If this is cancelled, it leaves no socket open.
+
+    The `sock_accept()` of asyncio's selector loop, which anyio's listeners also use, can accept a
+    connection after it was cancelled. It then logs a traceback and leaks the socket.
+    """
+    while True:
+        with suppress(BlockingIOError):  # the connection was reset before it was accepted
+            if (loop := _proactor()) is not None:
+                sock, _ = await loop.sock_accept(listener)
+            else:
+                await anyio.wait_readable(listener)
+                sock, _ = listener.accept()
+            sock.setblocking(False)
+            return sock
+
+
+async def accept_stream(listener: socket.socket) -> SocketStream:
+    """Wait for a TCP connection, like `accept()`, and return it as a stream."""
+    sock = await accept(listener)
+    with ExitStack() as on_failure, anyio.CancelScope(shield=True):
+        on_failure.callback(sock.close)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        try:
+            stream = await SocketStream.from_socket(sock)
+        except ValueError as error:  # the socket is no longer connected
+            raise ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET)) from error
+        on_failure.pop_all()
+    return stream
 
 
 async def connect(sock: socket.socket, address: tuple[str, int]) -> None:

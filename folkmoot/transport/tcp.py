@@ -40,6 +40,7 @@ from anyio.abc import ByteStream, SocketAttribute, SocketListener, SocketStream
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, ConnectionLost
+from folkmoot.system import event_loop
 from folkmoot.system.descriptors import is_one_of_the_last, room_for_links
 from folkmoot.system.socket_options import ARE_INHERITED, has_peer_closed, set_options
 from folkmoot.transport.address import (
@@ -360,7 +361,7 @@ class _ProtocolListener(_TcpListener):
 
     async def _accept(self) -> None:
         loop = asyncio.get_running_loop()
-        first, _ = await loop.sock_accept(self._raw)
+        first = await event_loop.accept(self._raw)
         failure: BaseException | None
         accepted, failure = self._take_waiting(first)
         if self._owner.credentials is not None:
@@ -448,7 +449,7 @@ def _still_there(accepted: list[socket.socket]) -> list[socket.socket]:
 
 class _StreamListener(_TcpListener):
     async def _accept(self) -> None:
-        stream = await self._listener.accept()
+        stream = await event_loop.accept_stream(self._raw)
         try:
             _leave_some(_raw_socket(stream).fileno())
         except OSError:

@@ -15,6 +15,7 @@ from anyio.abc import SocketStream
 import folkmoot
 from folkmoot.admin import AdminApp, HttpServer, http
 from folkmoot.core.server.server import Server
+from tests.transport.world import expect_closed, pass_turns, raw_connection
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 
@@ -113,6 +114,17 @@ async def test_mounted_into_fastapi(node: folkmoot.Node) -> None:
         url = await tasks.start(HttpServer(app, "127.0.0.1:0", None).run)
         assert await say(url, "GET /folkmoot/health/ready") == (200, "ready\n")
         tasks.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("turns", range(6))
+async def test_a_connection_that_arrives_during_a_close_is_closed(turns):
+    async with anyio.create_task_group() as tasks:
+        url = await tasks.start(HttpServer(fastapi.FastAPI(), "127.0.0.1:0", None).run)
+        await pass_turns(5)  # until it waits for a connection
+        peer = raw_connection(url.removeprefix("http://"))
+        await pass_turns(turns)
+        tasks.cancel_scope.cancel()
+    await expect_closed(peer)
 
 
 async def test_too_many_requests(node: folkmoot.Node, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -27,7 +27,9 @@ from tests.transport.world import (
     SAFETY_S,
     Notes,
     World,
+    expect_closed,
     frame,
+    pass_turns,
     raw_connection,
 )
 
@@ -332,6 +334,28 @@ async def test_accepting_survives_a_lack_of_file_descriptors(
         logger.removeHandler(heard)
         for peer in peers:
             peer.close()
+
+
+@pytest.mark.parametrize("turns", range(6))
+@pytest.mark.parametrize("security", ["", "tls-"], ids=["plain", "tls"])
+async def test_a_connection_that_arrives_during_a_close_is_closed(world, security, turns):
+    async with World(security + world.kind).transport("server", close_timeout_s=0.01) as transport:
+        listener = await transport.listen(f"{HOST}:0", Notes().on_link, frame_bytes_max=100)
+        await pass_turns(5)  # until it waits for a connection
+        peer = raw_connection(listener.address)
+        await pass_turns(turns)
+    await expect_closed(peer)
+
+
+async def test_a_connection_that_is_reset_before_it_is_accepted_is_harmless(world):
+    async with world.link_transport() as transport:
+        notes = Notes()
+        listener = await transport.listen(f"{HOST}:0", notes.on_link, frame_bytes_max=100)
+        with raw_connection(listener.address) as peer:
+            peer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        with raw_connection(listener.address) as peer:
+            peer.sendall(frame("hello"))
+            await notes.until(lambda notes: notes.bodies == [b"hello"])
 
 
 async def test_idle_and_half_open_sockets_do_not_hinder_a_good_client(world: World) -> None:

@@ -8,7 +8,7 @@ import shutil
 import socket
 import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -172,3 +172,15 @@ def raw_connection(address: str) -> socket.socket:
     """A plain blocking socket: a peer that may do anything."""
     host, _, port = address.rpartition(":")
     return socket.create_connection((host, int(port)), timeout=SAFETY_S)
+
+
+async def pass_turns(count):
+    for _ in range(count):
+        await anyio.lowlevel.checkpoint()
+
+
+async def expect_closed(peer):
+    """Wait until the other side closes or resets a raw connection without sending anything."""
+    with peer, anyio.fail_after(SAFETY_S), suppress(ConnectionResetError):
+        await anyio.wait_readable(peer)
+        assert peer.recv(1) == b""
