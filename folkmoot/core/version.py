@@ -3,4 +3,4 @@
 Not asked of the installed package's metadata, as that takes a tenth of a server's start.
 """
 
-__version__ = "0.7.0"
+__version__ = "0.8.0.dev0"

@@ -20,7 +20,7 @@ ARCHIVES = sorted(path.name.removesuffix(".tar.xz") for path in HERE.glob("*.tar
 
 def recorded_as(commit):
     """Return the name under which a release's fixtures are stored."""
-    return {"77bfce76": "0.6.0"}.get(commit, commit)
+    return {"77bfce76": "0.6.0", "af726ab3": "0.7.0"}.get(commit, commit)
 
 
 def extract(release, directory):

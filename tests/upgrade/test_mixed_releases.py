@@ -21,7 +21,7 @@ from tests.upgrade.archives import HERE, extract, recorded_as
 
 pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.anyio, pytest.mark.timeout(180)]
 
-RELEASES = ["b5d269ed", "581bcc88", "77bfce76"]
+RELEASES = ["b5d269ed", "581bcc88", "77bfce76", "af726ab3"]
 OLDEST_AND_NEWEST = [RELEASES[0], RELEASES[-1]]
 BEFORE_0_4 = {"b5d269ed"}
 ROOT = HERE.parents[1]
@@ -32,7 +32,7 @@ def anyio_backend():
     return "asyncio"
 
 
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(scope="module", params=RELEASES if scaled(0, 1) else [*RELEASES[:2], RELEASES[-1]])
 def release(request):
     return request.param
 

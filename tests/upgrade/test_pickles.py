@@ -13,12 +13,14 @@ import pytest
 import folkmoot
 from folkmoot.core import config
 from folkmoot.primitives.base.proxy import Proxy
+from tests.thorough import scaled
 from tests.upgrade import pickles
 from tests.upgrade.archives import HERE, recorded_as
 from tests.upgrade.test_mixed_releases import old_environment  # noqa: F401 - a fixture
 
-PREVIOUS = ["8f0109d0", "77bfce76"]
+PREVIOUS = ["8f0109d0", "77bfce76", "af726ab3"]
 """The releases that a deploy can return to, and that must load today's pickles."""
+OLDEST_AND_NEWEST = [PREVIOUS[0], PREVIOUS[-1]]
 SAMPLES = sorted(path.name for path in HERE.glob("*.pickles.xz"))
 SETTINGS = [kind for name, kind in vars(config).items() if name.endswith("Config")]
 
@@ -46,6 +48,7 @@ def test_pickles_of_every_release_work(name, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("release", PREVIOUS if scaled(0, 1) else OLDEST_AND_NEWEST, indirect=True)
 def test_todays_pickles_work_in_the_previous_release(old_environment, tmp_path):  # noqa: F811
     pickles.write(tmp_path / "pickles")
     check_usable(tmp_path / "pickles", tmp_path, old_environment)

@@ -1,4 +1,4 @@
-"""Stores of 0.5.0 and 0.6.0 are upgraded and rolled back under load, until the upgrade ends."""
+"""Stores of 0.5.0 to 0.7.0 are upgraded and rolled back under load, until the upgrade ends."""
 
 import json
 import os
@@ -40,7 +40,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.anyio, pytest.mark.
 
 MACHINE = "old_data:Tally"
 LOCKED_OUT = f"feature level {PROGRAM_LEVEL} is in force"
-LEVELS = {"8f0109d0": 4, "77bfce76": 5}
+LEVELS = {"8f0109d0": 4, "77bfce76": 5, "af726ab3": 6}
 each_release = pytest.mark.parametrize("release", LEVELS, indirect=True)
 
 
@@ -131,8 +131,8 @@ def test_nothing_beyond_the_old_release_comes_in_force_by_itself(release, old):
     assert not changed, "leave released commands unchanged, and mark new ones with needs_level"
 
 
-# In CI, this test returns to the later release, and `test_three_servers` to the earlier one.
-@pytest.mark.parametrize("release", [*LEVELS][-scaled(1, 2) :], indirect=True)
+# In CI, this test returns to the newest release, and `test_three_servers` to the oldest.
+@pytest.mark.parametrize("release", [*LEVELS][-scaled(1, len(LEVELS)) :], indirect=True)
 async def test_shared_directory(release, old, new, tmp_path):
     version = oldest_release(LEVELS[release])
     url, layout = f"shared://{tmp_path}/data", Layout(f"{tmp_path}/data")
@@ -236,12 +236,12 @@ async def test_finishing_a_closed_directory(old, new, tmp_path):
     assert "every worker" in refusal
     assert "--yes" in refusal
     assert await old.run(f"{url} get m key") == "1\n"
-    assert "needs 0.7.0 or later" in await new.run(f"{url} upgrade finish --yes")
+    assert "needs 0.8.0 or later" in await new.run(f"{url} upgrade finish --yes")
     assert json.loads(await new.run(f"{url} upgrade finish --json"))["level"] == PROGRAM_LEVEL
     assert LOCKED_OUT in await old.run(f"{url} get m key", fails=True)
 
 
-@each_release
+@pytest.mark.parametrize("release", [*LEVELS][:: 1 if scaled(0, 1) else 2], indirect=True)
 async def test_an_old_leader_cannot_finish(release, old, new):
     with local_cluster(nodes=1, port=0) as servers:
         with mock.patch.dict(os.environ, old.environment):
@@ -251,7 +251,7 @@ async def test_an_old_leader_cannot_finish(release, old, new):
         assert f"member 1 runs {oldest_release(LEVELS[release])}: upgrade it" in refusal
 
 
-@pytest.mark.parametrize("release", [*LEVELS][: scaled(1, 2)], indirect=True)
+@pytest.mark.parametrize("release", [*LEVELS][: scaled(1, len(LEVELS))], indirect=True)
 async def test_three_servers(release, old, new):
     version = oldest_release(LEVELS[release])
     with local_cluster(nodes=3, port=0, machines=[MACHINE]) as servers:

@@ -37,7 +37,7 @@ from typing import Any
 from folkmoot.core.errors import ConfigError
 
 PROGRAM = ""
-PROGRAM_LEVEL = 6
+PROGRAM_LEVEL = 7
 """The highest that this program knows."""
 LEVEL_1_ITEMS_MAX = 1 << 16
 """Items that one entry may own at level 1."""

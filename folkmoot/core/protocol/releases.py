@@ -51,6 +51,14 @@ RELEASES = {
         ),
         (("queue", 3), ("semaphore", 2), ("topic", 2)),
     ),
+    7: Release(
+        "0.8.0",
+        (
+            "quota checks do not defer commands",
+            "the ensure_expiry option",
+        ),
+        (("queue", 3), ("semaphore", 2), ("topic", 2)),
+    ),
 }
 
 
