@@ -1,59 +1,85 @@
-"""Django: a site and a scheduler that runs on one machine at a time, in one file.
+"""A Django site with background jobs, in one file.
 
-    folkmoot up
-    export FOLKMOOT_URL=folkmoot://127.0.0.1:7400
-    python examples/django_site.py runserver                 a page that counts its visitors
-    python examples/django_site.py runleader jobs tick       on every machine: one of them ticks
+    export FOLKMOOT_URL=shared://./data
+    python examples/django_site.py migrate
+    python examples/django_site.py runserver
+    python examples/django_site.py work                    runs the jobs; start any number
+    curl -X POST localhost:8000/users/ann                  adds a user, and a job to welcome them
+    python examples/django_site.py runleader jobs tick     start several: only one ticks
 
-In a project of your own, "folkmoot.integrations.django" stands in INSTALLED_APPS, and FOLKMOOT_URL
-may be a setting.
+In a full project, `work` and `tick` are management commands, and FOLKMOOT_URL can be a setting.
 """
 
 import os
+import signal
 import sys
 import time
-from typing import Any
 
-import django
 from django.conf import settings
-from django.core.management import BaseCommand, execute_from_command_line
+from django.contrib.auth import get_user_model
+from django.core.management import execute_from_command_line
 from django.core.wsgi import get_wsgi_application
+from django.db import transaction
 from django.http import HttpRequest, JsonResponse
 from django.urls import path
+from django.views.decorators.http import require_POST
 
 from folkmoot.integrations.django import cluster
-
-
-def visit(request: HttpRequest) -> JsonResponse:
-    """Count a visit, over all workers and machines."""
-    return JsonResponse({"visits": cluster().counter("visits").add(1)})
-
-
-urlpatterns = [path("", visit)]
+from folkmoot.sync import Task
 
 if not settings.configured:
+    database = os.environ.get("DATABASE", "db.sqlite3")
     settings.configure(
         ROOT_URLCONF=__name__,
-        INSTALLED_APPS=["folkmoot.integrations.django"],
+        INSTALLED_APPS=[
+            "django.contrib.auth",
+            "django.contrib.contenttypes",
+            "folkmoot.integrations.django",
+        ],
+        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": database}},
         ALLOWED_HOSTS=["*"],
         SECRET_KEY=os.environ.get("SECRET_KEY", "for the example only"),
     )
-    django.setup()
 
 application = get_wsgi_application()
+User = get_user_model()
+welcomes = cluster().queue("welcomes", int)
 
 
-class Tick(BaseCommand):
-    """Stands for a scheduler: `manage.py tick`, if it lay in an app of its own."""
+def visit(request: HttpRequest) -> JsonResponse:
+    """Count a visit, across all web workers."""
+    return JsonResponse({"visits": cluster().counter("visits").add(1)})
 
-    def handle(self, **options: Any) -> None:
-        while True:
-            print(f"tick {cluster().counter('ticks').add(1)} by {os.getpid()}", flush=True)
-            time.sleep(0.2)
+
+@require_POST
+@transaction.atomic
+def sign_up(request: HttpRequest, name: str) -> JsonResponse:
+    user = User.objects.create_user(name)
+    # Before the commit, a worker could take the job and not find the user.
+    transaction.on_commit(lambda: welcomes.put(user.pk, timeout=5))
+    return JsonResponse({"id": user.pk})
+
+
+urlpatterns = [path("", visit), path("users/<name>", sign_up)]
+
+
+def welcome(job: Task[int]) -> None:
+    print(f"welcome, {User.objects.get(pk=job.value).username}", flush=True)
+
+
+def work() -> None:
+    """Run jobs until SIGTERM or Ctrl-C, and then let the running ones finish."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    with welcomes.worker(welcome, concurrency=4, ttl=60) as worker:
+        worker.wait()
+
+
+def tick() -> None:
+    while True:
+        print(f"tick {cluster().counter('ticks').add(1)} by {os.getpid()}", flush=True)
+        time.sleep(0.2)
 
 
 if __name__ == "__main__":
-    if sys.argv[1:] == ["tick"]:
-        Tick().handle()
-    else:
-        execute_from_command_line(sys.argv)
+    commands = {("work",): work, ("tick",): tick}
+    commands.get(tuple(sys.argv[1:]), execute_from_command_line)()

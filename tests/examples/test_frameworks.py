@@ -198,3 +198,19 @@ def test_django_counts_and_ticks_once(start: Start, folkmoot_servers: Servers) -
     assert len(counted) == len(set(counted)) > 150
     ticked = [re.findall(r"tick (\d+) by (\d+)", one.output) for one in tickers]
     assert len([one for one in ticked if one]) == 1, "one of the three runs it"
+
+
+def test_django_runs_a_job_in_a_separate_worker(tmp_path, monkeypatch, start):
+    monkeypatch.setenv("DATABASE", str(tmp_path / "db.sqlite3"))
+    migrate = start("examples.django_site", "migrate")
+    assert migrate.process.wait() == 0, migrate.output
+    (port,) = free_ports(1)
+    site = start("examples.django_site", "runserver", "--noreload", f"127.0.0.1:{port}")
+    worker = start("examples.django_site", "work")
+    until(lambda: ask(f"http://127.0.0.1:{port}/users/ann", "POST"), site)
+    until(lambda: "welcome, ann" in worker.output, worker)
+    worker.process.terminate()
+    assert worker.process.wait() == 0, worker.output
+    with folkmoot.sync.open() as cluster:
+        status = cluster.queue("welcomes", int).status()
+    assert (status.ready, status.running, status.delayed) == (0, 0, 0)
