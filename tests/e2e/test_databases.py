@@ -6,29 +6,24 @@ Reproduces fences that worked with sqlite3 only: others failed, or let a stale h
 from __future__ import annotations
 
 import asyncio
-import os
-import shutil
 import subprocess
 import sys
-import tempfile
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
 from sqlalchemy import URL, NullPool, create_engine, event, make_url, text
-from sqlalchemy.exc import OperationalError
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 from werkzeug.local import LocalProxy
 
 import folkmoot
-from folkmoot.cli.local.processes import free_ports
 from folkmoot.integrations import sql
+from tests import databases
 
 pytestmark = pytest.mark.e2e
 
@@ -45,62 +40,16 @@ Transact = Callable[..., None]
 """Do some work in a transaction at a URL, and commit. Keywords are those of `create_engine`."""
 
 
-def program(name: str) -> str:
-    folders = [*os.get_exec_path(), "/usr/sbin", *Path("/usr/lib/postgresql").glob("*/bin")]
-    found = shutil.which(name, path=os.pathsep.join(map(str, folders)))
-    return found or pytest.skip(f"{name} is not installed: apt install postgresql mariadb-server")
-
-
-@contextmanager
-def serving(url: str, prepare: str, serve: str) -> Iterator[URL]:
-    """Run a server, by two command lines in which `{data}` and `{port}` are filled in."""
-    user = "nobody" if os.geteuid() == 0 else None  # they refuse to run as root
-    with tempfile.TemporaryDirectory() as folder:
-        if user:
-            shutil.chown(folder, user)
-        where = {"data": f"{folder}/data", "port": free_ports(1)[0]}
-        lines = [line.format_map(where).split() for line in (prepare, serve)]
-        first, second = ([program(name), *arguments] for name, *arguments in lines)
-        subprocess.run(first, user=user, cwd=folder, check=True)
-        with subprocess.Popen(second, user=user, cwd=folder) as server:
-            try:
-                found = make_url(url.format_map(where))
-                while not answers(found):
-                    assert server.poll() is None, "the server has ended"
-                    time.sleep(0.1)
-                yield found
-            finally:
-                server.terminate()
-
-
-def answers(url: URL) -> bool:
-    try:
-        by_connection(url, lambda _: None)
-    except OperationalError:
-        return False
-    return True
-
-
 @pytest.fixture(scope="module")
 def postgresql() -> Iterator[URL]:
-    with serving(
-        "postgresql+psycopg://me@127.0.0.1:{port}/postgres",
-        "initdb --no-sync --auth=trust --username=me --encoding=UTF8 --no-locale {data}",
-        "postgres -F -D {data} -k {data} -h 127.0.0.1 -p {port}",
-    ) as url:
-        yield url
+    with databases.postgresql() as server:
+        yield server.url
 
 
 @pytest.fixture(scope="module")
 def mysql() -> Iterator[URL]:
-    with serving(
-        "mysql+pymysql://me@127.0.0.1:{port}/test",
-        "mariadb-install-db --no-defaults --force --datadir={data}",
-        "mariadbd --no-defaults --datadir={data} --socket={data}/socket --skip-grant-tables "
-        "--bind-address=127.0.0.1 --port={port} --innodb-lock-wait-timeout=10 "
-        "--default-storage-engine=MyISAM",  # which has no transactions: our table must not get it
-    ) as url:
-        yield url
+    with databases.mariadb() as server:
+        yield server.url
 
 
 @pytest.fixture
