@@ -76,33 +76,37 @@ nav:
       - guide/testing.md
       - guide/production.md
   - Examples: examples/index.md
-  - Topics:
+  - Concepts:
       - concepts.md
-      - shared.md
       - timeouts.md
       - fencing.md
+      - leases.md
+  - Applications:
+      - shared.md
       - threads.md
       - frameworks.md
       - web-backends.md
-      - gateway.md
+      - restarts.md
+      - testing.md
+  - Patterns:
       - shared-configuration.md
       - transactions.md
       - wait-any.md
-      - leases.md
-      - restarts.md
       - handover.md
       - recipes.md
+  - Other languages:
       - shell-jobs.md
-      - testing.md
+      - gateway.md
+  - Extending:
       - machines.md
       - machines-advanced.md
-      - Migration:
-          - comparison.md
-          - moving/filelock.md
-          - moving/redis.md
-          - moving/etcd.md
-          - moving/kazoo.md
-          - moving/celery-beat.md
+  - Migration:
+      - comparison.md
+      - moving/filelock.md
+      - moving/redis.md
+      - moving/etcd.md
+      - moving/kazoo.md
+      - moving/celery-beat.md
   - Primitives:
       - primitives/index.md
       - primitives/serialization.md

@@ -16,15 +16,15 @@ output formats and exit codes that they share.
 """
 
 
-def pages() -> dict[str, str]:
-    """Return the Markdown of the page by path."""
+def commands_page() -> str:
+    """Return the Markdown of the page."""
     root = click.Context(program, info_name="folkmoot", terminal_width=96)
     blocks = [INTRODUCTION]
     for title, names in SECTIONS.items():
         blocks.append(f"## {title}\n")
         for name in names:
             blocks += _blocks(program, name, root)
-    return {"reference/commands.md": "\n".join(blocks)}
+    return "\n".join(blocks)
 
 
 def _blocks(group: click.Group, name: str, parent: click.Context) -> Iterator[str]:

@@ -2,7 +2,7 @@
 
 - Home is the README, with the table of all pages below it.
 - Each example, CONTRIBUTING.md and CHANGELOG.md have a page.
-- The reference comes from docstrings, `--help`, and the settings, metrics and alerts themselves.
+- The API reference comes from docstrings. The other reference pages are committed: see refresh.py.
 - Links that lead out of docs/ lead to these pages.
 """
 
@@ -10,19 +10,15 @@ from __future__ import annotations
 
 import ast
 import re
-from functools import partial
 from pathlib import Path
 from typing import Any
 
-import commands  # MkDocs puts this directory on the path while it loads the hook
+import links  # MkDocs puts this directory on the path while it loads the hook
 import reference
-import tables
 from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).parent.parent
 _COMMENT = re.compile(r"^<!-- (?:ci|snippet): .*?-->\n", re.M)
-_HELP = re.compile(r"`help\((folkmoot\.[\w.]+)\)`")
-_COMMAND_HELP = re.compile(r"`folkmoot ([a-z ]+|COMMAND) --help`")
 _GENERATED_FROM = {
     "../folkmoot/core/config.py": "reference/all-settings.md",
     "../folkmoot/admin/metrics.py": "reference/metrics.md",
@@ -64,8 +60,6 @@ def on_files(files: Files, config: Any) -> Files:
         "changelog.md": (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"),
         "wide.css": _STYLE,
         **reference.pages(),
-        **commands.pages(),
-        **tables.pages(),
     }
     rows = []
     for path in sorted((ROOT / "examples").glob("*.py")):
@@ -92,8 +86,7 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
         markdown = readme + "\n\n" + markdown.replace("# Documentation", "## All pages", 1)
     up = "../" * page.file.src_uri.count("/")
     if not page.file.src_uri.startswith("reference/"):
-        markdown = _HELP.sub(r"[\g<0>][\1]", markdown)
-        markdown = _COMMAND_HELP.sub(partial(_link_to_command, up), markdown)
+        markdown = links.for_site(markdown)
     for source, generated in _GENERATED_FROM.items():
         markdown = markdown.replace(f'({source} "Reference")', f"({generated})")
     markdown = re.sub(r"\]\((?:\.\./)*examples/(\w+)\.py\)", rf"]({up}examples/\1.md)", markdown)
@@ -106,8 +99,3 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
         markdown = markdown.replace("](docs/", "](")
     markdown = re.sub(r"\[([^]]+)\]\((?:LICENSE|changes/README\.md)\)", r"\1", markdown)
     return _COMMENT.sub("", markdown)
-
-
-def _link_to_command(up: str, match: re.Match[str]) -> str:
-    anchor = "" if match[1] == "COMMAND" else f"#folkmoot-{match[1].replace(' ', '-')}"
-    return f"[{match[0]}]({up}reference/commands.md{anchor})"

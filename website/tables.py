@@ -20,21 +20,14 @@ from folkmoot.settings.config_sources import SETTINGS
 ALERTS = Path(__file__).parent.parent / "deploy/monitoring/alerts.yml"
 
 
-def pages() -> dict[str, str]:
-    """Return the Markdown of each page by path."""
-    return {
-        "reference/all-settings.md": settings_page(),
-        "reference/metrics.md": metrics_page(),
-        "reference/alerts.md": alerts_page(),
-    }
-
-
 def settings_page() -> str:
     """Return a table of defaults and meanings for each table of the configuration file."""
     meanings = _meanings()
     tables: dict[str, list[tuple[str, ...]]] = {}
     for setting in SETTINGS.values():
         default = "" if setting.default in (None, ()) else f"`{json.dumps(setting.default)}`"
+        if "bytes" in setting.field.name and setting.default >= 1024:
+            default += f" ({size(setting.default)})"
         meaning = meanings.get((setting.owner.__name__, setting.field.name))
         assert meaning, f"{setting.path} needs a docstring in core/config.py"
         rows = tables.setdefault(setting.path.rpartition(".")[0], [])
@@ -42,10 +35,12 @@ def settings_page() -> str:
     blocks = [
         "# All settings\n\nDurations are in seconds and sizes in bytes. "
         "[Configuration](../configuration.md) explains how to set them.\n"
+        "Those marked as replicated are [fixed when the cluster is created]"
+        "(../capacity.md#replicated-limits).\n"
     ]
     for name, rows in tables.items():
         blocks.append(f"## `[{name}]`\n" if name else "## Top level\n")
-        blocks.append(_table(("Setting", "Default", "Meaning"), rows))
+        blocks.append(table(("Setting", "Default", "Meaning"), rows))
     return "\n".join(blocks)
 
 
@@ -57,7 +52,7 @@ def metrics_page() -> str:
     ]
     return (
         "# Metrics\n\nServers export these [metrics](../monitoring.md#metrics) at `/metrics`.\n\n"
-        + _table(("Metric", "Type", "Meaning"), rows)
+        + table(("Metric", "Type", "Meaning"), rows)
     )
 
 
@@ -75,7 +70,7 @@ def alerts_page() -> str:
     return (
         "# Alerts\n\n[Monitoring](../monitoring.md#prometheus-and-grafana) shows how to load these "
         "rules. X stands for a cluster or a server.\n\n"
-        + _table(("Alert", "Meaning", "Action"), rows)
+        + table(("Alert", "Meaning", "Action"), rows)
     )
 
 
@@ -103,6 +98,15 @@ async def _server_report() -> dict[str, Any]:
         return node.server.replica.report.metrics(0)
 
 
-def _table(header: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
+def size(size_bytes: int) -> str:
+    """Return a size in the largest unit that shows it exactly."""
+    for unit, factor in (("GiB", 1 << 30), ("MiB", 1 << 20), ("MB", 10**6), ("KiB", 1 << 10)):
+        if size_bytes % factor == 0:
+            return f"{size_bytes // factor:,} {unit}"
+    return f"{size_bytes:,} bytes"
+
+
+def table(header: tuple[str, ...], rows: Iterable[tuple[str, ...]]) -> str:
+    """Return a Markdown table."""
     lines = [header, ("---",) * len(header), *rows]
     return "".join(f"| {' | '.join(line)} |\n" for line in lines)

@@ -47,7 +47,7 @@ def test_every_integration_is_documented():
 
 
 def test_every_command_is_documented():
-    [page] = commands.pages().values()
+    page = commands.commands_page()
     assert re.findall(r"^### folkmoot (\S+)\n\n```text\nUsage: ", page, re.M) == list(COMMANDS)
     assert "Usage: folkmoot snapshot save " in page
 

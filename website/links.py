@@ -1,0 +1,55 @@
+"""Link the manual's references to `help(folkmoot.NAME)` and `folkmoot COMMAND --help`.
+
+In the repository, a docstring's link leads to its source file. On the site, it leads to the API
+reference.
+"""
+
+from __future__ import annotations
+
+import inspect
+import pkgutil
+import re
+from importlib.util import find_spec
+from pathlib import Path
+
+import folkmoot
+
+_PACKAGE_PARENT = Path(folkmoot.__file__).parents[1]
+
+
+def _with_or_without_link(code: str) -> re.Pattern[str]:
+    return re.compile(rf"(\[)?(?P<code>`{code}`)(?(1)\]\([^)]*\))")
+
+
+_DOCSTRING = _with_or_without_link(r"help\((?P<name>folkmoot\.[\w.]+)\)")
+_COMMAND = _with_or_without_link(r"folkmoot (?P<name>[a-z -]+|COMMAND) --help")
+
+
+def for_repository(page: str, text: str) -> str:
+    """Add or correct the links of a page, given its path below docs/."""
+    up = "../" * page.count("/")
+
+    def link_command(match: re.Match[str]) -> str:
+        anchor = "" if match["name"] == "COMMAND" else f"#folkmoot {match['name']}"
+        return f"[{match['code']}]({up}reference/commands.md{anchor.replace(' ', '-')})"
+
+    def link_docstring(match: re.Match[str]) -> str:
+        path = _source_file(match["name"]).relative_to(_PACKAGE_PARENT)
+        return f"[{match['code']}]({up}../{path.as_posix()})"
+
+    return _COMMAND.sub(link_command, _DOCSTRING.sub(link_docstring, text))
+
+
+def for_site(text: str) -> str:
+    """Replace the links to docstrings with mkdocstrings cross-references."""
+    return _DOCSTRING.sub(r"[\g<code>][\g<name>]", text)
+
+
+def _source_file(name: str) -> Path:
+    if name.startswith("folkmoot.integrations."):  # importing one would need its framework
+        spec = find_spec(".".join(name.split(".")[:3]))
+        if spec is None or spec.origin is None:
+            raise ValueError(f"the manual refers to help({name}), which does not exist")
+        return Path(spec.origin)
+    value = pkgutil.resolve_name(name)
+    return Path(inspect.getfile(inspect.unwrap(getattr(value, "fget", value))))
