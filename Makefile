@@ -2,7 +2,7 @@
 # stamp files below keep in step with pyproject.toml and constraints.txt: `demo` needs the package
 # alone, `test` the dependency group of that name, and all others the `dev` extra. Only `test-windows`
 # installs anything outside this directory.
-# Options: PYTHON=python3.12, ARGS="-k lock" (for tests and bench), SEED=n (for sim and fuzz),
+# Options: PYTHON=python3.12, ARGS=-x (for tests and bench), SEED=n (for sim and fuzz),
 # THOROUGH=1 (for tests: all seeds and examples, not a sample),
 # SEEDS=m and WITH=members (for sim), SECONDS=n (for fuzz), SIZES="1000 1000000" and
 # COMPACTION="--keys 100000 --seconds 30" (for bench).
@@ -52,7 +52,7 @@ help: ## list these targets
 demo: $(RUN) ## three local servers at work; the leader is killed and the cluster recovers
 	@$(BIN)/folkmoot demo
 
-test: $(TEST) ## run the quick suite: 4 to 5 minutes on two cores
+test: $(TEST) ## run the quick suite
 	$(BIN)/$(PYTEST) $(QUICK) $(ARGS)
 
 test-long: $(STAMP) $(BIN)/uwsgi $(TSC) ## run all other tests: real processes, faults, simulated clusters
