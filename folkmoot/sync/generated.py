@@ -3263,7 +3263,8 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         Returns:
             The worker. Enter it as a context manager, or call its `start()`.
         """
-        return Worker(self, function, (concurrency, ttl, grace))
+        slots = _queue.Queue._slots()  # noqa: SLF001 - as `worker` does itself
+        return Worker(self, function, (concurrency, ttl, grace), slots, Task)
 
     def obtain(
         self,
@@ -3632,6 +3633,8 @@ class Schedule(Proxy[_schedule.Schedule]):
     ) -> None:
         """Run the job forever. Call this in every process that is able to run it.
 
+        An interruption cuts off the running occurrence. `worker()` lets it finish.
+
         If the schedule is deleted, this raises `ResourceDeleted` at the next occurrence. Closing
         the client raises `ClosedError` or `SessionClosed`.
 
@@ -3649,6 +3652,43 @@ class Schedule(Proxy[_schedule.Schedule]):
         job = call_under(self._cluster, function, Firing)
         how = {"catch_up": catch_up, "overlap": overlap, "ends_on_error": ends_on_error}
         self._run(lambda: self._async.run(job, **how))
+
+    def worker(
+        self,
+        function: Callable[[Firing], object],
+        *,
+        catch_up: bool = False,
+        overlap: bool = False,
+        ttl: Duration | None = None,
+        grace: Duration | None = 15,
+    ) -> Worker:
+        """Create a worker that runs the job in the background until it or the cluster is closed.
+
+        Start one in every process that is able to run the job. An exception or `sys.exit()` in the
+        function ends only that occurrence.
+
+        After `ttl` or `grace`, the function is told to stop, as under any lost grant. The
+        occurrence is logged, and is not run again. A function that still runs 10 seconds later is
+        fenced off, and may overlap the next occurrence.
+
+        Args:
+            function: Called with a `Firing` for each occurrence that this process wins.
+            catch_up: On startup, run the latest missed occurrence, if the schedule has fired
+                before.
+            overlap: If occurrences fall due during a run, run the latest one afterwards instead of
+                skipping it.
+            ttl: Seconds that one occurrence may take. `None` means no limit.
+            grace: Seconds that a running occurrence gets to finish when the worker closes. `None`
+                means no limit.
+
+        Returns:
+            The worker. Enter it as a context manager, or call its `start()`.
+
+        Raises:
+            UsageError: The schedule was created without a cron expression or interval.
+        """
+        slots = self._async._slots(catch_up, overlap)  # noqa: SLF001 - as `worker` does itself
+        return Worker(self, function, (1, ttl, grace), slots, Firing)
 
     def describe(self, **options: Unpack[ReadOptions]) -> ScheduleDescription:
         """Return the last occurrence that fired and the current worker.

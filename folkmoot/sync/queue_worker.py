@@ -1,4 +1,4 @@
-"""Queue workers for threads. Each job runs in a daemon thread, or greenlet under gevent."""
+"""Blocking workers of queues and schedules. Jobs run in daemon threads, or gevent's greenlets."""
 
 # ruff: noqa: SLF001 - it works with the counterparts of a blocking queue and its jobs
 
@@ -15,34 +15,37 @@ from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ClosedError, UsageError
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.grants.guarded_grant import WrongFunction
-from folkmoot.primitives.messaging.queue import Queue
-from folkmoot.primitives.messaging.worker import warn_unstarted
-from folkmoot.primitives.messaging.worker_pool import Function, Limits, Pool
+from folkmoot.primitives.messaging.worker import is_undecodable, warn_unstarted
+from folkmoot.primitives.messaging.worker_pool import Function, Limits, NewSlot, Pool
 from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.sync import thread
 from folkmoot.sync.background import WORKER, Background, Run
 from folkmoot.sync.cluster import ClusterBase
-from folkmoot.sync.grant import Task, call_under, finished_answer
+from folkmoot.sync.grant import Grant, Task, call_under, finished_answer
 from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.statement import unless_left, watched
 from folkmoot.system.interrupts import LOCK_WAIT_S
 
 
 def call_job(
-    cluster: ClusterBase, function: Callable[[Task[Any]], object], *, if_undecodable: bool
+    cluster: ClusterBase,
+    function: Callable[[Any], object],
+    kind: type[Grant] = Task,
+    *,
+    if_undecodable: bool,
 ) -> Function:
     """Adapt a function to the job loop. Its thread decodes, as a converter may use the cluster."""
 
-    def job(task: Task[Any]) -> None:
-        if task._async._decoding_error is None or if_undecodable:
-            finished_answer(function, function(task))
+    def job(grant: Grant) -> None:
+        if not is_undecodable(grant._async) or if_undecodable:
+            finished_answer(function, function(grant))
 
-    return call_under(cluster, job, Task)
+    return call_under(cluster, job, kind)
 
 
 @instead({"async with": "with queue.worker(function):", "await": "worker.start()"})
 class Worker(Background[Pool]):
-    """Runs a queue's jobs in background threads. Returned by `Queue.worker()`.
+    """Runs jobs in background threads. Returned by `Queue.worker()` and `Schedule.worker()`.
 
     `with worker` starts it and closes it. Closing the cluster or a normal exit closes it too.
 
@@ -58,15 +61,17 @@ class Worker(Background[Pool]):
 
     def __init__(
         self,
-        proxy: Proxy[Queue[Any]],
-        function: Callable[[Task[Any]], object],
+        proxy: Proxy[Any],
+        function: Callable[[Any], object],
         limits: tuple[int, Duration | None, Duration | None],
+        new_slot: NewSlot,
+        kind: type[Grant],
     ) -> None:
         check_callback(function)
         if inspect.iscoroutinefunction(function):
             raise UsageError(f"{function!r} is async: folkmoot.sync needs a regular function")
-        self._proxy, self._limits = proxy, Limits.of(*limits)
-        self._function = call_job(proxy._cluster, function, if_undecodable=False)
+        self._proxy, self._limits, self._new_slot = proxy, Limits.of(*limits), new_slot
+        self._function = call_job(proxy._cluster, function, kind, if_undecodable=False)
         super().__init__(proxy._cluster)
         self._needs_start = WORKER.allows_this_process()
         """Whether to warn if it is dropped now."""
@@ -79,7 +84,9 @@ class Worker(Background[Pool]):
     @property
     def is_closed(self) -> bool:
         """Whether it has stopped taking jobs. Some may still be running."""
-        return run.loop.is_closed if (run := self._run) else self._is_closed
+        if (run := self._run) is None:
+            return self._is_closed
+        return run.loop.is_closed or (run.loop.is_paused and run.loop.is_busy)
 
     def start(self) -> Self:
         """Start taking jobs, without waiting for the cluster. Idempotent.
@@ -138,7 +145,7 @@ class Worker(Background[Pool]):
         self._needs_start = False
         if self._cluster.session().is_closed:  # which raises in a fork of an embedded cluster
             raise ClosedError(f"{self!r} cannot start, because its cluster is closed: open another")
-        return Pool(self._proxy, self._cluster, self._limits)
+        return Pool(self._proxy, self._cluster, self._limits, self._new_slot)
 
     def _work(self, loop: Pool) -> None:
         start = thread.this_process().host.starter(partial(self._serve, loop), "folkmoot.sync job")

@@ -122,12 +122,17 @@ BY_HAND = {
         how = {"catch_up": catch_up, "overlap": overlap, "ends_on_error": ends_on_error}
         self._run(lambda: self._async.run(job, **how))
     """,
+    "Schedule.worker": """
+        slots = self._async._slots(catch_up, overlap)  # noqa: SLF001 - as `worker` does itself
+        return Worker(self, function, (1, ttl, grace), slots, Firing)
+    """,
     "Queue.run": """
         job = call_job(self._cluster, function, if_undecodable=True)
         self._run(lambda: self._async.run(job, ends_on_error=ends_on_error))
     """,
     "Queue.worker": """
-        return Worker(self, function, (concurrency, ttl, grace))
+        slots = _queue.Queue._slots()  # noqa: SLF001 - as `worker` does itself
+        return Worker(self, function, (concurrency, ttl, grace), slots, Task)
     """,
     "Topic.on_message": """
         messages = self.subscribe(since=since, buffer=buffer, follow=follow)

@@ -243,3 +243,20 @@ def test_an_exit_finishes_one_job_and_puts_a_stuck_one_back(url, jobs, before, a
     ended = subprocess.run(command, capture_output=True, text=True, timeout=40, check=True)
     assert "Traceback" not in ended.stderr
     assert left_in(jobs) == [(999, 0), (0, 0)]
+
+
+@pytest.mark.parametrize("grace", [0, 20])
+def test_a_schedules_worker_has_the_same_grace(url, grace, caplog):
+    begun, held = threading.Event(), []
+
+    def job(firing):
+        begun.set()
+        wait_until(lambda: worker.is_closed)
+        held.append(firing.due > 0 and not firing.lost.wait(0.05 if grace else 20))
+
+    with folkmoot.sync.open(url) as cluster:
+        worker = cluster.schedule("often", every=0.05).worker(job, grace=grace)
+        worker.start()
+        assert begun.wait(20)
+    assert held == [bool(grace)]
+    wait_until(lambda: ("was cut off" in caplog.text) == (not grace))

@@ -4,7 +4,7 @@ WHAT IT PROMISES. An occurrence fires at most once, whatever their clocks say: i
 the log, with a fencing token. The job is guarded as under a lock. If its process dies it is not run
 again for that occurrence: what must be done puts an item into a queue, or asks what is left to do.
 
-The machine behind it is in `schedule_machine.py`.
+The machine behind it is in `schedule_machine.py`, and `schedule_slot.py` runs it for a worker.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 import shlex
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Protocol, Unpack
 
 import anyio
@@ -31,6 +32,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.runtime import real_time
+from folkmoot.core.types import Duration
 from folkmoot.primitives.base.grant_proxy import Held, Party, held_words
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions
 from folkmoot.primitives.grants.acquire import Acquisition
@@ -43,6 +45,8 @@ from folkmoot.primitives.grants.guarded_grant import (
     claim_of,
 )
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
+from folkmoot.primitives.messaging.worker import Worker
+from folkmoot.primitives.messaging.worker_pool import Limits, NewSlot
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -139,6 +143,8 @@ class Schedule(Held):
     ) -> None:
         """Run the job forever. Call this in every process that is able to run it.
 
+        An interruption cuts off the running occurrence. `worker()` lets it finish.
+
         If the schedule is deleted, this raises `ResourceDeleted` at the next occurrence. Closing
         the client raises `ClosedError` or `SessionClosed`.
 
@@ -153,38 +159,53 @@ class Schedule(Held):
         Raises:
             UsageError: The schedule was created without a cron expression or interval.
         """
+
+        def is_fatal(error: Exception) -> bool:
+            return ends_on_error or isinstance(error, WrongFunction)
+
         check_function(function)
-        when = self._when()
-        started = when.now()
-        fired = await self._fired() if catch_up else 0.0
-        due = when.last(started) if 0 < fired < when.last(started) else when.after(started)
         retry = Retry(self._client, NO_DEADLINE, also=(TaskLost, NotHeld))
-        try:  # a no-op, so that a missing permission shows now and not at the first occurrence
-            await self._resource.command(ScheduleMachine.withdraw, 0)
-        except FolkmootError as error:
-            await retry.after(error)
+        due = await self._first_due(retry, catch_up=catch_up)
         while True:
-            due = await self._wait_until_due(due)
-            try:
-                firing = await self._fire(due, waits=overlap)
-            except TaskTimeout:
-                pass  # the job before runs
-            except ConditionFailed as error:
-                if error.data < round(due * 1000):  # it is not known yet whether a job runs
-                    await real_time.sleep(min(max(when.now() - due, SOON_S), RETRY_S))
-                    continue
-                self._warn_of_clock(error.data / 1000, when.now())
-            except FolkmootError as error:
-                await retry.after(error)
-                continue  # if it has fired, that is so for all
-            else:
-                await self._work(function, firing, overlap=overlap, ends_on_error=ends_on_error)
-            retry.succeeded()
-            now = when.now()
-            if overlap and when.last(now) > due:
-                due = when.last(now)  # it came while the job ran
-            else:
-                due = when.after(max(due, now))
+            due, firing = await self._contend(due, self._fire, retry, overlap=overlap)
+            await self._work(function, firing, overlap=overlap, is_fatal=is_fatal)
+            due = self._due_after(due, overlap=overlap)
+
+    def worker(
+        self,
+        function: Callable[[Firing], Awaitable[object]],
+        *,
+        catch_up: bool = False,
+        overlap: bool = False,
+        ttl: Duration | None = None,
+        grace: Duration | None = 15,
+    ) -> Worker:
+        """Create a worker that runs the job in the background until it or the cluster is closed.
+
+        Start one in every process that is able to run the job. An exception or `sys.exit()` in the
+        function ends only that occurrence.
+
+        After `ttl` or `grace`, the function is told to stop, as under any lost grant. The
+        occurrence is logged, and is not run again. A function that still runs 10 seconds later is
+        fenced off, and may overlap the next occurrence.
+
+        Args:
+            function: Called with a `Firing` for each occurrence that this process wins.
+            catch_up: On startup, run the latest missed occurrence, if the schedule has fired
+                before.
+            overlap: If occurrences fall due during a run, run the latest one afterwards instead of
+                skipping it.
+            ttl: Seconds that one occurrence may take. `None` means no limit.
+            grace: Seconds that a running occurrence gets to finish when the worker closes. `None`
+                means no limit.
+
+        Returns:
+            The worker. Enter it as a context manager, or call its `start()`.
+
+        Raises:
+            UsageError: The schedule was created without a cron expression or interval.
+        """
+        return Worker(self, function, Limits.of(1, ttl, grace), self._slots(catch_up, overlap))
 
     async def describe(self, **options: Unpack[ReadOptions]) -> ScheduleDescription:
         """Return the last occurrence that fired and the current worker.
@@ -204,28 +225,93 @@ class Schedule(Held):
         """
         await self._write(ScheduleMachine.forget, **options)
 
+    def _slots(self, catch_up: bool, overlap: bool) -> NewSlot:
+        from folkmoot.primitives.messaging.schedule_slot import ScheduleSlot
+
+        self._when()  # raises to the caller of `worker()`
+        return partial(ScheduleSlot, catch_up=catch_up, overlap=overlap)
+
+    async def _first_due(self, retry: Retry, *, catch_up: bool) -> float:
+        when = self._when()
+        started = when.now()
+        fired = await self._fired() if catch_up else 0.0
+        due = when.last(started) if 0 < fired < when.last(started) else when.after(started)
+        try:  # a no-op, so that a missing permission shows now and not at the first occurrence
+            await self._resource.command(ScheduleMachine.withdraw, 0)
+        except FolkmootError as error:
+            await retry.after(error)
+        return due
+
+    async def _contend(
+        self, due: float, fire: Callable[..., Awaitable[Firing]], retry: Retry, *, overlap: bool
+    ) -> tuple[float, Firing]:
+        """Ask for each occurrence from `due` on. Return the first that is won, with its grant."""
+        when = self._when()
+        while True:
+            due = await self._wait_until_due(due)
+            try:
+                firing = await fire(due, waits=overlap)
+            except TaskTimeout:
+                pass  # the job before runs
+            except ConditionFailed as error:
+                if error.data < round(due * 1000):  # it is not known yet whether a job runs
+                    await real_time.sleep(min(max(when.now() - due, SOON_S), RETRY_S))
+                    continue
+                self._warn_of_clock(error.data / 1000, when.now())
+            except FolkmootError as error:
+                await retry.after(error)
+                continue  # if it has fired, that is so for all
+            else:
+                retry.succeeded()
+                return due, firing
+            retry.succeeded()
+            due = self._due_after(due, overlap=overlap)
+
+    def _due_after(self, due: float, *, overlap: bool) -> float:
+        when = self._when()
+        now = when.now()
+        if overlap and when.last(now) > due:
+            return when.last(now)  # it came while the job ran
+        return when.after(max(due, now))
+
     async def _work(
         self,
         function: Callable[[Firing], Awaitable[object]],
         firing: Firing,
         *,
         overlap: bool,
-        ends_on_error: bool,
+        is_fatal: Callable[[Exception], bool],
     ) -> None:
-        was_called = False
+        job = self._job_title(firing.due)
+        was_called = has_returned = False
         try:
             async with firing:
                 with self._skips_reported(firing, overlap=overlap):
                     was_called = True
                     await call_with(function, firing)
+                    has_returned = True
         except Exception as error:
-            job = f"the job of {self!r} due at {firing.due:.0f}"
             if not was_called:
                 self._client.warn(f"{job} has fired, but did not start: {error}")
-            elif not firing.is_over_by(error):
-                if ends_on_error or isinstance(error, WrongFunction):
-                    raise
+            elif firing.is_over_by(error):
+                self._client.warn(f"{job} was cut off, and is not run again: {error}")
+                if error.__cause__ is not None and not isinstance(error.__cause__, TaskLost):
+                    self._client.log_error(job, error.__cause__)
+            elif is_fatal(error):
+                raise
+            else:
                 self._client.log_error(job, error)
+        except BaseException as error:
+            if not has_returned:
+                cause = type(error).__name__
+                self._client.warn(
+                    f"{job} was cut off by {cause}, and is not run again: to let it finish, use "
+                    "worker(), and close that"
+                )
+            raise
+
+    def _job_title(self, due: float) -> str:
+        return f"the job of {self!r} due at {due:.0f}"
 
     def _skips_reported(self, firing: Firing, *, overlap: bool) -> Periodic:
         """Return a block that warns, ever more seldom, once its job costs a later occurrence."""
@@ -272,6 +358,10 @@ class Schedule(Held):
         return (await Retry(self._client, NO_DEADLINE).run(self.describe)).fired
 
     async def _fire(self, due: float, *, waits: bool) -> Firing:
+        return await self._begin(await self._request(due, waits=waits), due)
+
+    async def _request(self, due: float, *, waits: bool) -> Claim:
+        """Obtain the schedule. Until `_begin`, a release leaves the occurrence to others."""
         resource, claim = self._resource, self._new_claim()
         args = round(due * 1000), waits
         await Acquisition(claim, None if waits else 0).obtain(
@@ -280,11 +370,19 @@ class Schedule(Held):
         if self._client.is_ending:  # leave the occurrence to a process that will run it
             claim.release_nowait()
             await anyio.sleep_forever()
+        return claim
+
+    async def _begin(self, claim: Claim, due: float) -> Firing:
+        """Record the start of an occurrence, so that no other process runs it."""
         try:
             when = self._when()
             due = max(due, when.last(when.now()))  # others may have come while it waited
-            await resource.undo(ScheduleMachine.begin, claim.token, round(due * 1000)).wait()
-        except BaseException:
+            await self._resource.undo(ScheduleMachine.begin, claim.token, round(due * 1000)).wait()
+        except BaseException as error:
             claim.release_nowait()
+            if not isinstance(error, Exception):
+                self._client.warn(
+                    f"{self._job_title(due)} was cut off as it began, and may not run"
+                )
             raise
         return Firing(claim, due)

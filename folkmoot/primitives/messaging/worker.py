@@ -1,4 +1,4 @@
-"""The handle that `Queue.worker()` returns in the async API. `worker_pool.py` does the work."""
+"""The handle that `worker()` returns in the async API. `worker_pool.py` does the work."""
 
 from __future__ import annotations
 
@@ -13,10 +13,9 @@ from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import UsageError
 from folkmoot.core.runtime import real_time
 from folkmoot.core.types import Duration, seconds
-from folkmoot.primitives.grants.guarded_grant import WrongFunction, call_with
-from folkmoot.primitives.messaging.job_loop import JobSource
+from folkmoot.primitives.grants.guarded_grant import Grant, WrongFunction, call_with
 from folkmoot.primitives.messaging.task import Task
-from folkmoot.primitives.messaging.worker_pool import Function, Limits, Pool
+from folkmoot.primitives.messaging.worker_pool import Function, Limits, NewSlot, Pool
 from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.transport.backend import IN_CALLBACK, call_outside_tasks
 
@@ -25,6 +24,11 @@ def warn_unstarted(worker: object) -> None:
     """Warn of a worker that was dropped without ever being used."""
     text = f"{worker!r} was never started, so it ran no job: call start() on it"
     warnings.warn(text, RuntimeWarning, stacklevel=3)
+
+
+def is_undecodable(grant: Grant) -> bool:
+    """Return whether this is a queue's job whose value cannot be decoded."""
+    return isinstance(grant, Task) and grant._decoding_error is not None  # noqa: SLF001
 
 
 def _is_async(function: object) -> bool:
@@ -41,7 +45,7 @@ def _is_async(function: object) -> bool:
 
 @instead({"with": "async with queue.worker(function):", "await": "await worker.start()"})
 class Worker:
-    """Runs a queue's jobs in background tasks. Returned by `Queue.worker()`.
+    """Runs jobs in background tasks. Returned by `Queue.worker()` and `Schedule.worker()`.
 
     `async with worker` starts it and closes it. Closing the cluster closes it too, and also
     waits for any job that resists cancellation.
@@ -54,19 +58,19 @@ class Worker:
     event loop raises it if no such call is in progress.
     """
 
-    def __init__(self, queue: JobSource[Any], function: Function, limits: Limits) -> None:
+    def __init__(self, queue: Any, function: Function, limits: Limits, new_slot: NewSlot) -> None:
         check_callback(function)
         if not _is_async(function):
             raise UsageError(
                 f"{function!r} is not async: pass an `async def` function or a functools.partial "
                 "of one, or use folkmoot.sync to run jobs in threads"
             )
-        self._queue, self._function = queue, function
+        self._source, self._function = queue, function
         self._client = queue._resource.client  # noqa: SLF001 - of the same package
         self._ended: anyio.Event | None = None
         """Exists once it has been started."""
         self._waiting = 0
-        self._pool = Pool(queue, self._client, limits)
+        self._pool = Pool(queue, self._client, limits, new_slot)
 
     @property
     def error(self) -> Exception | None:
@@ -142,7 +146,7 @@ class Worker:
         IN_CALLBACK.set(True)
         self._pool.calls.begin()
         try:
-            await self._pool.run(self._queue, lambda: self._client.start_task(self._serve))
+            await self._pool.run(self._source, lambda: self._client.start_task(self._serve))
         finally:
             self._ended.set()
             if not self._waiting:
@@ -151,9 +155,9 @@ class Worker:
     async def _serve(self) -> None:
         await self._pool.serve(self._call)
 
-    async def _call(self, task: Task[Any]) -> None:
-        if task._decoding_error is None:  # noqa: SLF001 - otherwise the loop dead-letters it
-            await call_with(self._function, task)
+    async def _call(self, grant: Grant) -> None:
+        if not is_undecodable(grant):  # otherwise the loop dead-letters it
+            await call_with(self._function, grant)
 
     @property
     def _is_unused(self) -> bool:
@@ -165,4 +169,4 @@ class Worker:
 
     def __repr__(self) -> str:
         state = "not started" if self._is_unused else self._pool.state
-        return f"<Worker of {self._queue!r}, {state}>"
+        return f"<Worker of {self._source!r}, {state}>"

@@ -1,6 +1,7 @@
-"""The supervisor behind `Queue.worker()`, which the async and blocking APIs share.
+"""The supervisor behind `Queue.worker()` and `Schedule.worker()`, in both APIs.
 
-A pool has one slot for each concurrent job. A slot is a `JobLoop` in its own task or thread:
+A pool has one slot for each concurrent job. A slot runs in its own task or thread, and gets its
+jobs from a queue (`queue_slot.py`) or a schedule (`schedule_slot.py`):
 
     IDLE -> RUNNING -> STOPPING -> ABANDONED
             a job      after `ttl`, `grace`     the job did not return within CLEANUP_TIMEOUT_S:
@@ -9,7 +10,7 @@ A pool has one slot for each concurrent job. A slot is a `JobLoop` in its own ta
 A slot whose job returns becomes IDLE again, unless it was abandoned.
 """
 
-# ruff: noqa: SLF001 - the pool is a part of `Queue` and `Task`
+# ruff: noqa: SLF001 - the pool is a part of `Queue`, `Schedule` and their grants
 
 from __future__ import annotations
 
@@ -17,7 +18,7 @@ import math
 from collections.abc import Awaitable, Callable, Container, Iterator
 from contextlib import contextmanager, suppress
 from enum import Enum
-from typing import Any, NamedTuple
+from typing import Any, Generic, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
 import anyio
@@ -25,25 +26,25 @@ import anyio
 from folkmoot.core.client.background import BackgroundRetry, report_end
 from folkmoot.core.client.deadline import LEAVE_S
 from folkmoot.core.diagnostics.reminder import Reminder
-from folkmoot.core.errors import FolkmootError, TaskLost, UsageError
+from folkmoot.core.errors import FolkmootError, LimitExceeded, NotHeld, TaskLost, UsageError
 from folkmoot.core.runtime import real_time, reloader
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.claim_states import GRANTED, Input
 from folkmoot.core.session.requests import CLOSED, Ending
 from folkmoot.core.types import Duration, integer, seconds
 from folkmoot.primitives.grants.drain import wait_while
-from folkmoot.primitives.grants.guard import ORDERLY, OVERTIME, Guard
-from folkmoot.primitives.grants.guarded_grant import call_with, claim_of
-from folkmoot.primitives.messaging.job_loop import RETRIED, JobLoop, JobSource
-from folkmoot.primitives.messaging.queue_machine import QueueMachine
-from folkmoot.primitives.messaging.task import Task, is_failure, is_wrong_function
+from folkmoot.primitives.grants.guard import OVERTIME, Guard
+from folkmoot.primitives.grants.guarded_grant import Grant, call_with, claim_of
+from folkmoot.primitives.messaging.task import is_failure
 from folkmoot.primitives.watching.callbacks import Loop
 from folkmoot.system.interrupts import is_from_signal
 from folkmoot.system.processes import at_fork
 from folkmoot.transport import shelter
 from folkmoot.transport.backend import caller
 
-Function = Callable[[Task[Any]], Awaitable[object]]
+G = TypeVar("G", bound=Grant)
+Function = Callable[[Any], Awaitable[object]]
+NewSlot = Callable[["Pool", Function], "Slot[Any]"]
 Phase = Enum("Phase", ["IDLE", "RUNNING", "STOPPING", "ABANDONED"])
 
 CONCURRENCY_MAX = 10_000
@@ -55,7 +56,7 @@ at_fork(after_in_child=_POOLS.clear)
 
 
 class Limits(NamedTuple):
-    """The arguments of `Queue.worker()`. Infinity means no limit."""
+    """The arguments of `worker()`. Infinity means no limit."""
 
     concurrency: int
     ttl_s: float
@@ -80,20 +81,25 @@ class JobExited(Exception):
 
 
 class Pool(Loop):
-    """A worker in one process. `owner` is the client or blocking cluster that closes it."""
+    """A worker in one process.
 
-    def __init__(self, queue: object, owner: object, limits: Limits) -> None:
-        super().__init__(f"the worker of {queue!r}")
-        self.owner = owner
+    `source` is the application's queue or schedule, and `owner` is the client or blocking cluster
+    that closes the pool.
+    """
+
+    def __init__(self, source: object, owner: object, limits: Limits, new_slot: NewSlot) -> None:
+        super().__init__(f"the worker of {source!r}")
+        self.source, self.owner, self._new_slot = source, owner, new_slot
         self.limits, self.grace_s = limits, limits.grace_s
-        self.is_running = False
+        self.is_running = self.is_paused = False
         self.interruption: BaseException | None = None
         """What a signal handler raised inside a job. The program must still receive it."""
-        self._slots: list[_Slot] = []
+        self._slots: list[Slot[Any]] = []
         self._starting = 0
         """The number of slots whose task or thread has yet to call `serve`."""
         self._refusals = Reminder(-math.inf)
         self._stopped_at = math.inf
+        self._has_stopped_slots = False
         self._failure: Exception | None = None
         self._changed = Waiter[None]()
         _POOLS[self] = None
@@ -110,19 +116,30 @@ class Pool(Loop):
         """When running jobs are told to stop, on the client's clock."""
         return self._stopped_at + self.grace_s
 
-    async def run(self, queue: JobSource[Any], start_slot: Callable[[], object]) -> None:
-        """Supervise until closed.
+    @property
+    def is_busy(self) -> bool:
+        """Whether a job runs that has not been abandoned. Safe from any thread."""
+        return any(slot.is_busy for slot in tuple(self._slots))
+
+    @property
+    def has_abandoned_jobs(self) -> bool:
+        """Whether a function still runs although its job was given away."""
+        return self._usable < len(self._slots)
+
+    async def run(self, proxy: Any, start_slot: Callable[[], object]) -> None:
+        """Supervise until closed. `proxy` is the async form of `source`.
 
         `start_slot` must have a new task or thread call `serve`, or else return False.
         """
-        self.queue, self.client, self.is_running = queue, queue._resource.client, True
-        self.retry = BackgroundRetry(self.client, f"{self.title} cannot take a job", also=RETRIED)
+        self.proxy, self.client, self.is_running = proxy, proxy._resource.client, True
+        title = f"{self.title} cannot take a job"
+        self.retry = BackgroundRetry(self.client, title, also=(LimitExceeded, NotHeld, TaskLost))
         try:
             await self._supervise(start_slot)
             # This withdraws nothing. Its answer follows those of the slots' last commands.
             with suppress(FolkmootError):
                 number = next(self.client.numbers)
-                await queue._resource.undo(QueueMachine.withdraw, number).wait(LEAVE_S)
+                await proxy._resource.undo(proxy._words.withdraw, number).wait(LEAVE_S)
         except BaseException as error:
             self.error = report_end(self.client, self.title, error)
             if not isinstance(error, Exception):
@@ -136,7 +153,7 @@ class Pool(Loop):
     async def serve(self, function: Function) -> None:
         """Run jobs in the current task, or in the thread that waits for it."""
         self._starting -= 1
-        self._slots.append(slot := _Slot(self, function))
+        self._slots.append(slot := self._new_slot(self, function))
         try:
             await slot.run()
         except Exception as error:  # noqa: BLE001 - `run` reports it
@@ -156,10 +173,30 @@ class Pool(Loop):
     def stop(self) -> None:
         """Stop taking jobs, and begin the grace period. Idempotent."""
         self.is_closed = True
-        if self.is_running and self._stopped_at == math.inf:
-            self._stopped_at = self.client.now()
-            for slot in self._slots:
-                slot.stop_waiting()
+        if not self._has_stopped_slots:  # each slot calls this as it ends
+            self._has_stopped_slots = self.is_running
+            self._begin_grace()
+
+    def pause(self) -> None:
+        """Like `stop`, but keep the slots and their threads for `resume`. Idempotent."""
+        if not self.is_paused:
+            self.is_paused = True
+            self._begin_grace()
+
+    def resume(self) -> None:
+        """Take jobs again after `pause`, unless it has been closed. A later stop has full grace."""
+        if self.is_paused and not self.is_closed:
+            self.is_paused, self._stopped_at = False, math.inf
+            self._interrupt_waits()
+
+    def _begin_grace(self) -> None:
+        if self.is_running:
+            self._stopped_at = min(self._stopped_at, self.client.now())
+        self._interrupt_waits()
+
+    def _interrupt_waits(self) -> None:
+        for slot in self._slots:
+            slot.stop_waiting()
         self.wake()
 
     def wake(self) -> None:
@@ -211,15 +248,17 @@ class Pool(Loop):
         return sum(slot.phase is not Phase.ABANDONED for slot in self._slots)
 
 
-class _Slot(JobLoop[Any]):
-    """One task or thread of a pool."""
+class Slot(Generic[G]):
+    """One task or thread of a pool. A subclass obtains grants, and passes them to `perform`."""
+
+    _overlap: str
+    """The consequence of abandoning a job, for the log."""
 
     def __init__(self, pool: Pool, function: Function) -> None:
-        super().__init__(pool.queue, pool.retry)
-        self.runner = caller()
+        self.client, self.runner = pool.client, caller()
         self.phase = Phase.IDLE
         self._pool, self._function = pool, function
-        self._task: Task[Any] | None = None
+        self._task: G | None = None
         self._due = math.inf
         """The end of the job's `ttl` or of its cleanup."""
         self._waiting: anyio.CancelScope | None = None
@@ -237,22 +276,42 @@ class _Slot(JobLoop[Any]):
             return self.client.leaving is None
         return self.phase is not Phase.ABANDONED
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether it has a job that has not been abandoned."""
+        return self.phase in (Phase.RUNNING, Phase.STOPPING)
+
+    async def run(self) -> None:
+        """Run jobs while it `continues`. Raising ends the pool."""
+        raise NotImplementedError
+
     def continues(self) -> bool:
+        """Return whether it may take another job, now or after a pause."""
         return not (self._pool.is_closed or self.client.is_ending or self.phase is Phase.ABANDONED)
 
+    def takes_jobs(self) -> bool:
+        """Return whether it may start a job now."""
+        return self.continues() and not self._pool.is_paused
+
+    def waiting(self) -> anyio.CancelScope:
+        """Return a scope for a wait, which is cancelled when the pool stops, pauses or resumes."""
+        scope: anyio.CancelScope = self.client.scope_type()
+        self._waiting = scope
+        return scope
+
     def stop_waiting(self) -> None:
-        if self._waiting is not None:
+        """Cancel the scope of `waiting`, unless the slot has a job."""
+        if self._waiting is not None and not self.is_busy:
             self._waiting.cancel()
 
-    async def take(self) -> Task[Any] | None:
-        with self.client.scope_type() as self._waiting:
-            task = await self.obtain(None)
-            if self.continues():
-                return task
-            claim_of(task).apply(Input.GIVE_UP)
-        return None
+    async def back_off(self, error: Exception) -> None:
+        """Wait after a failure to obtain a job. Raises the error if it is permanent."""
+        if self.continues():
+            with self.waiting():
+                await self._pool.retry.after(error)
 
-    async def perform(self, task: Task[Any]) -> None:
+    async def perform(self, task: G) -> None:
+        """Call the function inside the grant's block, under the pool's time limits."""
         self._task = task
         self.phase, self._due = Phase.RUNNING, self.client.now() + self._pool.limits.ttl_s
         Guard(claim_of(task), self._begin_cleanup)
@@ -263,22 +322,6 @@ class _Slot(JobLoop[Any]):
             self._task = None
             if self.phase is not Phase.ABANDONED:
                 self.phase, self._due = Phase.IDLE, math.inf
-
-    async def recover(self, task: Task[Any] | None, error: Exception) -> None:
-        if is_wrong_function(error):
-            raise error
-        if task is None:
-            if self.continues():
-                with self.client.scope_type() as self._waiting:
-                    await self.retry.after(error)
-            return
-        failure: BaseException | None = error
-        if isinstance(error, TaskLost) and task.is_over_by(error):
-            failure = error.__cause__
-            if error.cause not in ORDERLY:
-                self.client.warn(f"{self._name(task)} was not acknowledged: {error}")
-        if failure is not None and not (failure is not error and isinstance(failure, TaskLost)):
-            self.client.log_error(self._name(task), failure)
 
     def run_out(self, now: float) -> None:
         """Tell a running job to stop, or abandon one that has not."""
@@ -291,7 +334,7 @@ class _Slot(JobLoop[Any]):
         else:
             self._stop(task, CLOSED, f"did not finish within grace={self._pool.grace_s:g} s")
 
-    def _stop(self, task: Task[Any], cause: str, reason: str) -> None:
+    def _stop(self, task: G, cause: str, reason: str) -> None:
         self.client.warn(f"{self._name(task)} {reason}, and is told to stop")
         claim = claim_of(task)
         claim.revoke(Ending(cause, 0, reason))
@@ -304,7 +347,7 @@ class _Slot(JobLoop[Any]):
         if self.phase is Phase.RUNNING:
             self.phase, self._due = Phase.STOPPING, self.client.now() + shelter.CLEANUP_TIMEOUT_S
 
-    def _abandon(self, task: Task[Any]) -> None:
+    def _abandon(self, task: G) -> None:
         self.phase, self._due = Phase.ABANDONED, math.inf
         claim, pool = claim_of(task), self._pool
         if claim.state in GRANTED:
@@ -313,8 +356,8 @@ class _Slot(JobLoop[Any]):
         for guard in claim.guards:
             guard.leave()
         self.client.warn(
-            f"{self._name(task)} did not stop within {shelter.CLEANUP_TIMEOUT_S:g} s. It was given "
-            "away and may overlap its next attempt: give the job's blocking calls a timeout"
+            f"{self._name(task)} did not stop within {shelter.CLEANUP_TIMEOUT_S:g} s. "
+            f"{self._overlap}: give the job's blocking calls a timeout"
         )
         if pool.capacity < pool.limits.concurrency:
             self.client.warn(
@@ -322,8 +365,8 @@ class _Slot(JobLoop[Any]):
                 f"concurrency to {pool.capacity} until they return: restart the process"
             )
 
-    def _name(self, task: Task[Any]) -> str:
-        return f"job {task.id} of {self.queue!r} (attempt {task.attempt})"
+    def _name(self, task: G, /) -> str:
+        raise NotImplementedError
 
 
 @contextmanager

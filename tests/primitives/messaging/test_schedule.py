@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 import anyio
 import pytest
@@ -248,3 +249,102 @@ def test_who_sleeps_until_its_time_hears_that_the_cluster_is_closed(kind: str) -
         await simulation.start(worker)
 
     simulate(main)
+
+
+def with_schedule(test, job_s):
+    """Run `test(cluster, schedule, job, at)`. Return the occurrences that began and that ended."""
+    begun, ended = [], []
+
+    async def job(firing):
+        begun.append(firing.due)
+        with anyio.CancelScope(shield=job_s < 0):  # a negative duration resists cancellation
+            await anyio.sleep(abs(job_s))
+        ended.append(firing.due)
+
+    async def main(simulation):
+        async with folkmoot.open() as cluster:
+            await test(cluster, cluster.schedule("s", every=60), job, partial(until, simulation))
+
+    simulate(main)
+    return begun, ended
+
+
+@pytest.mark.parametrize("closes", ["worker", "cluster"])
+@pytest.mark.parametrize("grace", [5, 30])
+def test_a_worker_gives_an_occurrence_its_grace_or_logs_it(closes, grace, caplog):
+    async def test(cluster, schedule, job, at):
+        worker = await schedule.worker(job, grace=grace).start()
+        await at(61)
+        await (worker if closes == "worker" else cluster).close()
+        assert await worker.wait(timeout=1)
+
+    assert with_schedule(test, 20) == ([60], [60] if grace == 30 else [])
+    assert ("due at 60 was cut off" in caplog.text) == (grace == 5)
+
+
+@pytest.mark.parametrize(
+    ("options", "job_s", "begun"),
+    [
+        ({}, 70, [60]),
+        ({"overlap": True}, 70, [60, 120]),
+        ({"ttl": 5}, 70, [60, 120]),
+        ({"ttl": 5}, -70, [60, 120]),
+    ],
+)
+def test_two_workers_and_a_job_that_outlasts_its_interval(options, job_s, begun):
+    async def test(_, schedule, job, at):
+        async with schedule.worker(job, **options), schedule.worker(job, **options):
+            await at(140)
+
+    assert with_schedule(test, job_s)[0] == begun
+
+
+@pytest.mark.parametrize(("step", "closing_runs"), [("_request", False), ("_begin", True)])
+def test_a_worker_that_closes_as_an_occurrence_fires_loses_none(step, closing_runs, monkeypatch):
+    original = getattr(folkmoot.Schedule, step)
+
+    async def test(_, schedule, job, at):
+        def close_now(*args, **options):
+            worker._pool.stop()
+            return original(*args, **options)
+
+        worker = await schedule.worker(job).start()
+        await at(70)
+        monkeypatch.setattr(folkmoot.Schedule, step, close_now)
+        assert await worker.wait(timeout=60)
+        assert (await schedule.describe()).fired == (120 if closing_runs else 60)
+        async with schedule.worker(job, catch_up=True):
+            await at(140)
+
+    assert with_schedule(test, 1) == ([60, 120], [60, 120])
+
+
+def test_a_cancelled_run_logs_its_occurrence(caplog):
+    async def test(_, schedule, job, at):
+        with anyio.move_on_after(70):
+            await schedule.run(job)
+
+    assert with_schedule(test, 50) == ([60], [])
+    assert "due at 60 was cut off by CancelledError" in caplog.text
+
+
+def test_a_worker_outlasts_its_jobs_errors_and_a_pause_but_not_its_schedule(caplog):
+    async def test(cluster, schedule, job, at):
+        async def failing(firing):
+            await job(firing)
+            raise SystemExit(3)
+
+        with pytest.raises(folkmoot.UsageError, match="no timing"):
+            cluster.schedule("other").worker(job)
+        worker = await schedule.worker(failing).start()
+        await at(70)
+        worker._pool.pause()
+        await at(190)
+        worker._pool.resume()
+        await at(200)
+        await cluster.delete("s")
+        with pytest.raises(folkmoot.ResourceDeleted):
+            await worker.wait(timeout=60)
+
+    assert with_schedule(test, 1) == ([60, 180], [60, 180])
+    assert "due at 60 has failed: SystemExit(3)" in caplog.text

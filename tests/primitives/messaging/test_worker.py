@@ -351,3 +351,16 @@ def test_a_late_job_that_noticed_nothing_is_acknowledged_only_after_grace(option
             await anyio.sleep(1)
 
     assert in_virtual_time(test, 5) == left
+
+
+def test_a_pause_begins_the_grace_and_takes_no_job_until_it_is_resumed():
+    async def test(_, queue):
+        async with queue.worker(sleep, concurrency=3, grace=5) as worker:
+            await anyio.sleep(1)
+            worker._pool.pause()
+            await anyio.sleep(6)
+            assert (await queue.size(), worker._pool.is_busy) == (1, False)
+            worker._pool.resume()
+            await anyio.sleep(6)
+
+    assert in_virtual_time(test, 3, 9) == []
