@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Any, ParamSpec, Protocol, Self, TypeVar, overload
 
+from folkmoot.core.client import call_hook
 from folkmoot.core.client.background import CLOSED, is_stopped_by_close
 from folkmoot.core.client.deadline import Deadline
 from folkmoot.core.client.driver import SessionDriver
@@ -177,7 +178,8 @@ class Callback(Background[_Delivery]):
 
     def _call(self, loop: _Delivery, item: object) -> None:
         try:
-            if not loop.is_closed and inspect.iscoroutine(result := self._function(item)):
+            result = None if loop.is_closed else call_hook.current.call(self._function, item)
+            if inspect.iscoroutine(result):
                 result.close()
                 self._log(_async_error(self._function))
         except (Exception, asyncio.CancelledError) as error:  # no task can cancel this thread

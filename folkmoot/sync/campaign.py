@@ -11,6 +11,7 @@ from typing import Any, Generic, NoReturn, Self, TypeVar, Unpack
 
 import anyio
 
+from folkmoot.core.client import call_hook
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ClosedError, UsageError
 from folkmoot.core.runtime.reloader import is_reloader_parent
@@ -59,7 +60,10 @@ class _Candidate(Candidacy[election.Term[V]]):
         term, function = self.blocking_term, self._on_lost
         if function is not None and term is not None:
             call = thread.present_call()
-            await call.call_back(lambda: finished_answer(function, function(term)), lambda: None)
+            await call.call_back(
+                lambda: finished_answer(function, call_hook.current.call(function, term)),
+                lambda: None,
+            )
 
 
 @instead(

@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, ParamSpec,
 from weakref import finalize, ref
 
 from folkmoot.api.lock_names import Key, lock_chooser, lock_timeout
+from folkmoot.core.client import call_hook
 from folkmoot.core.client.blocks import Statements
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.usage_hints import instead
@@ -729,7 +730,9 @@ def finished_answer(function: Callable[..., Any], answer: R) -> R:
 async def run_under(grant: G, function: Callable[[G], R]) -> R:
     """Call `function(grant)` as the grant's block, in the thread that waits for this task."""
     holder = grant._body  # noqa: SLF001 - of this module
-    return await holder.run(lambda: finished_answer(function, function(grant)))
+    return await holder.run(
+        lambda: finished_answer(function, call_hook.current.call(function, grant))
+    )
 
 
 def call_under(

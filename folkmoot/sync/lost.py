@@ -11,6 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
+from folkmoot.core.client import call_hook
 from folkmoot.core.diagnostics.loggers import client as logger
 from folkmoot.core.runtime import native
 from folkmoot.sync.host import Gate, Host
@@ -111,7 +112,7 @@ def _starter(host: Host, callback: object, function: Callable[[], object]) -> Ca
 
 
 def _call(callback: Callable[[], object]) -> None:
-    result = callback()
+    result = call_hook.current.call(callback)
     # A future already belongs to an event loop, which runs it.
     if inspect.isawaitable(result) and not asyncio.isfuture(result):
         # Always in a real thread: greenlets would share the running loop.

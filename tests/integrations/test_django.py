@@ -4,7 +4,7 @@
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import django
@@ -13,10 +13,12 @@ from asgiref.sync import markcoroutinefunction
 from django.conf import settings
 from django.db import connection, connections
 from django.db.transaction import atomic, on_commit
+from django.test import override_settings
 
 import folkmoot
 from folkmoot.integrations import sql
 from folkmoot.integrations.django import cluster, transaction
+from tests.polling import wait_until
 
 
 @pytest.fixture
@@ -146,3 +148,83 @@ def test_the_database_and_the_timeout_are_those_that_are_given(table: str) -> No
 def test_nesting_the_same_transaction_raises(table):
     with transaction("a"), pytest.raises(folkmoot.UsageError), transaction("a", timeout=1):
         pytest.fail("entered")
+
+
+def one_job(cluster):
+    (queue := cluster.queue("jobs", attempts=1)).put(1)
+    return queue
+
+
+def run_once(source, function):
+    def job(grant):
+        function(grant)
+        raise SystemExit
+
+    with suppress(SystemExit):
+        source.run(job)
+
+
+def lose_term(cluster, function):
+    with cluster.election("e").campaign(on_lost=function) as campaign:
+        campaign.wait_elected()
+
+
+def lose_lock(cluster, function):
+    (held := cluster.lock("l").acquire()).on_lost(lambda: function(held))
+    cluster.lock("l").break_lock()
+
+
+FORMS = {
+    "queue.worker": lambda c, f: one_job(c).worker(f).start(),
+    "queue.run": lambda c, f: run_once(one_job(c), f),
+    "schedule.worker": lambda c, f: c.schedule("s", every=0.05).worker(f).start(),
+    "schedule.run": lambda c, f: run_once(c.schedule("s", every=0.05), f),
+    "election.run": lambda c, f: c.election("e").run(f),
+    "on_elected": lambda c, f: c.election("e").campaign(on_elected=f).start(),
+    "on_lost": lose_term,
+    "grant.on_lost": lose_lock,
+    "on_change": lambda c, f: (c.map("m").on_change(f), c.map("m").set("k", 1)),
+    "on_message": lambda c, f: (c.topic("t").on_message(f), c.topic("t").publish(1)),
+}
+
+
+@pytest.fixture
+def store(table):
+    cluster()
+    with folkmoot.sync.open("memory://") as store:
+        yield store
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_connections_are_recycled_before_and_after_each_call(store, form):
+    used = []
+    if form.endswith(".run"):  # these use this thread
+        connection.connection.close()
+    FORMS[form](store, lambda _: used.append(balance() and connections["default"]))
+    wait_until(lambda: used and used[0].connection is None)
+
+
+@contextmanager
+def manual_transaction():
+    connection.set_autocommit(False)
+    yield
+    connection.commit()
+    connection.set_autocommit(True)
+
+
+@pytest.mark.parametrize(
+    "block",
+    [atomic, manual_transaction, lambda: override_settings(FOLKMOOT_CLOSE_OLD_CONNECTIONS=False)],
+)
+def test_a_transaction_or_the_setting_keeps_the_connection(store, block):
+    before = connection.connection
+    with block():
+        pay(10)
+        run_once(one_job(store), lambda _: pay(10))
+    assert (connection.connection, balance()) == (before, 80)
+
+
+def test_a_connection_that_cannot_be_closed_fails_no_call(store, monkeypatch, caplog):
+    monkeypatch.setattr(connections["default"], "close_if_unusable_or_obsolete", lambda: 1 / 0)
+    assert store.election("e").run(lambda _: balance()) == 100
+    assert "cannot close the connection to database 'default'" in caplog.text

@@ -7,6 +7,9 @@ Then, in a view, task or command:
 
     with transaction("account/7"):
         Account.objects.filter(id=7).update(balance=F("balance") - 10)
+
+Jobs, campaign functions and callbacks get a request's handling of database connections, unless the
+setting `FOLKMOOT_CLOSE_OLD_CONNECTIONS` is `False`.
 """
 
 from __future__ import annotations
@@ -50,6 +53,9 @@ def url() -> str | None:
 
 @cache
 def _open(url: str | None) -> folkmoot.sync.Cluster:
+    from folkmoot.integrations.django._connections import install
+
+    install()  # also for a project that has not listed the app
     return folkmoot.sync.open(url)
 
 

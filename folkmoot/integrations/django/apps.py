@@ -2,9 +2,13 @@
 
 from django.apps import AppConfig
 
+from folkmoot.integrations.django._connections import install
+
+install()  # before `ready()`, because an earlier app may start a worker in its own
+
 
 class FolkmootConfig(AppConfig):
-    """No models: it is there for its commands."""
+    """Provides the management commands and the connection handling. It has no models."""
 
     name = "folkmoot.integrations.django"
     label = "folkmoot"

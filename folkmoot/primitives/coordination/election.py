@@ -27,6 +27,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.client import call_hook
 from folkmoot.core.client.deadline import NO_DEADLINE, Deadline, Retry
 from folkmoot.core.client.resource import Call, Operation
 from folkmoot.core.diagnostics.unapplied import report_unapplied
@@ -339,8 +340,10 @@ def _awaiting(function: Callable[[Any], object] | None) -> Callable[[Any], Await
         check_callback(function)
 
     async def call(term: object) -> None:
-        if function is not None and inspect.isawaitable(result := function(term)):
-            await result
+        if function is not None:
+            await call_hook.current.prepare()
+            if inspect.isawaitable(result := function(term)):
+                await result
 
     return call
 

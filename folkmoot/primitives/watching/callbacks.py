@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar, overl
 import anyio
 from anyio.lowlevel import checkpoint
 
+from folkmoot.core.client import call_hook
 from folkmoot.core.client.background import (
     BackgroundRetry,
     Periodic,
@@ -250,6 +251,7 @@ class Callback:
     async def _call(self, item: object) -> None:
         self._is_calling, self._item = True, item
         try:
+            await call_hook.current.prepare()
             result = self._function(item)
             if inspect.isawaitable(result):
                 await result
