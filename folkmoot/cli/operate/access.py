@@ -13,7 +13,7 @@ import click
 from folkmoot.cli.common.argument_types import NAME, Days, Size
 from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.options import CliCommand, CliGroup, Options
-from folkmoot.core.errors import BadCommand, PermissionDenied, UsageError
+from folkmoot.core.errors import BadCommand, LimitExceeded, PermissionDenied, UsageError
 from folkmoot.core.protocol.lease_scope import NEEDS_UPGRADE
 from folkmoot.core.state.access.policy import (
     ACTIONS,
@@ -32,6 +32,8 @@ if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
 
 _OFF = "the rules are off, so every client has full access; enable them with `folkmoot access on`"
+_REVOKED_AT_ONCE = 20
+"""The expired tokens that one `token issue` revokes. Each needs a command."""
 
 
 def _identity(who: str) -> str:
@@ -88,6 +90,11 @@ class _Directory:
     async def ask(self, name: str, *args: object) -> Any:
         answer, _ = await self._handle.query(name, *args, timeout=self._timeout_s)
         return answer
+
+    async def unix_s(self) -> float:
+        """Return the server's time of day, by which tokens expire."""
+        status = await self._cluster.client.admin("status", timeout=self._timeout_s)
+        return float(status["unix_s"])
 
     async def has_resources(self, name: str) -> bool:
         """Return whether a rule for this name covers any existing resource."""
@@ -399,6 +406,8 @@ def issue(options: Options, name: str, days: int) -> int:
     The token is shown only once, because the cluster stores only its hash. The client needs the
     token in FOLKMOOT_TLS_TOKEN, and a directory with the cluster's ca.crt in
     FOLKMOOT_TLS_DIRECTORY.
+
+    If the cluster has no room for another token, those that expired first are revoked.
     """
     from folkmoot.core.state.sessions import hash_secret
     from folkmoot.transport.credentials import credentials_in
@@ -414,11 +423,28 @@ def issue(options: Options, name: str, days: int) -> int:
 
     async def use(directory: _Directory) -> None:
         ends_at = int(ends.timestamp())
-        number = await directory.do("add_token", name, hash_secret(secret.encode()), ends_at)
+        number = await _add_token(directory, name, hash_secret(secret.encode()), ends_at)
         options.applied = "yes"
         options.out.show({**_token_row(number, name, ends_at), "token": secret}, secret)
 
     return _run(options, use)
+
+
+async def _add_token(directory: _Directory, name: str, digest: bytes, ends_at: int) -> Any:
+    """Add a token and return its ID. Expired tokens make room if the table is full."""
+    while True:
+        try:
+            return await directory.do("add_token", name, digest, ends_at)
+        except LimitExceeded:
+            now = await directory.unix_s()
+            listed = (await directory.ask("show_policy"))["tokens"]
+            expired = sorted(
+                (ended_at, number) for number, _, ended_at in listed if ended_at <= now
+            )
+            if not expired:
+                raise
+        for _, number in expired[:_REVOKED_AT_ONCE]:
+            await directory.do("revoke_tokens", number)
 
 
 @token.command("ls", cls=CliCommand)
