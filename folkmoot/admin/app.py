@@ -295,6 +295,12 @@ def _check_origin_header(scope: Message) -> None:
         )
 
 
+def load_pages() -> None:
+    """Read the console's files now, instead of at its first request."""
+    for browse_data in False, True:
+        _page(browse_data)
+
+
 @cache
 def _page(browse_data: bool) -> Response:
     """Return the page, which may run its own script and style and nothing else."""

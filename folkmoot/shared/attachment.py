@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import lru_cache
 
 from folkmoot.core.diagnostics import loggers
-from folkmoot.core.errors import StorageError
+from folkmoot.core.errors import FolkmootError, StorageError
 from folkmoot.core.runtime import real_time
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.storage.directory_lock import warn_if_doubtful
@@ -111,17 +111,25 @@ class Attachment:
                 await self._launch("start", layout.has_server)
             else:
                 check_compatible(layout.root, own, server)
-                is_outdated = may_upgrade and server.is_older(own) and own.can_replace(server)
-                if not is_outdated and not server.lacks(own):
+                may_replace = may_upgrade and own.can_replace(server)
+                is_unsuitable = server.lacks(own) or (may_replace and server.is_older(own))
+                can_repair = may_replace and server.incomplete and _is_installed()
+                if not is_unsuitable and not can_repair:
                     return server
-                if not needs_trial:
-                    if await self._launch("replace", layout.starting.is_held):
-                        may_upgrade = False
-                elif layout.trial.try_acquire() or now() >= trial_at:
-                    await self._run("trial")
-                    needs_trial = False
-                else:
-                    await real_time.sleep(10 * POLL_S)
+                try:
+                    if not needs_trial:
+                        if await self._launch("replace", layout.starting.is_held):
+                            may_upgrade = False
+                    elif layout.trial.try_acquire() or now() >= trial_at:
+                        await self._run("trial")
+                        needs_trial = False
+                    else:
+                        await real_time.sleep(10 * POLL_S)
+                except FolkmootError as error:
+                    if is_unsuitable:
+                        raise
+                    _warn_once(layout.root, str(error))  # an incomplete server still serves
+                    may_upgrade = False
 
     async def _launch(self, mode: Mode, is_under_way: Callable[[], bool]) -> bool:
         """Launch a server, unless another client does. Return whether this one did."""
@@ -144,6 +152,11 @@ class Attachment:
     async def _run(self, mode: Mode) -> bool:
         with self._failures.attempt():
             return await self._launcher.launch(mode)
+
+
+def _is_installed() -> bool:
+    """Whether the installation of this process still exists."""
+    return os.path.exists(__file__)
 
 
 @lru_cache(maxsize=64)

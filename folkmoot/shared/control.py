@@ -42,6 +42,8 @@ class ServerInfo:
     data_needs: dict[str, int] = attrs.field(factory=dict)
     """What a server needs to open the data: the feature level, under the name "", and the version
     in force of each custom machine that has resources. Empty before 0.6.0."""
+    incomplete: bool = False
+    """Whether its installation was removed before it had loaded its console."""
 
     @classmethod
     def of(cls, machines: Iterable[type[Machine]], keyring: str) -> ServerInfo:

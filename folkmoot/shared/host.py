@@ -25,6 +25,7 @@ from folkmoot.node import Node
 from folkmoot.shared import directory
 from folkmoot.shared.control import ServerInfo, query
 from folkmoot.shared.dead_sessions import close_dead_sessions
+from folkmoot.shared.installation import Installation
 from folkmoot.shared.layout import POLL_S, Layout
 from folkmoot.system import endpoint, event_loop, volumes
 from folkmoot.system.descriptors import room_for_links
@@ -73,6 +74,7 @@ class Host:
         self._origin = layout.origin()
         self._node = node
         self._info = info
+        self._installation = Installation()
         self._stopping = anyio.Event()
         self._links = BaseTransport(send_buffer_bytes_max=node.config.limits.send_buffer_bytes_max)
         self._buffer = memoryview(bytearray(256 << 10))
@@ -95,6 +97,7 @@ class Host:
                 tasks.start_soon(_accept, data, self._serve_client)
                 tasks.start_soon(_accept, control, self._describe)
                 tasks.start_soon(_accept, console, self._serve_console)
+                tasks.start_soon(self._installation.load_later)
                 if self._info.background:
                     self._issue_receipts(stack, tasks)
                 layout.starting.release()
@@ -148,13 +151,17 @@ class Host:
     async def _describe(self, sock: socket.socket, pid: int) -> None:
         self._stop_if_unneeded()
         info = attrs.evolve(
-            self._info, stopping=self._stopping.is_set(), data_needs=self._data_needs()
+            self._info,
+            stopping=self._stopping.is_set(),
+            data_needs=self._data_needs(),
+            incomplete=self._installation.is_lost,
         )
         with sock, suppress(ConnectionError):
             sock.sendall(info.encode())
 
     async def _serve_console(self, sock: socket.socket, pid: int) -> None:
         try:
+            await self._installation.load()
             await self._console.answer(sock)
         except Exception:  # the import can fail if the package was upgraded on disk
             log.exception("the console failed")

@@ -67,14 +67,15 @@ def host_facts() -> dict[str, Any]:
         "system": f"{platform.system()} {platform.release()} {platform.machine()}",
         "python": f"{sys.implementation.name} {platform.python_version()}",
         "openssl": ssl.OPENSSL_VERSION,
-        "packages": _versions(),
+        "packages": package_versions(),
         "cores": os.cpu_count(),
         **host.usage(),
     }
 
 
 @cache
-def _versions() -> dict[str, str]:
+def package_versions() -> dict[str, str]:
+    """Return the versions of the installed dependencies, as of the first call."""
     try:
         from importlib import metadata  # slow to import, and many servers are never asked
     except (ImportError, OSError):  # no descriptor is free
