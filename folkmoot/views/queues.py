@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from folkmoot.core.errors import PermissionDenied
 from folkmoot.views.diagnosis import Finding
@@ -17,6 +18,13 @@ BLOCKED_S = 60
 """`doctor` reports a queue whose ready jobs have waited this long for another job."""
 LISTED_MAX = 10
 """Queues that `doctor` names for each kind of problem."""
+FAILURES_WINDOW_S = 600
+FAILURES_MIN = 3
+"""`doctor` reports so many failed attempts within the window, or one for each unfinished job."""
+_UNFINISHED = "delayed", "running", "ready"
+_EXAMINED_MAX = 100
+"""Queues whose recent events `doctor` reads, for each of those states."""
+_FAILURE = re.compile(r"item (\d+) after attempt (\d+)(?:: (.*))?", re.DOTALL)
 QUEUE_MEASURES = {
     f"queue_{figure}": Measure(words, "", {})
     for figure, words in {
@@ -28,6 +36,24 @@ QUEUE_MEASURES = {
         "running_age": "a job has been running for {:,} s",
     }.items()
 }
+
+
+class Failure(NamedTuple):
+    """A failed attempt after which the job was to be retried."""
+
+    unix_s: float
+    job: int
+    attempt: int
+    reason: str
+
+
+async def recent_failures(ask: Ask, name: str) -> list[Failure]:
+    """Return a queue's failures, oldest first. Only the server's journal has their reasons."""
+    return [
+        Failure(time_ms / 1000, int(match[1]), int(match[2]), match[3] or "")
+        for time_ms, _, what, *_, why, _ in (await ask("explain", name))["happenings"]
+        if what == "returned" and (match := _FAILURE.fullmatch(why))
+    ]
 
 
 async def queue_summary(ask: Ask) -> Mapping[str, Any]:
@@ -70,7 +96,7 @@ async def _which_queue(ask: Ask, measure: str) -> str:
 
 
 async def diagnose_queues(ask: Ask) -> list[Finding]:
-    """Return the totals, and the queues with blocked jobs or dead letters. Needs `admin`."""
+    """Return the totals, and the queues with blocked, dead or failing jobs. Needs `admin`."""
     totals = (await queue_summary(ask))["totals"]
     if not any(totals.values()):
         return []
@@ -83,11 +109,45 @@ async def diagnose_queues(ask: Ask) -> list[Finding]:
     for figure, least, describe in ("blocked_age", BLOCKED_S, _blocked), ("dead", 1, _dead):
         largest = await ask("largest_queues", figure, LISTED_MAX + 1)
         found = [describe(name, one) for name, one in largest.items() if one[figure] >= least]
-        if len(found) > LISTED_MAX:
-            advice = f"These are the worst {LISTED_MAX}. Fix them, and run this command again."
-            found[-1] = found[-1]._replace(text="more queues are affected", advice=advice)
-        findings += found
-    return findings
+        findings += _worst(found)
+    return findings + _worst(await _failing_queues(ask))
+
+
+def _worst(found: list[Finding]) -> list[Finding]:
+    if len(found) <= LISTED_MAX:
+        return found
+    advice = f"These are the worst {LISTED_MAX}. Fix them, and run this command again."
+    return [*found[:LISTED_MAX], found[-1]._replace(text="more queues are affected", advice=advice)]
+
+
+async def _failing_queues(ask: Ask) -> list[Finding]:
+    queues: dict[str, Mapping[str, int]] = {}
+    for state in _UNFINISHED:
+        queues |= await ask("largest_queues", state, _EXAMINED_MAX)
+    since, found = (await ask("status"))["unix_s"] - FAILURES_WINDOW_S, []
+    for name, figures in queues.items():
+        try:
+            failures = [one for one in await recent_failures(ask, name) if one.unix_s >= since]
+        except PermissionDenied as error:
+            found.append(Finding(State.UNKNOWN, "failing jobs", str(error)))
+            continue
+        if len(failures) >= min(FAILURES_MIN, sum(figures[state] for state in _UNFINISHED)):
+            found.append(_failing(name, failures))
+    return found
+
+
+def _failing(name: str, failures: list[Failure]) -> Finding:
+    last, quoted = failures[-1], shlex.quote(name)
+    text = (
+        f"queue {name!r}: at least {len(failures):,} failed attempt(s) in the last "
+        f"{FAILURES_WINDOW_S // 60} minutes, most recently job {last.job}: "
+        f"{last.reason or 'no reason was given'}"
+    )
+    advice = (
+        f"`folkmoot queue delayed {quoted}` shows the jobs that wait for a retry, and "
+        f"`folkmoot explain {quoted}` their workers. Fix the cause before their attempts run out."
+    )
+    return Finding(State.WARNING, "failing jobs", text, advice)
 
 
 def _blocked(name: str, figures: Mapping[str, float]) -> Finding:
@@ -102,7 +162,7 @@ def _blocked(name: str, figures: Mapping[str, float]) -> Finding:
         f"the jobs. If one hangs, `folkmoot queue revoke {quoted} JOB --bury` makes it a dead "
         "letter, and `--fail` retries it instead. Pass `ttl=` to worker() to limit each attempt. "
         f"If one waits for a delay or a retry, `folkmoot queue delayed {quoted}` shows how long, "
-        "and `queue.discard(JOB)` deletes it."
+        f"and `folkmoot queue cancel {quoted} JOB` or `queue.discard(JOB)` deletes it."
     )
     return Finding(State.WARNING, "blocked jobs", text, advice)
 

@@ -154,7 +154,7 @@ class Output:
         right: Iterable[str] = (),
         empty: str = "",
         note: str = "",
-        essential: int = 2,
+        essential: int = 6,
     ) -> None:
         """Rows as a table. `columns` maps each key to its heading; a heading stands on terminals
         only.
@@ -162,6 +162,7 @@ class Output:
         JSON has all keys of the rows, and a terminal as many of the first as fit. `right` names
         columns that are aligned to the right; `empty` is said (on a terminal) when there are no
         rows, and `note` below the table. The first `essential` columns are wrapped, never left out.
+        The default covers all but wide overviews, because the last column is often the answer.
         """
         found = list(rows)
         if self.as_json:

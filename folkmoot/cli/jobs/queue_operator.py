@@ -1,4 +1,4 @@
-"""Adds `status`, `running` and `revoke` to `folkmoot queue`."""
+"""Adds `status`, `running`, `cancel` and `revoke` to `folkmoot queue`."""
 
 from __future__ import annotations
 
@@ -147,12 +147,50 @@ def revoke(
         ):
             raise Absent(
                 f"job {job} of queue {name!r} is not running: `folkmoot queue running` lists those "
-                "that are"
+                "that are, and `folkmoot queue cancel` deletes a waiting one"
             )
         options.applied = "yes"
         text = f"revoked job {job} ({then})" if options.out.is_terminal else ""
         options.out.show({"name": name, "id": job, "then": then}, text)
         return ExitCode.OK
+
+    return with_cluster(options, use)
+
+
+@queue.command(cls=DataCommand)
+@click.argument("name", type=NAME)
+@click.argument("job", type=Whole(1))
+@click.pass_obj
+def cancel(options: Options, name: str, job: int) -> int:
+    """Delete the job with the ID JOB, unless it is running.
+
+    The job can be ready, delayed or a dead letter. Exits with 1 if it is running or does not exist.
+
+    \b
+    folkmoot queue next films
+    folkmoot queue cancel films 17
+    """
+    import shlex
+
+    from folkmoot.cli.common.connect import with_cluster
+
+    async def use(cluster: Cluster) -> int:
+        jobs, quoted = cluster.queue(name, codec="bytes"), shlex.quote(name)
+        exists = await cluster.exists(name, timeout=options.timeout)
+        if exists and await jobs.discard(job, timeout=options.timeout):
+            options.applied = "yes"
+            text = f"cancelled job {job}" if options.out.is_terminal else ""
+            options.out.show({"name": name, "id": job}, text)
+            return ExitCode.OK
+        if any(one.id == job for one in await jobs.running(timeout=options.timeout)):
+            raise Absent(
+                f"job {job} of queue {name!r} is running: `folkmoot queue revoke {quoted} {job} "
+                "--bury` takes it from its worker"
+            )
+        raise Absent(
+            f"queue {name!r} has no job {job}: `folkmoot queue next {quoted}` and "
+            f"`folkmoot queue delayed {quoted}` list the waiting jobs"
+        )
 
     return with_cluster(options, use)
 

@@ -230,7 +230,8 @@ def next_(options: Options, codec: Codec | None, count: int, name: str) -> int:
 def delayed(options: Options, codec: Codec | None, name: str) -> int:
     """List delayed jobs, with the seconds until each is due.
 
-    Piped output has the columns id, value, attempts and delay.
+    Piped output has the columns id, value, attempts and delay. A terminal and --json also show
+    the last error of a job that waits for a retry, if it is among the queue's recent events.
     """
     return _list(
         options, name, codec, lambda items: items.delayed(timeout=options.timeout), "delay"
@@ -296,6 +297,18 @@ async def _change_each(
     return changed
 
 
+async def _add_last_errors(
+    cluster: Cluster, name: str, rows: list[dict[str, Any]], timeout_s: float
+) -> None:
+    """Give each job's row the reason of its last failure, or None if that is not known."""
+    from folkmoot.views.queues import recent_failures
+
+    failures = await recent_failures(partial(cluster.client.admin, timeout=timeout_s), name)
+    reasons = {(one.job, one.attempt): one.reason for one in failures}
+    for row in rows:
+        row["last_error"] = reasons.get((row["id"], row["attempts"]))
+
+
 def _list(
     options: Options,
     name: str,
@@ -324,6 +337,9 @@ def _list(
         read = reader(options, values)
         rows = [{**attrs.asdict(one), "value": read(one.value)} for one in found]
         columns = {"id": "id", "value": "value", "attempts": "attempts", detail: detail}
+        if detail == "delay" and (options.json or options.out.is_terminal):
+            await _add_last_errors(cluster, name, rows, options.timeout)
+            columns["last_error"] = "last error"
         options.out.table(rows, columns, right=["id", "attempts"], empty="There are none.")
         if not found:
             await tell_if_absent(cluster, options, "queue", name)

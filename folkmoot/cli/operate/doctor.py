@@ -45,8 +45,8 @@ def doctor(options: Options, /, **given: Any) -> int:
     shows each member's usual and slowest recent sync, its round trip from the leader, and the
     elections and lost sessions of the last five minutes. It does not measure the round trips of
     clients. For an administrator, or without TLS, it also checks each running member's settings,
-    system resources and state machine versions, and reports dead letters and jobs that have kept
-    others waiting for a minute.
+    system resources and state machine versions, and reports dead letters, queues whose jobs are
+    failing, and jobs that have kept others waiting for a minute.
 
     With a server's options, it checks settings, memory, swap, the data directory, fsync time,
     certificates, the keyring and host names. Before startup, it also checks ports and the open file

@@ -212,7 +212,7 @@ async def show_sessions(options: Options) -> int:
     if options.out.is_terminal:  # a narrow one leaves out the last columns; scripts count them
         columns = {"session_id": "session", "identity": "identity"} | columns
     numbers = set(columns) - {"identity", "name", "origin"}
-    options.out.table(found, columns, right=numbers, empty="No session is open.")
+    options.out.table(found, columns, right=numbers, empty="No session is open.", essential=3)
     if member.status and member.status["sessions"] > len(found) == SESSIONS_SHOWN:
         options.notice(f"showing {len(found)} of {member.status['sessions']} sessions")
     return ExitCode.OK

@@ -51,6 +51,47 @@ def test_revoke(shell, hung, application, flag, following):
         assert (task.value, task.attempt) == following
 
 
+def test_cancel(shell, hung, application):
+    queue = application.queue("q")
+    for job in queue.put("ready"), queue.put("delayed", delay=3600):
+        assert json.loads(shell(f"queue cancel q {job} --json")) == {"name": "q", "id": job}
+        assert "has no job" in shell(f"queue cancel q {job}", code=1)
+    assert "queue revoke q" in shell(f"queue cancel q {hung.id}", code=1)
+    assert "has no job" in shell("queue cancel typo 1", code=1)
+    shell("queue cancel q", code=2)
+    status = queue.status()
+    assert (status.ready, status.delayed, status.running) == (1, 0, 1)
+
+
+@pytest.mark.parametrize(("listing", "attempts"), [("dead", 1), ("delayed", 2)])
+def test_a_narrow_terminal_shows_why_a_job_failed(
+    shell, application, monkeypatch, listing, attempts
+):
+    queue = application.queue("mails", attempts=attempts)
+    queue.put({"to": "ann@example.com", "template": "receipt", "order": 4711})
+    with queue.take() as job:
+        job.fail(delay=3600, reason="DoesNotExist('Order matching query does not exist.')")
+    assert len(shell(f"queue {listing} mails").split("\t")) == 4
+    assert "DoesNotExist" in shell(f"queue {listing} mails --json")
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    monkeypatch.setenv("COLUMNS", "80")
+    assert "DoesNotExist" in shell(f"queue {listing} mails")
+
+
+def test_doctor_reports_failing_jobs(shell, application, monkeypatch):
+    queue = application.queue("failing")
+    for number in range(5):
+        queue.put(number)
+    for _ in range(3):
+        assert "failing jobs" not in shell("doctor")
+        with queue.take() as job:
+            job.fail(delay=3600, reason="OperationalError")
+    [found] = [one for one in json.loads(shell("doctor --json")) if one["topic"] == "failing jobs"]
+    assert (found["state"], "OperationalError" in found["text"]) == ("WARNING", True)
+    monkeypatch.setattr("folkmoot.views.queues.FAILURES_WINDOW_S", -60)
+    assert "failing jobs" not in shell("doctor")
+
+
 def test_mistakes_change_nothing(shell, hung):
     for flags in ("", "--fail --bury"):
         assert "exactly one" in shell(f"queue revoke q {hung.id} {flags}", code=2)
