@@ -207,10 +207,18 @@ class Cluster:
         """
         if self._background is not None:
             raise UsageError(f"{self!r} was already started: call folkmoot.open() for a new one")
-        self._background = BackgroundTask(self._run, lambda: self._leaving.set_result(True))
+        self._background = BackgroundTask(self._run, self._end_with_loop)
         self._leaving = Waiter()
         await self._background.start()
         return self
+
+    def _end_with_loop(self) -> None:
+        if not self._leaving.done:
+            self._client.implicit_close = (
+                "all tasks of its event loop were cancelled, as at the end of asyncio.run(); open "
+                "a cluster in each event loop, or use folkmoot.sync"
+            )
+            self._leaving.set_result(True)
 
     @closes
     async def close(self) -> None:

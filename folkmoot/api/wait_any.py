@@ -109,11 +109,17 @@ class _Race:
     error: Exception | None = None
     left: int = 0
     """How many have neither come nor run out of time."""
+    scopes: list[anyio.CancelScope] = attrs.field(factory=list)
+    """One for each wait. A task that ended as cancelled would leave its proxy in a cycle."""
 
     def begin(self, position: int = 0) -> None:
         """Begin to wait for those from `position` on, in their order."""
         if position < len(self.waits):
-            self.tasks.start_soon(self._wait, position)
+            self.tasks.start_soon(self._run, position)
+
+    async def _run(self, position: int) -> None:
+        with self.scopes[position]:
+            await self._wait(position)
 
     async def _wait(self, position: int) -> None:
         self.begin(position + 1)  # once this one has been asked for
@@ -130,7 +136,8 @@ class _Race:
                 await _put_back(found)
                 return
             self.first = position, found
-        self.tasks.cancel_scope.cancel()
+        for scope in self.scopes:
+            scope.cancel()
 
 
 async def wait_any(
@@ -165,7 +172,8 @@ async def _choose(
     choice = next(number for number in client.numbers if number not in client.open_choices)
     client.open_choices.add(choice)
     who, chosen = ON_BEHALF_OF.set(caller()), CHOICE.set(choice << NUMBER_BITS)
-    race = _Race([way.wait for way in ways], timeout, left=len(ways))
+    scopes = [anyio.CancelScope() for _ in ways]
+    race = _Race([way.wait for way in ways], timeout, left=len(ways), scopes=scopes)
     try:
         async with anyio.create_task_group() as race.tasks:
             race.begin()

@@ -18,6 +18,7 @@ import anyio
 import attrs
 
 import folkmoot
+from folkmoot.core.runtime.wakeup import copy_to_raise
 from folkmoot.gateway.events import HEARTBEAT, Position, encode_event
 from folkmoot.gateway.problems import draining
 
@@ -128,7 +129,18 @@ class Feed:
         self._known_revision = 0
         self._changed = asyncio.Event()
         self._error: Exception | None = None
-        self.task = asyncio.create_task(self._follow())
+        self._task: asyncio.Task[None] | None = asyncio.create_task(self._follow())
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether its watch has failed or was closed."""
+        return self._task is None or self._task.done()
+
+    def close(self) -> None:
+        """Stop the watch. A cancelled task's traceback refers to this feed, so it is not kept."""
+        task, self._task = self._task, None
+        if task is not None:
+            task.cancel()
 
     async def read(
         self, position: Position | None, heartbeat_s: float
@@ -169,7 +181,7 @@ class Feed:
 
     async def _wait(self) -> None:
         if self._error is not None:
-            raise self._error
+            raise copy_to_raise(self._error)
         await self._changed.wait()
 
     def _after(self, position: Position) -> tuple[Position, bytes]:
@@ -193,6 +205,8 @@ class Feed:
                         unread = 0
                         await asyncio.sleep(0)  # readers keep pace with a burst
                     del change  # a snapshot can be large
+        except folkmoot.FolkmootError as error:
+            self._error = error.with_traceback(None)
         except Exception as error:  # noqa: BLE001 - each reader raises it
             self._error = error
         finally:
@@ -257,7 +271,7 @@ class Feeds:
         if timer := self._idle.pop(key, None):
             timer.cancel()
         feed = self._feeds.get(key)
-        if feed is None or feed.task.done():
+        if feed is None or feed.has_ended:
             feed = self._feeds[key] = Feed(source, self._bytes_per_feed, self._bursts)
         feed.readers += 1
         try:
@@ -279,7 +293,7 @@ class Feeds:
     def _drop(self, key: Hashable) -> None:
         if timer := self._idle.pop(key, None):
             timer.cancel()
-        self._feeds.pop(key).task.cancel()
+        self._feeds.pop(key).close()
 
     def _bytes_per_feed(self) -> int:
         return min(FEED_BYTES_MAX, max(TOTAL_BYTES // (len(self._feeds) or 1), _CHUNK_BYTES))

@@ -133,6 +133,10 @@ class Call(Generic[R]):
         value: R = self._value
         return value
 
+    def forget_error(self) -> None:
+        """Drop the error that `wait` raised. Its traceback would keep the caller's proxies."""
+        self.error = self._interruption = None
+
     # In the event loop
 
     @property

@@ -170,9 +170,8 @@ class Holder(Guard):
             self.runner.stops += 1
 
     def on_final(self) -> None:
-        """Detach after a bare release. The reference cycle would keep the resource open."""
-        is_bare = self.role is Role.ACQUIRER and not self.has_epilogue
-        if is_bare and self.claim.state is State.RELEASED:
+        """Detach from a bare grant. The reference cycle would keep the resource open."""
+        if self.role is Role.ACQUIRER and not self.has_epilogue:
             self.leave()
 
     def _describe(self, error: GrantLost) -> str:

@@ -83,7 +83,9 @@ def run(
         thread.post(call.start)
         return call.wait()
     except BaseException as error:
-        if error is not call.error and process is this_process():
+        if error is call.error:
+            call.forget_error()
+        elif process is this_process():
             with suppress(ClosedError):
                 thread.post(call.abandon)
         if is_left_behind(caller) and (

@@ -67,14 +67,13 @@ class _Connector:
     async def _close(self) -> None:
         process = thread.this_process()
         if process in self._loading:
-            self._loading[process].cancel()
+            self._loading.pop(process).cancel()
         if process in self._followers:
             self._followers[process].close()
 
     async def unload(self) -> None:
         """Drop this process's follower, so that the next read loads the view again."""
         await self._close()
-        self._loading.pop(thread.this_process(), None)
         self._followers.pop(thread.this_process(), None)
         self.defer()
 
@@ -85,9 +84,17 @@ class _Connector:
         task = self._loading.get(process)
         if task is None or task.done():
             task = self._loading[process] = asyncio.create_task(self._load(process))
-        await asyncio.wait([task])
-        if not self.is_closed:
-            task.result()
+            task.add_done_callback(partial(self._forget_load, process))
+        try:
+            await asyncio.wait([task])
+            if not self.is_closed:
+                task.result()
+        finally:
+            del task  # a cycle through its error would keep the resource open
+
+    def _forget_load(self, process: Process, task: asyncio.Task[None]) -> None:
+        if self._loading.get(process) is task:
+            del self._loading[process]
 
     async def _load(self, process: Process) -> None:
         follower = self._make()._follower  # noqa: SLF001 - its counterpart

@@ -245,3 +245,18 @@ def test_close_does_not_wait_for_the_cancelled_task_that_awaits_it(
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(main())
     assert "did not end" not in caplog.text
+
+
+@pytest.mark.parametrize(("closes", "cause"), [(True, "by the client"), (False, "event loop")])
+def test_a_second_run_learns_why_the_cluster_has_ended(closes, cause):
+    cluster = folkmoot.open("memory://")
+
+    async def first():
+        await cluster.start()
+        await cluster.counter("n").add()
+        if closes:
+            await cluster.close()
+
+    asyncio.run(first())
+    with pytest.raises(folkmoot.ClosedError, match=cause):
+        asyncio.run(cluster.counter("n").add())

@@ -85,12 +85,15 @@ class Retry:
 
     def delay_after(self, error: BaseException) -> float:
         """Return the seconds until the next attempt. Raises `error` if there is none."""
-        if not self.covers(error):
-            raise error
-        jitter = self._client.random.random()
-        delay_s = retry_delay(error, self._attempt, self._deadline.seconds(), jitter)
+        delay_s = None
+        if self.covers(error):
+            jitter = self._client.random.random()
+            delay_s = retry_delay(error, self._attempt, self._deadline.seconds(), jitter)
         if delay_s is None:
-            raise error
+            try:
+                raise error
+            finally:
+                del error  # a cycle through the traceback would keep the resource open
         self._attempt += 1
         self.refusal = "" if isinstance(error, SESSION_ERRORS) else str(error)
         return delay_s
@@ -100,7 +103,10 @@ class Retry:
 
         Raises `error` if there is no next attempt, and the client's error if it has ended.
         """
-        delay_s = self.delay_after(error)
+        try:
+            delay_s = self.delay_after(error)
+        finally:
+            del error  # as in `delay_after`
         await (self._client.sleep(delay_s) if delay_s else checkpoint())
         self._client.check_running()
 

@@ -178,6 +178,9 @@ class SessionDriver(ABC, Generic[Handle]):
         self._running = False
         self._was_entered = False
         self._why_closed = "it was left"
+        self.implicit_close = ""
+        """Why it is being closed, if the application did not ask for that."""
+        self._unserved_since: float | None = None
         self.sessions_lost = 0
         """How many have ended against its will."""
         self._home = LoopOwner()
@@ -200,6 +203,7 @@ class SessionDriver(ABC, Generic[Handle]):
         self._home.enter()
         self._shelter = SHELTER.get()
         self._now = loop_clock()
+        self._unserved_since = self._now()
         self._wakeup = Wakeup()
         self._call_soon = soon_caller(self._wakeup)
         self._closed: Waiter[None] = Waiter()
@@ -370,6 +374,10 @@ class SessionDriver(ABC, Generic[Handle]):
     def guard_count(self) -> int:
         """How many locks and leaderships are held."""
         return len(self.guards)
+
+    def unserved_s(self) -> float:
+        """Return for how long it has run without being connected, or 0."""
+        return 0.0 if self._unserved_since is None else self._now() - self._unserved_since
 
     def describe_connection(self) -> str:
         """Where the client is connected, or has tried to, and what went wrong there."""
@@ -655,6 +663,8 @@ class SessionDriver(ABC, Generic[Handle]):
         if stood_s > 2 * self._look_s:
             self._notice_standstill(stood_s)
             carried = self._take_for_next_session(now)
+        if now >= self._timeouts.sweep_due:
+            self._timeouts.sweep(now)
         if core.targets.dropped:
             for target in core.targets.take_dropped():
                 core.traffic.release(target)
@@ -722,7 +732,11 @@ class SessionDriver(ABC, Generic[Handle]):
             report_unapplied("session_timeout", wanted_s, given_s, bound)
         self.sessions_lost += state is ConnectionState.EXPIRED
         if state is ConnectionState.CLOSED:
-            self._why_closed = cause
+            self._why_closed = self.implicit_close or cause
+        if state is ConnectionState.CONNECTED:
+            self._unserved_since = None
+        elif self._unserved_since is None:
+            self._unserved_since = self._now()
         self.requests.state_changed(change)
         self._notify_resources(state, cause)
         for observer in tuple(self._observers):

@@ -30,7 +30,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
-from folkmoot.core.errors import UsageError
+from folkmoot.core.errors import FolkmootError, UsageError
 from folkmoot.core.runtime import real_time
 from folkmoot.transport.backend import running_backend
 
@@ -109,6 +109,21 @@ def soon_caller(wakeup: Wakeup) -> Callable[[Callable[[], None]], object]:
     return lambda function: wakeup.set()
 
 
+def copy_to_raise(error: BaseException) -> BaseException:
+    """Return a copy of a stored Folkmoot error, or any other exception unchanged.
+
+    Raising the stored object would give it a traceback whose frames refer back to its owner. That
+    cycle would keep the caller's proxies, and so their resources, until the collector runs.
+    """
+    if not isinstance(error, FolkmootError):
+        return error
+    copy = type(error).__new__(type(error))
+    vars(copy).update(vars(error))
+    copy.args, copy.__cause__, copy.__context__ = error.args, error.__cause__, error.__context__
+    copy.__suppress_context__ = error.__suppress_context__
+    return copy.with_traceback(error.__traceback__)
+
+
 class Waiter(Generic[T]):
     """One result that one task waits for.
 
@@ -168,7 +183,7 @@ class Waiter(Generic[T]):
                 finally:
                     self._parked = None
         if self._error is not None:
-            raise self._error
+            raise copy_to_raise(self._error)
         return self._value  # type: ignore[return-value]  # set whenever done without an error
 
 

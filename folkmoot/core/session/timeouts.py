@@ -12,6 +12,10 @@ from typing import Protocol
 
 from folkmoot.core.session.addresses import NEVER
 
+SWEEP_INTERVAL_S = 1.0
+_SWEPT_PER_S = 1000
+"""A large heap is swept less often, so that an idle client's work does not grow with it."""
+
 
 class Pending(Protocol):
     """Something that a caller waits for with a timeout."""
@@ -27,13 +31,15 @@ class Pending(Protocol):
 class Timeouts:
     """The operations of a client that have a timeout, and when it ends.
 
-    - What is done stays here until its time, but never makes up more than about half.
+    - Finished operations stay until the next sweep, and never make up more than about half.
     """
 
     def __init__(self) -> None:
         self._heap: list[tuple[float, int, Pending]] = []
         self.due = NEVER
         """When to run next."""
+        self.sweep_due = 0.0
+        """When to sweep next. This is no reason to wake up."""
         self._numbers = itertools.count()
         self._sweep_at = 0
         """Has no minimum: finished calls hold their results and slow the garbage collector."""
@@ -42,9 +48,7 @@ class Timeouts:
         """Call `pending.run_out()` at that time; tell whether this is the earliest now."""
         heap = self._heap
         if len(heap) >= self._sweep_at:
-            heap[:] = [entry for entry in heap if not entry[2].done]
-            heapq.heapify(heap)
-            self._sweep_at = 2 * len(heap)
+            self._drop_finished()
         entry = (at, next(self._numbers), pending)
         heapq.heappush(heap, entry)
         self.due = heap[0][0]
@@ -58,3 +62,14 @@ class Timeouts:
             if not pending.done:
                 pending.run_out()
         self.due = heap[0][0] if heap else NEVER
+
+    def sweep(self, now: float) -> None:
+        """Drop finished operations, which would keep their resources open until their timeouts."""
+        self._drop_finished()
+        self.sweep_due = now + max(SWEEP_INTERVAL_S, len(self._heap) / _SWEPT_PER_S)
+
+    def _drop_finished(self) -> None:
+        heap = self._heap
+        heap[:] = [entry for entry in heap if not entry[2].done]
+        heapq.heapify(heap)
+        self._sweep_at = 2 * len(heap)

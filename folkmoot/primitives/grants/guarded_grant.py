@@ -31,6 +31,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.session.claim_states import State
+from folkmoot.core.session.requests import Ending
 from folkmoot.primitives.grants.call_origin import acquires
 from folkmoot.primitives.grants.claim import Claim, Outcome
 from folkmoot.primitives.grants.guard import Guard, TaskGuard
@@ -61,7 +62,8 @@ class Grant:
     def __init__(self, holding: Claim) -> None:
         self._claim = holding
         self._scope: BlockScope | None = None
-        self._raised: GrantLost | None = None
+        self._raised: ref[GrantLost] | None = None
+        """The error that reports its loss. Weak, because the traceback refers to this grant."""
         if holding.scope is not None and holding.handle is None and not holding.guards:
             holding.handle = ref(self)
 
@@ -91,7 +93,7 @@ class Grant:
 
     def is_over_by(self, error: BaseException) -> bool:
         """Whether `error` is what `async with` raised for the loss of this very grant."""
-        return error is self._raised
+        return self._raised is not None and error is self._raised()
 
     def check(self) -> None:
         """Verify that the grant is still held. Does no I/O and is safe in any thread.
@@ -108,9 +110,13 @@ class Grant:
         Where it comes out of the body, `body_ended` lets it pass.
         """
         ending = self._claim.loss()
-        if ending is not None and self._raised is None:
-            self._raised = self._claim.error(ending)
-        return self._raised
+        error = None if self._raised is None else self._raised()
+        return self._new_error(ending) if error is None and ending is not None else error
+
+    def _new_error(self, ending: Ending) -> GrantLost:
+        error = self._claim.error(ending)
+        self._raised = ref(error)
+        return error
 
     async def put_back(self) -> None:
         """Release a grant that was never used."""
@@ -194,11 +200,11 @@ class Grant:
         # A cancelled block does not wait for a hand-over, which may be waiting for the canceller.
         if error is None or isinstance(error, Exception):
             await claim.client.decided()
-        if error is None or error is not self._raised:
-            lost = self._raised = claim.error(claim.ending)
+        if error is None or not self.is_over_by(error):
             if error is None or isinstance(error, Exception):
-                raise lost from error
-            error.add_note(f"Also: {lost}")  # an outside cancellation or an exit propagates
+                raise self._new_error(claim.ending) from error
+            # An outside cancellation or an exit propagates.
+            error.add_note(f"Also: {self._new_error(claim.ending)}")
 
     def __reduce__(self) -> NoReturn:
         raise cannot_be_sent(self)

@@ -16,6 +16,7 @@ import hashlib
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, TypeVar
+from weakref import ref
 
 import attrs
 
@@ -236,7 +237,7 @@ class LeaseClaim(Claim):
 class _Release(Undo):
     """A release or withdrawal that is repeated in each new session, for at least one TTL."""
 
-    __slots__ = ("_claim", "_command", "_may_be_applied", "_until")
+    __slots__ = ("_claim", "_command", "_may_be_applied", "_unanswered", "_until")
 
     def __init__(
         self,
@@ -247,11 +248,14 @@ class _Release(Undo):
         scope: LeaseScope,
     ) -> None:
         super().__init__(claim.resource, name, args, scope)
-        self._claim, self._command = claim, (name, args, scope)
+        self._claim, self._command = ref(claim), (name, args, scope)
+        self._unanswered: LeaseClaim | None = claim
+        """Keeps the claim only until the answer, because the claim keeps this command."""
         self._until, self._may_be_applied = until, False
 
     def finished(self) -> None:
-        claim, error = self._claim, self.error
+        claim, self._unanswered, error = self._unanswered, None, self.error
+        assert claim is not None, f"{self.describe()} finished twice"
         if isinstance(error, _SESSION_LOST) and claim.client.now() < self._until:
             again = _Release(claim, self._until, *self._command)
             again.waiter = self.waiter
@@ -271,8 +275,8 @@ class _Release(Undo):
             self.waiter.set_exception(error)
 
     def run_out(self) -> None:
-        claim = self._claim
-        if claim.state is State.RELEASING and claim.ending is None:
+        claim = self._claim()
+        if claim is not None and claim.state is State.RELEASING and claim.ending is None:
             claim.client.warn(
                 f"the release of {claim.title} is not confirmed yet: lease {claim.lease.number} "
                 "keeps it until a server is reached or the lease expires"

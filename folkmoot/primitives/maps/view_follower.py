@@ -6,6 +6,7 @@ The copy advances by batches of events, which never end inside a transaction.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import anyio
@@ -206,10 +207,10 @@ class Follower:
         self._group: _Followers | None = None
         self._is_current = self._is_closed = False
         self._changed: anyio.Event | None = None
-        self.state: State | Deferred = Deferred(self._raise_unavailable)
+        self.state: State | Deferred = Deferred(partial(_raise_not_loaded, repr(self)))
         self.error: Exception | None = None
         self.publish: Callable[[State | Deferred], object] = bool
-        """Receives each new `state`."""
+        """Receives each new `state`, from `open` until `close`."""
 
     @property
     def is_stale(self) -> bool:
@@ -221,12 +222,13 @@ class Follower:
             or self._client.is_overdue()
         )
 
-    async def open(self) -> None:
+    async def open(self, publish: Callable[[State | Deferred], object] = bool) -> None:
         """Load the contents and start following them. Does nothing if it is open."""
         if isinstance(self.state, State):
             return
         if self._is_closed:
-            self._raise_unavailable()
+            _raise_closed(repr(self), self.error)
+        self.publish = publish
         client, what = self._client, f"{self!r} was not loaded"
         try:
             deadline = self._deadline(self._timeout)
@@ -246,7 +248,8 @@ class Follower:
             self._is_closed = True
             self._watch.close()
             self._copy.clear()
-            self._update(Deferred(self._raise_unavailable), error)
+            self._update(Deferred(partial(_raise_closed, repr(self), error)), error)
+            self.publish = bool  # a cycle with the view would keep the resource open
 
     async def wait_for(self, revision: int | None, timeout: Duration | None) -> None:
         """Wait until the copy includes a revision, or everything committed so far."""
@@ -324,12 +327,15 @@ class Follower:
         if self._group is None and resource is not None:
             self._group = _Followers.join(resource, self)
 
-    def _raise_unavailable(self) -> NoReturn:
-        if self.error is not None:
-            raise self.error.with_traceback(None)
-        if self._is_closed:
-            raise ClosedError(f"{self!r} is closed: call cached() again")
-        raise UsageError(f"{self!r} is not loaded: use `async with ... as view`, or await it")
-
     def __repr__(self) -> str:
         return f"<view of {self._resource.type_name} {self._resource.name!r}>"
+
+
+def _raise_not_loaded(title: str) -> NoReturn:
+    raise UsageError(f"{title} is not loaded: use `async with ... as view`, or await it")
+
+
+def _raise_closed(title: str, reason: Exception | None) -> NoReturn:
+    if reason is not None:
+        raise reason.with_traceback(None)
+    raise ClosedError(f"{title} is closed: call cached() again")

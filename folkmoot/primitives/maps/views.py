@@ -23,7 +23,6 @@ class View(Contents):
 
     def __init__(self, watch: Watch[Any], max_bytes: int, timeout: Duration | None) -> None:
         self._follower = Follower(watch, max_bytes, timeout)
-        self._follower.publish = partial(setattr, self, "_state")
         self._state = self._follower.state
 
     @property
@@ -54,12 +53,13 @@ class View(Contents):
     def close(self) -> None:
         """Unsubscribe and free the contents. Later reads raise `ClosedError`. Idempotent."""
         self._follower.close()
+        self._state = self._follower.state
 
     def __await__(self) -> Generator[Any, None, Self]:
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Self:
-        await self._follower.open()
+        await self._follower.open(partial(setattr, self, "_state"))
         return self
 
     async def __aexit__(self, *error: object) -> None:
