@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
 from typing import Any, Generic, TypeVar
 
@@ -26,10 +26,12 @@ from folkmoot import (
     OutcomeUnknown,
 )
 from folkmoot.sync import thread
+from folkmoot.sync.cluster import Session
 from folkmoot.system.clocks import unix_time as unix_time
 
 R = TypeVar("R")
 N = TypeVar("N", bound=float)
+Around = Callable[[Cluster], AbstractAsyncContextManager[object]]
 
 
 def positive(name: str, value: N) -> N:
@@ -47,11 +49,17 @@ def name_prefix(name: str, value: object) -> str:
 
 
 class Bridge:
-    """Calls functions with a started async cluster. The timeout includes connecting."""
+    """Calls functions with a connected async cluster. The timeout includes connecting.
+
+    Calls wait through a failover. Once the client has had no server for the whole timeout, they
+    fail at once, until it has reconnected in the background.
+    """
 
     def __init__(self, cluster: folkmoot.sync.Cluster, timeout_s: float) -> None:
         self.blocking = cluster
         self.timeout_s = positive("timeout", timeout_s)
+        self._slow_start: Session | None = None
+        """A session whose start has outlasted a call."""
 
     @property
     def cluster(self) -> Cluster:
@@ -60,8 +68,10 @@ class Bridge:
 
     @property
     def can_bypass(self) -> bool:
-        """Whether the sync API would neither wait for a start nor warn that it blocks a loop."""
-        return self.blocking.session().is_started and not asyncio._get_running_loop()  # noqa: SLF001
+        """Whether the sync API would neither wait for a server nor warn that it blocks a loop."""
+        session = self.blocking.session()
+        is_ready = session.is_started and session.state is ConnectionState.CONNECTED
+        return is_ready and not asyncio._get_running_loop()  # noqa: SLF001
 
     def run(self, function: Callable[[Cluster], Awaitable[R]]) -> R:
         """Block until the function returns."""
@@ -71,9 +81,14 @@ class Bridge:
         self,
         function: Callable[[Cluster], Awaitable[R]],
         undo: Callable[[Cluster, R], Awaitable[object]] | None = None,
+        *,
+        around: Around = nullcontext,
     ) -> R:
-        """Await the function. If the caller is cancelled it continues, and `undo` follows."""
-        call = _Call(partial(self._perform, function, self.timeout_s))
+        """Await the function. If the caller is cancelled it continues, and `undo` follows.
+
+        `around` also encloses the wait for a server, and is entered in the order of the calls.
+        """
+        call = _Call(partial(self._perform, function, self.timeout_s, around))
 
         async def give_back() -> None:
             if undo is None:
@@ -93,24 +108,50 @@ class Bridge:
         call = _Call(partial(self._perform, function, None))
         return await call.result(call.cancel)
 
+    async def _connect(self, session: Session, timeout_s: float | None) -> bool:
+        """Wait for a server. Return False once there has been none for `timeout_s`."""
+        if not session.is_started:
+            with anyio.move_on_after(0 if timeout_s and session is self._slow_start else None):
+                await session.start()
+            if not session.is_started:
+                return False
+        cluster = session.cluster
+        if cluster.state is ConnectionState.CONNECTED:
+            return True
+        left_s = None if timeout_s is None else timeout_s - cluster.client.unserved_s()
+        with anyio.move_on_after(left_s):
+            await cluster.client.wait_ready()
+            return True
+        return False
+
     async def _perform(
-        self, function: Callable[[Cluster], Awaitable[R]], timeout_s: float | None
+        self,
+        function: Callable[[Cluster], Awaitable[R]],
+        timeout_s: float | None,
+        around: Around = nullcontext,
     ) -> R:
         session, has_begun = self.blocking.session(), False
-        cluster = session.cluster
         with anyio.move_on_after(timeout_s):
-            if not session.is_started:
-                await session.start()
-                await cluster.wait_ready()
-            has_begun = True
-            return await function(cluster)
-        text = f"{cluster!r} did not complete a call within timeout={timeout_s}"
-        if session.is_started and cluster.state is not ConnectionState.CONNECTED:
-            text += f" ({cluster.client.describe_connection()})"
-        advice = "Run `folkmoot status`, or raise the timeout"
-        if has_begun:
-            raise OutcomeUnknown(f"{text}; it may have been applied. {advice}")
-        raise OperationTimeout(f"{text}; nothing was sent. {advice}")
+            async with around(session.cluster):
+                if has_begun := await self._connect(session, timeout_s):
+                    return await function(session.cluster)
+                raise _timed_out(session, timeout_s, has_begun=False)
+        if not session.is_started:
+            self._slow_start = session
+        raise _timed_out(session, timeout_s, has_begun=has_begun)
+
+
+def _timed_out(session: Session, timeout_s: float | None, *, has_begun: bool) -> Exception:
+    cluster = session.cluster
+    is_connected = cluster.state is ConnectionState.CONNECTED
+    what = "complete a call" if has_begun or is_connected else "reach a server"
+    text = f"{cluster!r} did not {what} within timeout={timeout_s}"
+    if session.is_started and not is_connected:
+        text += f" ({cluster.client.describe_connection()})"
+    advice = "Run `folkmoot status`, or raise the timeout"
+    if has_begun:
+        return OutcomeUnknown(f"{text}; it may have been applied. {advice}")
+    return OperationTimeout(f"{text}; nothing was sent. {advice}")
 
 
 class _Call(Generic[R]):

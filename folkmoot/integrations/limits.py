@@ -79,6 +79,11 @@ class _Counters(TimestampedSlidingWindow):
         """The errors that `wrap_exceptions=True` turns into `limits.errors.StorageError`."""
         return FolkmootError
 
+    @property
+    def storage(self) -> folkmoot.sync.Cluster:
+        """The underlying client, as in the storages of `limits`. Flask-Limiter prints it."""
+        return self._bridge.blocking
+
     def _map(self, cluster: Cluster) -> CounterMap:
         self._latest = cluster.counter_map(self._name)  # keeps the resource open between calls
         return self._latest

@@ -46,7 +46,8 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         group_expiry: Seconds that a membership lasts after the latest `group_add()`.
         capacity: Maximum number of unread messages in a channel.
         channel_capacity: Other capacities, by glob or compiled pattern of the channel name.
-        timeout: Seconds allowed for each call except `receive()`.
+        timeout: Seconds allowed for each call except `receive()`. Once there has been no server
+            for this long, those calls fail at once.
         tls: As for `folkmoot.open()`.
         token: As for `folkmoot.open()`.
 
@@ -161,16 +162,25 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         """Add any process's channel to a group, or renew its membership."""
         self.require_valid_group_name(group)
         self.require_valid_channel_name(channel)
-        await self._bridge.call(lambda cluster: self._router(cluster).add(group, channel))
+        await self._bridge.call(
+            lambda cluster: self._router(cluster).add(group, channel),
+            around=lambda cluster: self._router(cluster).changing(group, channel),
+        )
 
     async def group_discard(self, group: str, channel: str) -> None:
         """Remove a channel from a group, if it is a member."""
         self.require_valid_group_name(group)
         self.require_valid_channel_name(channel)
-        await self._bridge.call(lambda cluster: self._router(cluster).discard(group, channel))
+        await self._bridge.call(
+            lambda cluster: self._router(cluster).discard(group, channel),
+            around=lambda cluster: self._router(cluster).leaving(group, channel),
+        )
 
     async def group_send(self, group: str, message: dict[str, Any]) -> None:
-        """Send a message to each member of a group that is not full."""
+        """Send a message to each member of a group that is not full.
+
+        It follows every `group_add()` and `group_discard()` of that group that has begun here.
+        """
         self.require_valid_group_name(group)
         data = _encode(message)
         await self._bridge.call(lambda cluster: self._router(cluster).broadcast(group, data))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from functools import partial
 
 from folkmoot.integrations._bridge import unix_time
@@ -21,6 +23,37 @@ class Router:
         self.inbox = Inbox(store)
         self.named = NamedChannels(store)
         self._store, self._settings = store, store.settings
+        self._changes: dict[str, dict[str, asyncio.Event]] = {}
+        """The end of the latest change that is in progress, by group and channel."""
+
+    @asynccontextmanager
+    async def changing(self, group: str, channel: str) -> AsyncIterator[None]:
+        """Enclose a change of a membership, which follows the earlier ones."""
+        changes = self._changes.setdefault(group, {})
+        earlier = changes.get(channel)
+        ended = changes[channel] = asyncio.Event()
+        try:
+            if earlier is not None:
+                await earlier.wait()
+            yield
+        finally:
+            ended.set()
+            if changes.get(channel) is ended:
+                del changes[channel]
+                if not changes:
+                    del self._changes[group]
+
+    @asynccontextmanager
+    async def leaving(self, group: str, channel: str) -> AsyncIterator[None]:
+        """Enclose `discard()`, and end a membership in this process even if that fails or is not
+        reached. A consumer that disconnects during an outage does not try again.
+        """
+        try:
+            async with self.changing(group, channel):
+                yield
+        except BaseException:
+            self.inbox.groups.discard(group, channel)
+            raise
 
     async def send(self, channel: str, data: bytes) -> bool:
         """Send to one channel. Return False if it is known to be full."""
@@ -38,6 +71,8 @@ class Router:
 
         A process that no longer has members ignores the message.
         """
+        for change in [*self._changes.get(group, {}).values()]:
+            await change.wait()
         letter = Letter(unix_time() + self._settings.expiry_s, data)
         recent = self._store.recent_process_routes(group)
 
@@ -68,10 +103,8 @@ class Router:
         if "!" not in channel:
             await self._store.routes(group).delete(f"{group}/{channel}")
         elif self.inbox.owns(channel):
-            try:
-                await self.inbox.catch_up()
-            finally:  # a consumer that disconnects during an outage does not try again
-                self.inbox.groups.discard(group, channel)
+            await self.inbox.catch_up()
+            self.inbox.groups.discard(group, channel)
             await self.inbox.groups.update(group)
         else:
             await self._request(process_of(channel), "discard", group, channel)

@@ -67,6 +67,16 @@ async def test_messages_and_memberships_keep_their_order(pair):
     assert await unread(receiver, channel) == [*range(20)]
 
 
+async def test_overlapping_calls_follow_earlier_membership_changes(pair):
+    sender, receiver, channel = await pair()
+    add, discard, send = sender.group_add, sender.group_discard, sender.group_send
+    await asyncio.gather(add("g", channel), send("g", {"n": "added"}))
+    await asyncio.gather(discard("g", channel), send("g", {"n": "discarded"}))
+    await asyncio.gather(add("g", channel), discard("g", channel), send("g", {"n": "both"}))
+    await asyncio.gather(discard("g", channel), add("g", channel), send("g", {"n": "again"}))
+    assert await unread(receiver, channel) == ["added", "again"]
+
+
 async def test_large_messages(pair):
     sender, receiver, channel = await pair()
     floats, data = [0.5] * 250_000, bytes(range(256)) * 4096

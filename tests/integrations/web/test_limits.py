@@ -6,6 +6,8 @@ import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import flask
+import flask_limiter.commands
 import freezegun
 import limits.aio.strategies
 import pytest
@@ -92,6 +94,13 @@ def test_a_silent_server_times_out(new):
                 done(call(FIVE))
         assert not done(limiter.storage.check())
         limiter.storage._bridge.blocking.close()
+
+
+def test_flask_shows_the_storage(folkmoot_app_cluster):
+    app = flask.Flask(__name__)
+    flask_limiter.Limiter(lambda: "ann", app=app, storage_uri="folkmoot+shared://./unused")
+    result = app.test_cli_runner().invoke(flask_limiter.commands.cli, ["config"])
+    assert (result.exception, "OK" in result.output) == (None, True)
 
 
 def test_mistakes_are_refused(new):
