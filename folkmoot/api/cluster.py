@@ -105,6 +105,7 @@ from folkmoot.primitives.values.encoding import ResourceCodec
 from folkmoot.transport.link import Transport
 
 if TYPE_CHECKING:
+    from folkmoot.node import Node
     from folkmoot.primitives.values.encoding import Codec, CodecName
 
 P = ParamSpec("P")
@@ -188,6 +189,8 @@ class Cluster:
             self._client.telemetry = OpenTelemetry(span_names=self._client.config.span_names)
         self._background: BackgroundTask | None = None
         """Where it runs, once it was started."""
+        self._node: Node | None = None
+        """The embedded server, while clients can connect to it."""
         self._closing = Closing(self._client.requests.all, [self._client])
         self._leaving: Waiter[bool]
         """Done when it is to end: whether in a hurry."""
@@ -293,6 +296,8 @@ class Cluster:
                     from folkmoot.shared.layout import Layout
 
                     close_dead_sessions(node.server.replica, Layout(self._data_dir))
+                self._node = node
+                stack.callback(setattr, self, "_node", None)
                 self._client.use([node.client_address], node.transport)
             stack.push(self._log_failure)
             await stack.enter_async_context(self._client)

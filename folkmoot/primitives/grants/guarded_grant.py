@@ -21,6 +21,7 @@ from types import TracebackType
 from typing import Generic, NoReturn, Protocol, Self, TypeVar
 from weakref import ref
 
+from folkmoot.core.client import call_hook
 from folkmoot.core.client.block_scope import BlockScope
 from folkmoot.core.client.resource import ResourceHandle
 from folkmoot.core.diagnostics.internal_members import internal
@@ -303,6 +304,7 @@ class WrongFunction(UsageError):
 
 async def call_with(function: Callable[[G], Awaitable[R]], grant: G) -> R:
     """Call and await a function that works under a grant. Raises WrongFunction if it is none."""
+    await call_hook.current.prepare()
     answer = function(grant)
     if not isawaitable(answer):
         raise WrongFunction(
