@@ -28,14 +28,16 @@ GROUPS = {
     "Many tasks per client, against etcd's Python client": ["W2", "R2", "W3"],
 }
 HEADLINES = {
-    "mutex-redis-default": "Acquire and release a mutex, on `shared://`",
-    "mutex": "The same",
-    "mutex-postgresql": "The same",
-    "example": "Lock, write and release, on `shared://`",
-    "example-tls": "Lock, write and release, on three servers with TLS",
-    "C64w": "Writes from 64 connections, on three servers",
+    "Acquire and release a mutex, on `shared://`": [
+        "mutex-redis-default",
+        "mutex",
+        "mutex-postgresql",
+    ],
+    "Lock, write and release, on `shared://`": ["example"],
+    "Lock, write and release, on three servers with TLS": ["example-tls"],
+    "Writes from 64 connections, on three servers": ["C64w"],
 }
-"""The workloads that the README shows, with their titles there."""
+"""The rows of the README's table, each with one measurement for each of its peers."""
 SLOW_SYNC_ROWS = ["example", "lock", "mutex-redis", "example-default", "mutex-postgresql"]
 WORKLOADS = [name for names in GROUPS.values() for name in names]
 ROWS = [*WORKLOADS, "memory"]
@@ -54,19 +56,33 @@ def verdict(ratio: float, peer: str) -> str:
 
 
 def _summary(results: Results, everyday: Results) -> str:
-    lines = ["| Workload | Per second | Folkmoot is |", "|---|--:|---|"]
+    lines = ["| Workload | Folkmoot is |", "|---|---|"]
     versions = set()
-    for name, title in HEADLINES.items():
-        run, peer = (results, "etcd") if name in WORKLOADS else (everyday, report.EVERYDAY[name][1])
-        comparison = verdict(median(run.ratios(peer, name)), report.NAMES[peer.partition("-")[0]])
-        lines.append(report.line(title, run.cell("folkmoot", name, "rate"), comparison))
-        versions.add(_version(run, name))
+    for title, names in HEADLINES.items():
+        verdicts = []
+        for name in names:
+            run, peer = (
+                (results, "etcd") if name in WORKLOADS else (everyday, report.EVERYDAY[name][1])
+            )
+            ratio = median(run.ratios(peer, name))
+            verdicts.append(verdict(ratio, report.NAMES[peer.partition("-")[0]]))
+            versions.add(_version(run, name))
+        lines.append(report.line(title, "<br>".join(verdicts)))
     return "\n".join([*lines, "", f"Measured with Folkmoot {' and '.join(sorted(versions))}."])
 
 
-def _everyday_table(results: Results, *peers: str) -> str:
-    names = [name for name, (_, peer) in report.EVERYDAY.items() if peer in peers]
-    return _table(results, names)
+def _workloads_against(*peers: str) -> list[str]:
+    return [name for name, (_, peer) in report.EVERYDAY.items() if peer in peers]
+
+
+def _ratio_table(results: Results, names: list[str]) -> str:
+    """Omit the rates, because the host's speed changes between two measurements of a workload."""
+    lines = ["| Workload | Peer | Folkmoot ÷ peer (range) |", "|---|---|--:|"]
+    for name in names:
+        title, peer = report.EVERYDAY[name]
+        ratios = report.spread(results.ratios(peer, name))
+        lines.append(report.line(title, report.NAMES[peer], ratios))
+    return "\n".join(lines)
 
 
 def _table(results: Results, names: list[str]) -> str:
@@ -137,9 +153,11 @@ def render(results: Results, everyday: Results) -> list[tuple[Path, str]]:
             ROOT / "docs/comparison.md",
             throughput="\n".join([report.HEADER, *lines]),
             conditions=_conditions(results),
-            redis=_everyday_table(everyday, "redis"),
-            others=_everyday_table(everyday, "redis-default", "filelock", "postgresql", "etcd"),
-            slow_sync=_table(Results.load(PUBLISHED_SLOW_SYNC), SLOW_SYNC_ROWS),
+            redis=_table(everyday, _workloads_against("redis")),
+            others=_ratio_table(
+                everyday, _workloads_against("redis-default", "filelock", "postgresql", "etcd")
+            ),
+            slow_sync=_ratio_table(Results.load(PUBLISHED_SLOW_SYNC), SLOW_SYNC_ROWS),
             everyday_conditions=report.conditions(everyday),
         ),
         _fill(

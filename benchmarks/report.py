@@ -156,7 +156,7 @@ def workload_lines(results: Results, workload: str) -> list[str]:
         rate, p50, p99, *cpu = (results.cell(system, workload, key) for key in keys)
         ratio = ""
         if not system.startswith("folkmoot") and (ratios := results.ratios(system, workload)):
-            ratio = _spread(ratios)
+            ratio = spread(ratios)
         title = "" if lines else f"{WORKLOADS[workload]} (`{workload}`)"
         lines.append(line(title, NAMES[system], rate, ratio, p50, p99, " / ".join(cpu)))
     return lines
@@ -165,10 +165,10 @@ def workload_lines(results: Results, workload: str) -> list[str]:
 def everyday_line(results: Results, workload: str) -> str:
     title, peer = EVERYDAY[workload]
     rates = (results.cell(system, workload, "rate") for system in ("folkmoot", peer))
-    return line(title, NAMES[peer], *rates, _spread(results.ratios(peer, workload)))
+    return line(title, NAMES[peer], *rates, spread(results.ratios(peer, workload)))
 
 
-def _spread(ratios: list[float]) -> str:
+def spread(ratios: list[float]) -> str:
     return f"**{median(ratios):.2f}** ({min(ratios):.2f} to {max(ratios):.2f})"
 
 

@@ -1,13 +1,16 @@
-"""Celery: beat on every machine, and no task is sent or done twice.
+"""Celery: beat on every machine, and a lock that keeps duplicate tasks from overlapping.
 
     folkmoot up
     export FOLKMOOT_URL=folkmoot://127.0.0.1:7400
     celery -A examples.celery_app worker                     on as many machines as you like
     celery -A examples.celery_app beat --scheduler folkmoot.integrations.celery:Scheduler
 
-The beats elect one of them, which sends the tasks; when it ends, another goes on. The workers fork,
-and each process has a session of its own. (The broker here is a folder, so that there is nothing to
-install; take your own.)
+The beats elect a leader, which sends the tasks. If it stops, another takes over. The workers fork,
+and each process has a separate session. The broker is a directory, so that there is nothing to
+install; use your own in production.
+
+A worker can crash between a charge and its receipt, and the next task then charges again. Pass the
+invoice to the payment service as an idempotency key, so that it ignores the repeat.
 """
 
 import os
@@ -43,7 +46,7 @@ def send_reminders() -> None:
 
 @app.task
 def charge(invoice: str) -> None:
-    """Charge an invoice, if no other worker has."""
+    """Charge an invoice, unless it already has a receipt."""
     receipts = cluster.map("receipts")
     with cluster.lock(f"charge/{invoice}").hold(timeout=30) as held:
         if not receipts.contains(invoice):

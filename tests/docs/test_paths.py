@@ -20,7 +20,7 @@ def texts() -> Iterator[tuple[Path, str]]:
 
 
 def test_every_file_that_is_named_exists() -> None:
-    folders = ("folkmoot", "tests", "benchmarks", "examples", ".ci")
+    folders = ("folkmoot", "tests", "benchmarks", "examples", "website", ".ci")
     there = {path.as_posix() for one in folders for path in (ROOT / one).rglob("*.py")}
     known = {"/".join(path.split("/")[-length:]) for path in there for length in range(1, 7)}
     missing = [

@@ -9,7 +9,8 @@ about a map without twelve lines around them. An HTML comment on the line before
 
 Each program runs on asyncio and on trio. The URL of `folkmoot up`, "folkmoot://127.0.0.1:7400", is
 replaced by "memory://", so that the tests need no server and never touch a developer's cluster.
-So is the guide's shared directory, because its programs keep their cluster open until they exit.
+So is the shared directory of the README and the guide, because their programs keep their cluster
+open until they exit.
 """
 
 import ast
@@ -51,7 +52,7 @@ class Program:
     def compile(self) -> list[CodeType]:
         """Compile with the page's own line numbers, so that a traceback points into the page."""
         flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
-        is_guide = Path(self.path).match("guide/*") or self.path.endswith("getting-started.md")
+        is_guide = any(map(Path(self.path).match, ("README.md", "getting-started.md", "guide/*")))
         url = GUIDE_URL if is_guide else LOCAL_URL
         return [
             compile("\n" * line + text.replace(url, '"memory://"'), self.path, "exec", flags=flags)

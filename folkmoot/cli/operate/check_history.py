@@ -44,7 +44,7 @@ def check_files(
         )
     notes = list(history.notes)
     if any(one.checked + one.unknown < one.calls for one in report.tallies.values()):
-        notes.append("some results were not checked: see docs/history.md")
+        notes.append("some results were not checked: see docs/internals/history.md")
     if report.verdict is Verdict.VIOLATION:
         notes.append("a writer that was not recorded in these files looks like a violation, too")
     if html is not None:
