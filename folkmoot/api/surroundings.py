@@ -47,6 +47,11 @@ class Redirection:
     received: dict[tuple[str, ...], str | None] = attrs.field(factory=dict)
     """The result of `address_for`, by addresses, for clusters that an isolated process has sent."""
 
+    @property
+    def is_active(self) -> bool:
+        """Whether a test has taken over this process's clusters."""
+        return self.address is not None or self.stand_in is not None
+
     async def address_for(self, cluster: Any) -> str | None:
         """Return where a starting `Cluster` must connect, or None to use its own URL.
 

@@ -7,7 +7,7 @@ import math
 import os
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from enum import Enum
 from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar
@@ -112,9 +112,20 @@ class Background(Generic[L]):
                 REGISTRY[self] = None
                 if self._policy.after_fork is not AfterFork.NOTHING:
                     self._watch_forks(may_start=False)
-                if not start_thread(partial(self._main, new), self._thread_name):
+                check = self._prepare_exit(new.loop)
+                if not start_thread(partial(self._main, new, check), self._thread_name):
                     self._end_unstarted(new)
         return run.loop if (run := self._run) else None
+
+    def _prepare_exit(self, loop: L) -> Callable[[], Awaitable[None]] | None:
+        """Arrange a worker's grace at exit. Return any check that the host allows such an exit."""
+        from folkmoot.sync import grace, uvicorn_check  # only background work needs them
+
+        if self._policy is WORKER:
+            grace.prepare()
+        if self._policy in (WORKER, CAMPAIGN) and uvicorn_check.applies_to_caller():
+            return partial(uvicorn_check.warn_if_served, loop)
+        return None
 
     def _end_unstarted(self, run: Run[L]) -> None:
         loop = run.loop
@@ -177,11 +188,13 @@ class Background(Generic[L]):
                 REGISTRY[self] = None
                 logger.error("%r cannot start: %s", self, error)
 
-    def _main(self, run: Run[L]) -> None:
+    def _main(self, run: Run[L], check: Callable[[], Awaitable[None]] | None) -> None:
         loop, process = run.loop, this_process()
         loop.calls.begin()
         try:
             if _start_cluster(self._cluster, loop):
+                if check is not None:
+                    thread.run_later(check)
                 self._work(loop)
         except BaseException as error:
             if process is this_process() and loop.error is None:

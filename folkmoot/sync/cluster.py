@@ -20,7 +20,7 @@ import anyio
 import anyio.lowlevel
 
 from folkmoot.api.closing import Closing
-from folkmoot.api.surroundings import SURROUNDINGS
+from folkmoot.api.surroundings import REDIRECTION, SURROUNDINGS
 from folkmoot.core.client.client import Client
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.diagnostics.internal_members import internal
@@ -183,6 +183,19 @@ async def _close_together(sessions: list[Session]) -> None:
             stack.push_async_callback(session.close)
 
 
+async def close_all() -> None:
+    """Close every cluster that runs in this process. A job or a cleanup may use any of them."""
+    await finish_jobs(worker_pools())
+    closing = Closing(
+        lambda: [one for session in open_sessions() for one in session.requests()],
+        [session.cluster.client for session in open_sessions() if session.is_started],
+    )
+    async with closing.holders_ended():
+        for session in (sessions := open_sessions()):
+            session.is_closed = True
+        await asyncio.gather(*(session.close() for session in sessions), return_exceptions=True)
+
+
 def _let_go(session: Session) -> None:
     """Nobody has the cluster any more."""
     if session.process is thread.this_process():
@@ -276,7 +289,9 @@ class ClusterBase:
 
     @staticmethod
     def _for_fork(session: Session) -> AsyncCluster:
-        if session.cluster.is_embedded:
+        # In a test, `memory://` replaces the application's URL, and a fork reaches the same server.
+        is_replacement = REDIRECTION.is_active and session.cluster._data_dir is None  # noqa: SLF001
+        if session.cluster.is_embedded and not is_replacement:
             raise UsageError(
                 f"{session.cluster!r} belongs to process {session.process.number}, and this is its "
                 f"fork {os.getpid()}: locks in one process do not exclude other processes. Share "

@@ -109,6 +109,12 @@ class Host:
         return False
 
 
+def is_own_thread(thread: threading.Thread) -> bool:
+    """Return whether a thread is Folkmoot's. In a child, the one that forked no longer is."""
+    is_main = thread is threading.main_thread()
+    return thread.name.startswith(("folkmoot.", "folkmoot-")) and not is_main
+
+
 def _start_thread(function: Callable[[], object], name: str) -> bool:
     try:
         native.new_thread(function, name).start()

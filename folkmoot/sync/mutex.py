@@ -394,7 +394,8 @@ class ClusterWithMutexes(ClusterBase):
         collection also closes the cluster, and logs a warning that names the grants it releases.
 
         At exit, the cluster stays open until the last non-daemon thread ends, or a signal
-        interrupts Python's wait for it. Folkmoot then stops the remaining threads:
+        interrupts Python's wait for it. The jobs of workers get their grace next, and then the
+        `atexit` functions run. Folkmoot then stops the remaining threads:
 
         1. It sets `lost` on their grants and calls their `on_lost` functions. (Python 3.12 cannot
            start the thread for those functions at exit.) The grants are still held, so `check()`

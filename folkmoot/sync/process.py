@@ -11,6 +11,7 @@ from __future__ import annotations
 import _thread
 import os
 import sys
+import threading
 from collections.abc import Callable
 
 from folkmoot.sync.blocks import Blocks
@@ -34,6 +35,15 @@ class Process:
         self.host = Host()
         """Detected at the first call, because gunicorn patches a worker after forking it."""
         self.blocks = Blocks()
+        self.awaits_jobs = False
+        """Whether running jobs are getting their grace period at exit (`grace.py`)."""
+        self.written_at_exit: set[str] | None = None
+        """After that period, the names of the resources that exit handlers may have written to."""
+
+    def note_write(self, name: str) -> None:
+        """Note that the calling thread may be enqueueing a job, if it runs an exit handler."""
+        if self.written_at_exit is not None and not threading.current_thread().daemon:
+            self.written_at_exit.add(name)
 
     def start(self) -> LoopThread:
         """Return the thread; start it if this is the first call."""

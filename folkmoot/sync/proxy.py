@@ -104,6 +104,8 @@ class Proxy(Generic[A]):
 
     def _run_method(self, method: Callable[[A], Awaitable[R]], *, is_simple: bool = True) -> R:
         """Await a method of the counterpart, on the direct path if it is a single operation."""
+        if (process := self._session.process).written_at_exit is not None:
+            process.note_write(self.name)
         if is_simple and (loan := self._borrow()) is not None:
             found: Any = self._found
             try:

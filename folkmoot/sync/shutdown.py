@@ -25,9 +25,10 @@ from folkmoot.primitives.grants.drain import (
     guards_of,
     wait_while,
 )
-from folkmoot.sync.cluster import open_sessions, worker_pools
+from folkmoot.sync.cluster import close_all, open_sessions, worker_pools
+from folkmoot.sync.host import is_own_thread
 from folkmoot.sync.log_thread import LOG_WITHIN_S
-from folkmoot.sync.process import ON_START, Process, this_process
+from folkmoot.sync.process import ON_START, Process, this_caller, this_process
 from folkmoot.sync.thread import Call, run
 from folkmoot.transport import shelter
 
@@ -35,8 +36,6 @@ END_WITHIN_S = 2.0
 """The end of the program waits so long for sessions to be closed; else they expire by themselves.
 """
 UNDO_WITHIN_S = 5.0
-_OWN_THREADS = ("folkmoot.", "folkmoot-")
-"""Name prefixes of the threads that end when the sessions are closed."""
 
 
 def _end_with_multiprocessing() -> None:
@@ -96,9 +95,13 @@ def _end_with_last_thread() -> None:
         return [
             thread
             for thread in threading.enumerate()
-            if not thread.name.startswith(_OWN_THREADS)
-            and not isinstance(thread, threading._DummyThread)  # noqa: SLF001 - listed forever
+            if not is_own_thread(thread) and is_running(thread)
         ]
+
+    def is_running(thread: threading.Thread) -> bool:
+        if not isinstance(thread, threading._DummyThread):  # noqa: SLF001 - those stay listed
+            return True
+        return thread is threading.main_thread() and thread.ident in sys._current_frames()  # noqa: SLF001
 
     def wait_and_end() -> None:
         while application_threads():
@@ -110,10 +113,26 @@ def _end_with_last_thread() -> None:
         native.new_thread(wait_and_end, "folkmoot.sync exit").start()
 
 
+def close_clusters() -> None:
+    """Close all blocking clusters, in a process that may end without calling its exit handlers."""
+
+    async def finish() -> None:
+        await wait_while(lambda: thread.undoing > 0, UNDO_WITHIN_S)
+        await close_all()
+
+    process = this_process()
+    if process.thread is not None or worker_pools():
+        thread = process.start()
+        run(finish, is_interruptible=False)
+        thread.logs.flush(LOG_WITHIN_S)
+
+
 def _end() -> None:
     thread = this_process().thread
     if thread is None or thread.is_closing:
         return
+    if this_process().awaits_jobs and this_caller().is_main:
+        return  # a signal has ended Python's wait for the grace period
 
     async def finish() -> None:
         await wait_while(_stop_workers, None)  # first, so that their jobs can work as usual

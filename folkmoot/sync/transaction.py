@@ -12,7 +12,7 @@ from folkmoot.sync.grant import Grant
 from folkmoot.sync.lease import async_argument
 from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.reader import Consumer, Delivery
-from folkmoot.sync.thread import present_call
+from folkmoot.sync.thread import present_call, this_process
 
 if TYPE_CHECKING:
     from folkmoot.api.transaction import Outcome
@@ -88,6 +88,8 @@ class Transaction:
         outcome: Outcome[R] = self._async.do(counterpart, *map(async_argument, args), **how)
         if isinstance(owner, Grant):
             self._grants.append(owner)
+        elif isinstance(owner, Proxy):
+            this_process().note_write(owner.name)
         return outcome
 
     def require(self, grant: Fence | Mapping[str, Fence]) -> None:

@@ -1,0 +1,96 @@
+"""The executors of `concurrent.futures` at exit: their shutdown hooks, threads and pending calls.
+
+Python has no public interface for any of these, so this module reads CPython's private names.
+`tests/e2e/test_exit.py` checks them on the interpreter that runs it.
+"""
+
+# ruff: noqa: SLF001 - see above
+
+from __future__ import annotations
+
+import inspect
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import CancelledError, Future
+from contextlib import suppress
+from functools import partial
+from importlib import import_module
+from traceback import walk_stack
+from typing import Any
+
+THREADS, PROCESSES = "concurrent.futures.thread", "concurrent.futures.process"
+
+
+def intercept_shutdown(postpone: Callable[[], bool]) -> None:
+    """Have Python call `postpone` before it shuts each kind of executor down. Idempotent.
+
+    If that returns True, the executors keep working until `shut_down` is called.
+    """
+    # A module registers its hook on import, which fails once the main thread has ended.
+    with suppress(RuntimeError, ImportError):
+        originals = [import_module(name)._python_exit for name in (THREADS, PROCESSES)]
+        hooks = vars(threading).get("_threading_atexits", [])
+        for index, hook in enumerate(hooks):
+            if _function_of(hook) in originals:
+                hooks[index] = partial(_call_unless, postpone, hook)
+
+
+def _function_of(hook: Callable[[], object]) -> object:
+    if inspect.isfunction(hook):  # a lambda since Python 3.13
+        return inspect.getclosurevars(hook).nonlocals.get("func")
+    return getattr(hook, "func", None)
+
+
+def _call_unless(postpone: Callable[[], bool], hook: Callable[[], object]) -> None:
+    if not postpone():
+        hook()
+
+
+def shut_down(*kinds: str) -> None:
+    """Make all executors of these kinds refuse new calls, and wait for their threads."""
+    for kind in kinds:
+        sys.modules[kind]._python_exit()
+
+
+def owns(thread: threading.Thread) -> bool:
+    """Return whether a thread belongs to an executor, and so may not end before `shut_down`."""
+    return thread in sys.modules[THREADS]._threads_queues or _manages_processes(thread)
+
+
+def _manages_processes(thread: threading.Thread) -> bool:
+    return thread in sys.modules[PROCESSES]._threads_wakeups
+
+
+def wait_for_calls(threads: list[threading.Thread]) -> None:
+    """Wait for the calls that have been submitted to these executor threads so far.
+
+    Later calls do not count, because jobs that share an executor can keep it busy forever.
+    """
+    # In this order, so that a call cannot be missed as it moves from a queue to a thread.
+    for find in (_queued_calls, _running_calls):
+        for future in [future for thread in threads for future in find(thread)]:
+            with suppress(CancelledError):
+                future.exception()
+
+
+def _queued_calls(thread: Any) -> Iterator[Future[Any]]:
+    if _manages_processes(thread):
+        yield from (item.future for item in thread.pending_work_items.copy().values())
+        return
+    module, attributes = sys.modules[THREADS], vars(thread).copy()  # an ending thread deletes some
+    if attributes.get("_target") is module._worker and not module._threads_queues[thread].empty():
+        # The queue cannot be read, so a call at its end stands in for its contents.
+        with suppress(RuntimeError):
+            if (executor := attributes["_args"][0]()) is not None:
+                yield module.ThreadPoolExecutor.submit(executor, int)
+                return
+        thread.join()  # its executor was dropped or shut down, so it ends after the last call
+
+
+def _running_calls(thread: Any) -> Iterator[Future[Any]]:
+    if (innermost := sys._current_frames().get(thread.ident)) is not None:
+        for frame, _ in walk_stack(innermost):
+            is_call = frame.f_code is sys.modules[THREADS]._WorkItem.run.__code__
+            if is_call and (item := frame.f_locals.get("self")) is not None:
+                yield item.future

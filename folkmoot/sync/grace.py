@@ -1,0 +1,128 @@
+"""Gives running jobs their grace period at exit, while the interpreter still works.
+
+When the main thread ends, Python shuts executors down, waits for the non-daemon threads, and calls
+the exit handlers. Jobs need executors, often unknowingly, as in `async_to_sync`. So in a process
+that has workers, a non-daemon thread takes over the first of those steps:
+
+    1. It waits for the application's non-daemon threads, and for their executors' pending calls.
+    2. It pauses the workers, and waits for their running jobs.
+    3. It shuts the executors down.
+
+The main thread cannot do this itself, because other threads may be waiting for it to end.
+
+The workers stay paused during the exit handlers, since a job that started then could fail halfway.
+They resume only if a handler appears to wait for a job. `shutdown.py` finally closes them.
+"""
+
+from __future__ import annotations
+
+import atexit
+import threading
+from contextlib import suppress
+from functools import cache, partial
+
+from folkmoot.core.errors import ClosedError
+from folkmoot.core.runtime import real_time
+from folkmoot.primitives.grants.drain import wait_while
+from folkmoot.primitives.messaging.worker_pool import Pool
+from folkmoot.sync import executors, thread
+from folkmoot.sync.cluster import worker_pools
+from folkmoot.sync.host import is_own_thread
+from folkmoot.sync.process import Process, this_process
+
+RESUME_AFTER_PUT_S = 0.1
+"""If the exit handlers still run this long after one has enqueued a job, its worker resumes."""
+RESUME_AFTER_S = 3.0
+"""If they run this long, workers resume anyway: a handler may be waiting for an earlier job."""
+
+_EXITING: set[Process] = set()
+"""The processes in which the steps have begun: this one, or those from which it was forked."""
+
+
+class _Exit:
+    """The steps above, in one process."""
+
+    def __init__(self) -> None:
+        self._process = this_process()
+        self._written: set[str] = set()
+        self._is_finished = False
+
+    def start(self) -> None:
+        threading.Thread(target=self._run, name="folkmoot.sync grace", daemon=False).start()
+        atexit.register(self._end_process_pools)  # the last to be registered runs first
+
+    def _run(self) -> None:
+        try:
+            _wait_for_application()
+            self._process.awaits_jobs = True
+            with suppress(ClosedError):
+                thread.run(self._finish_jobs, is_interruptible=False)
+        finally:
+            self._process.awaits_jobs, self._is_finished = False, True
+            executors.shut_down(executors.PROCESSES, executors.THREADS)
+
+    async def _finish_jobs(self) -> None:
+        await wait_while(_pause_workers, None)
+        self._process.written_at_exit = self._written
+        for pool in worker_pools():
+            thread.run_later(partial(self._resume_when_needed, pool))
+
+    async def _resume_when_needed(self, pool: Pool) -> None:
+        due = real_time.monotonic() + RESUME_AFTER_S
+
+        def is_needed() -> bool:
+            if getattr(pool.source, "name", None) in self._written:
+                return True
+            # An abandoned job that is stuck in an executor also delays the exit.
+            return real_time.monotonic() >= due and not (pool.has_abandoned_jobs and _non_daemons())
+
+        await wait_while(lambda: not (pool.is_closed or is_needed()), None)
+        await real_time.sleep(RESUME_AFTER_PUT_S)
+        if not pool.is_closed:
+            pool.resume()
+
+    def _end_process_pools(self) -> None:
+        """After Ctrl-C, keep multiprocessing's exit handler from waiting for idle children."""
+        if not self._is_finished and this_process() is self._process:
+            executors.shut_down(executors.PROCESSES)
+
+
+@cache
+def prepare() -> None:
+    """Arrange for the grace period, in this process and its forks."""
+    executors.intercept_shutdown(_begin)
+
+
+def _begin() -> bool:
+    """Start the steps if there are workers. Return whether they will shut the executors down."""
+    process = this_process()
+    if process not in _EXITING and worker_pools():
+        with suppress(RuntimeError):  # a thread limit, or Python 3.12.0 to 3.12.2
+            _Exit().start()
+            _EXITING.add(process)
+    return process in _EXITING
+
+
+def _non_daemons() -> list[threading.Thread]:
+    """Return the threads that Python waits for before it calls the exit handlers."""
+    others = (one for one in threading.enumerate() if one is not threading.main_thread())
+    return [one for one in others if not one.daemon and one.is_alive()]
+
+
+def _wait_for_application() -> None:
+    def ordinary() -> list[threading.Thread]:
+        return [one for one in _non_daemons() if not (is_own_thread(one) or executors.owns(one))]
+
+    while True:
+        while found := ordinary():
+            found[0].join(0.5)  # an executor registers a thread only after starting it
+        executors.wait_for_calls(list(filter(executors.owns, _non_daemons())))
+        if not ordinary():
+            return
+
+
+def _pause_workers() -> bool:
+    """Pause the workers, and return whether any still runs a job."""
+    for pool in (pools := worker_pools()):
+        pool.pause()
+    return any(pool.is_busy for pool in pools)

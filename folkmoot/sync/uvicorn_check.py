@@ -1,0 +1,60 @@
+"""Warns once if uvicorn will end this process without closing its background work.
+
+After its own shutdown, uvicorn restores the previous SIGTERM handler and raises the signal again,
+so exit handlers do not run. Work usually starts before the application is complete, so the check
+waits until uvicorn serves it.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+from typing import Any
+
+from folkmoot.core.diagnostics import loggers
+from folkmoot.core.runtime import real_time
+from folkmoot.primitives.watching.callbacks import Loop
+from folkmoot.sync.process import Process, this_process
+
+_POLL_S = 0.5
+_POLLS = 240
+_SILENCED: set[Process] = set()
+
+
+def silence() -> None:
+    """Note that this process needs no warning, or no further one."""
+    _SILENCED.add(this_process())
+
+
+def applies_to_caller() -> bool:
+    """Return False if the application itself appears to close the work that it starts now."""
+    if (server := _server()) is not None:
+        is_in_lifespan = hasattr(server, "lifespan") and not server.started
+        return not is_in_lifespan
+    # gunicorn resets its own handler in each of its uvicorn workers.
+    return not callable(signal.getsignal(signal.SIGTERM)) or "gunicorn" in sys.modules
+
+
+async def warn_if_served(work: Loop) -> None:
+    """Wait up to two minutes for uvicorn to serve, and then warn unless that was silenced."""
+    for _ in range(_POLLS):
+        is_served = getattr(_server(), "started", False)  # read first: the lifespan precedes it
+        if work.is_closed or this_process() in _SILENCED:
+            return
+        if is_served:
+            silence()
+            loggers.general.warning(
+                "uvicorn skips exit handlers, so SIGTERM will cut off %s unless the lifespan "
+                "closes it. Wrap the application in folkmoot.integrations.asgi.with_shutdown(), "
+                "and leave uvicorn's lifespan enabled",
+                work.title,
+            )
+            return
+        await real_time.sleep(_POLL_S)
+
+
+def _server() -> Any:
+    """Return the uvicorn server that handles SIGTERM, if any."""
+    owner = getattr(signal.getsignal(signal.SIGTERM), "__self__", None)
+    server_type = getattr(sys.modules.get("uvicorn.server"), "Server", ())
+    return owner if isinstance(owner, server_type) else None

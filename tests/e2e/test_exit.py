@@ -1,0 +1,245 @@
+"""The grace of jobs at exit, and forks from Folkmoot's threads, in real interpreters."""
+
+import os
+import signal
+import subprocess
+import sys
+from textwrap import dedent
+
+import pytest
+
+import folkmoot.sync
+
+pytestmark = pytest.mark.e2e
+
+PRELUDE = """
+import atexit, os, signal, sys, threading, time
+from concurrent import futures
+import folkmoot.sync.grace
+
+cluster = folkmoot.sync.open()
+queue = cluster.queue(sys.argv[1])
+started, done = threading.Event(), threading.Event()
+
+def until(condition):
+    while not condition():
+        time.sleep(0.01)
+
+def in_grace(function, jobs=1, **options):
+    '''Start a job that calls the function once its grace has begun.'''
+    def work(job):
+        started.set()
+        until(lambda: worker.is_closed)
+        function(job)
+    worker = queue.worker(work, **options).start()
+    for value in range(jobs):
+        queue.put(value)
+    started.wait()
+
+def use_threads(job):
+    print(futures.ThreadPoolExecutor().submit(str, "ok").result())
+
+def start_worker():
+    queue.worker(lambda job: (use_threads(job), done.set())).start()
+
+def put_late():
+    until(lambda: not threading.main_thread().is_alive())
+    time.sleep(0.2)
+    queue.put(1)
+    done.wait()
+"""
+
+# Each program prints "ok", and leaves this many jobs in its queue.
+PROGRAMS = {
+    "new thread pool": (0, "in_grace(use_threads)"),
+    "new process pool": (
+        0,
+        """
+        def work(job):
+            with futures.ProcessPoolExecutor(1) as pool:
+                print(pool.submit(cluster.counter("in grace").add).result() and "ok")
+        in_grace(work)
+        """,
+    ),
+    "idle pools": (
+        0,
+        """
+        pools = futures.ProcessPoolExecutor(1), futures.ThreadPoolExecutor(1)
+        def use():
+            return "".join(pool.submit(str, text).result() for pool, text in zip(pools, "ok"))
+        use()
+        in_grace(lambda job: print(use()))
+        """,
+    ),
+    "thread that outlives main": (0, "start_worker(); threading.Thread(target=put_late).start()"),
+    "queued executor call": (
+        0,
+        """
+        start_worker()
+        pool = futures.ThreadPoolExecutor(1)
+        pool.submit(time.sleep, 0.2), pool.submit(put_late)
+        """,
+    ),
+    "running executor call": (
+        0,
+        "start_worker(); pool = futures.ThreadPoolExecutor(); pool.submit(put_late)",
+    ),
+    "dropped executor": (0, "start_worker(); futures.ThreadPoolExecutor().submit(put_late)"),
+    "executor that a job keeps busy": (
+        0,
+        """
+        pool = futures.ThreadPoolExecutor(1)
+        def repeat():
+            if not done.wait(0.01):
+                pool.submit(repeat)
+        pool.submit(repeat)
+        in_grace(lambda job: (done.set(), time.sleep(0.1), print("ok")))
+        """,
+    ),
+    "grace runs out": (1, "in_grace(lambda job: (job.lost.wait(), use_threads(job)), grace=0.1)"),
+    "backlog and a slow handler": (
+        2,
+        """
+        atexit.register(lambda: (cluster.counter("flushed").add(), time.sleep(0.4)))
+        in_grace(use_threads, jobs=3)
+        """,
+    ),
+    "handler waits for its job": (
+        0,
+        """
+        folkmoot.sync.grace.RESUME_AFTER_S = 600
+        queue.worker(lambda job: done.set()).start()
+        atexit.register(lambda: (queue.put(1), done.wait(), print("ok")))
+        """,
+    ),
+    "handler waits for its transaction's job": (
+        0,
+        """
+        folkmoot.sync.grace.RESUME_AFTER_S = 600
+        queue.worker(lambda job: done.set()).start()
+        @atexit.register
+        def handler():
+            with cluster.transaction() as transaction:
+                transaction.do(cluster.queue(queue.name).put, 1)
+            done.wait(), print("ok")
+        """,
+    ),
+    "handler waits for an earlier job": (
+        0,
+        """
+        folkmoot.sync.grace.RESUME_AFTER_S = 0.5
+        queue.worker(lambda job: done.set()).start()
+        queue.put(1, delay=0.3)
+        atexit.register(lambda: (done.wait(), print("ok")))
+        """,
+    ),
+    "worker in a child": (
+        0,
+        """
+        import multiprocessing
+        pool = futures.ThreadPoolExecutor()
+        def main():
+            pool.submit(int).result()
+            in_grace(use_threads)
+        (child := multiprocessing.get_context("fork").Process(target=main)).start()
+        child.join()
+        """,
+    ),
+}
+
+FORK = """
+import logging, multiprocessing
+def child():
+    for _ in range(2):
+        with cluster.lock(queue.name + "/child"):
+            time.sleep(0.15)
+    cluster.lock(queue.name + "/child").acquire()
+    print("ok")
+
+def fork(*_):
+    (process := multiprocessing.get_context("fork").Process(target=child)).start()
+    process.join()
+    done.set()
+"""
+FORKING_THREADS = {
+    "job": "queue.worker(fork).start(); queue.put(1)",
+    "campaign": "cluster.election(queue.name + '/e').campaign(on_elected=fork).start()",
+    "callback": """
+        topic = cluster.topic(queue.name + "/t")
+        topic.on_message(fork).restart_after_fork(False)
+        topic.publish(1)
+        """,
+    "on_lost": """
+        logging.disable()
+        (held := cluster.lock(queue.name + "/l").acquire()).on_lost(fork)
+        cluster.lock(queue.name + "/l").break_lock()
+        """,
+    "log handler": """
+        logging.getLogger("folkmoot").addHandler(handler := logging.Handler())
+        handler.emit = fork
+        worker = queue.worker(lambda job: (worker.close(), 1 / 0)).start()
+        queue.put(1)
+        """,
+}
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory):
+    url = f"shared://{tmp_path_factory.mktemp('exit')}/data"
+    with folkmoot.sync.open(url) as cluster:
+        cluster.wait_ready()
+        yield url, cluster
+
+
+def run(url, name, text):
+    command = [sys.executable, "-u", "-W", "ignore:This process", "-c", text, name]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+    env = {**os.environ, "FOLKMOOT_URL": url}
+    with subprocess.Popen(command, env=env, start_new_session=True, **pipes) as child:
+        try:
+            return child.communicate(timeout=20)
+        except subprocess.TimeoutExpired:
+            os.killpg(child.pid, signal.SIGKILL)
+            pytest.fail(f"it did not exit: {child.communicate()}")
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_jobs_at_exit(store, name):
+    (url, cluster), (left, text) = store, PROGRAMS[name]
+    output, errors = run(url, name, PRELUDE + dedent(text))
+    assert output == "ok\n", errors
+    assert "Traceback" not in errors
+    queue = cluster.queue(name)
+    assert (len(queue.next(5)), queue.running(), queue.delayed()) == (left, [], [])
+
+
+@pytest.mark.parametrize(
+    "start",
+    ["in_grace(interrupt, grace=None)", "start_worker(); threading.Timer(0.3, interrupt).start()"],
+    ids=["grace", "threads"],
+)
+def test_ctrl_c_ends_the_wait(store, start):
+    text = """
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        (pool := futures.ProcessPoolExecutor(1)).submit(int).result()
+        def interrupt(*_):
+            time.sleep(0.2)
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+            done.wait()
+        """
+    assert "KeyboardInterrupt" in run(store[0], start, PRELUDE + dedent(text) + start)[1]
+
+
+@pytest.mark.parametrize("name", FORKING_THREADS)
+def test_a_child_of_one_of_our_threads_uses_the_cluster_and_closes_its_session(store, name):
+    url, cluster = store
+    text = f"{PRELUDE}{FORK}{dedent(FORKING_THREADS[name])}\ndone.wait()"
+    assert run(url, name, text) == ("ok\n", "")
+    cluster.lock(f"{name}/child").acquire_nowait().release()
+
+
+def test_a_greenlet_s_job_gets_its_grace_and_can_fork(store):
+    pytest.importorskip("gevent")
+    patch = "from gevent import monkey; monkey.patch_all()"
+    text = f"{patch}{PRELUDE}{FORK}in_grace(lambda job: (fork(), use_threads(job)))"
+    assert run(store[0], "gevent", text) == ("ok\nok\n", "")
