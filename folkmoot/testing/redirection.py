@@ -73,6 +73,27 @@ class _Server:
                 await self._node.wait_stopped()
 
 
+async def open_port(node: Node) -> str:
+    """Let other processes reach an embedded server until it stops, and return the address."""
+    addresses: list[str] = []
+
+    async def listen(started: Callable[[], None]) -> None:
+        async with TcpTransport() as transport:
+            _TRANSPORTS.add(transport)
+            listener = await transport.listen(
+                "127.0.0.1:0",
+                node.server.incoming.accept_client,
+                frame_bytes_max=node.config.limits.hello_bytes_max,
+                anonymous=True,
+            )
+            addresses.append(listener.address)
+            started()
+            await node.wait_stopped()
+
+    await BackgroundTask(listen).start()
+    return addresses[0]
+
+
 def _drop_inherited_ports() -> None:
     """In a forked child, release the ports, so that they refuse clients once their servers stop."""
     while _TRANSPORTS:

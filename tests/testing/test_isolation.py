@@ -135,6 +135,36 @@ def test_without_the_fixture(pool):
     assert app.count.get() == 2
 """
 
+FORK_TESTS = """
+import multiprocessing, folkmoot.sync, pytest
+from concurrent.futures import ProcessPoolExecutor
+
+used, unused = folkmoot.sync.open().start(), folkmoot.sync.open()
+CLUSTERS = {
+    "used": lambda: used,
+    "unused": lambda: unused,
+    "opened by the child": lambda: folkmoot.sync.open("shared://./real"),
+}
+
+def add(name):
+    return CLUSTERS[name]().counter("c").add()
+
+def in_child(*call, method="fork"):
+    with ProcessPoolExecutor(1, multiprocessing.get_context(method)) as pool:
+        return pool.submit(*call).result()
+
+@pytest.mark.parametrize("name", CLUSTERS)
+@pytest.mark.parametrize("fixture", ["folkmoot_app_cluster", "tmp_path"])
+def test_shared(request, name, fixture):
+    request.getfixturevalue(fixture)
+    assert [in_child(in_child, add, name), in_child(add, name), add(name)] == [1, 2, 3]
+    assert in_child(CLUSTERS[name]().counter("c").add) == 4
+
+def test_each_cluster_in_memory_is_separate(folkmoot_cluster):
+    counter = folkmoot_cluster.counter("c")
+    assert [counter.add(), in_child(counter.add, method="spawn")] == [1, 2]
+"""
+
 
 def run_pytest(directory, settings, files=FILES):
     for name, text in {**files, "pytest.ini": f"[pytest]\n{settings}"}.items():
@@ -151,6 +181,12 @@ def test_an_unchanged_application_is_isolated(tmp_path):
     result = run_pytest(tmp_path, "folkmoot_isolate = true")
     assert result.returncode == 0, result.stdout + result.stderr
     assert "Traceback" not in result.stderr
+    assert not (tmp_path / "real").exists()
+
+
+def test_forks_share_their_parent_s_servers(tmp_path):
+    result = run_pytest(tmp_path, "folkmoot_isolate = true", {"test_app.py": FORK_TESTS})
+    assert result.returncode == 0, result.stdout + result.stderr
     assert not (tmp_path / "real").exists()
 
 
