@@ -103,5 +103,5 @@ def test_a_limit_that_0_1_0_kept_as_a_float_is_read() -> None:
 
 
 def test_what_is_documented_as_replicated_is_what_members_compare() -> None:
-    documented = re.findall(r"\| `limits\.(\w+)` \| \S+ \| Replicated\.", settings_page())
+    documented = re.findall(r"\| `limits\.(\w+)` \| [^|]+ \| Replicated\.", settings_page())
     assert set(documented) == set(replicated_limits(LimitsConfig()))
