@@ -3225,7 +3225,7 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
 
         Each job is handled as in `take()`. The loop resumes after session expiry, an outage or a
         full disk. An undecodable job is passed to the function, and becomes a dead letter unless
-        that calls `task.release()`.
+        the function calls `task.release()`.
 
         Args:
             function: Called with each `Task`. An exception fails the job.
@@ -3252,6 +3252,9 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         given away when the function ends, or after 10 seconds. A function that still runs then is
         fenced off, and may overlap the next attempt. Up to 32 such calls do not count against
         `concurrency`. Further ones do, until they return.
+
+        A job that was lost with its worker twice in a row, or just before its last attempt, runs
+        alone in its process. If it crashes the process again, no other job loses an attempt.
 
         Args:
             function: Called with each `Task`.

@@ -260,3 +260,24 @@ def test_a_schedules_worker_has_the_same_grace(url, grace, caplog):
         assert begun.wait(20)
     assert held == [bool(grace)]
     wait_until(lambda: ("was cut off" in caplog.text) == (not grace))
+
+
+def test_lost_jobs_run_alone_among_all_clusters_of_a_process(url):
+    running, seen = set(), []
+
+    def job(task):
+        running.add(task.id)
+        task.lost.wait(0.1)
+        seen.append(len(running))
+        running.remove(task.id)
+
+    with folkmoot.sync.open(url) as one, folkmoot.sync.open(url) as other:
+        queues, lease = [each.queue("lost", attempts=2) for each in (one, other)], one.lease(ttl=30)
+        for value in range(4):
+            queues[0].put(value)
+            queues[0].obtain(lease=lease)
+        lease.revoke()
+        for queue in queues:
+            queue.worker(job, concurrency=2).start()
+        wait_until(lambda: len(seen) == 4)
+    assert seen == [1] * 4

@@ -40,6 +40,8 @@ class Item:
     """Those next to it with the same key."""
     due: int = 0
     """The log time from which it is ready: that of its last put or failure, plus the delay."""
+    tries_at_return: int = 0
+    """The value of `tries` at its last put or failure. Only queries use it."""
 
     def rank(self) -> Rank:
         """Return its place among those that are ready, the least first."""

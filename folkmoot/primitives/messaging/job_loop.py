@@ -22,6 +22,7 @@ from folkmoot.core.session.claim_states import Input
 from folkmoot.primitives.grants.acquire import Acquisition, Send
 from folkmoot.primitives.grants.claim import Claim, ClaimKind
 from folkmoot.primitives.grants.guarded_grant import WrongFunction, call_with, claim_of
+from folkmoot.primitives.messaging.separation import Seat
 from folkmoot.primitives.messaging.task import Task
 
 V = TypeVar("V")
@@ -51,14 +52,18 @@ class JobLoop(Generic[V]):
         self.queue, self.client, self.retry = queue, queue._resource.client, retry
         self._acknowledged: Claim | None = None
         """The previous job, until the answer to its acknowledgement has been read."""
+        self.seat = Seat(queue._resource, self.obtain, self.confirm)
 
     def continues(self) -> bool:
         """Return whether to take another job."""
         return True
 
     async def take(self) -> Task[V] | None:
-        """Wait for the next job with `obtain`. Returning None ends the loop."""
-        return await self.obtain(None)
+        """Wait for the next job. Returning None ends the loop.
+
+        A loop that has its process to itself can call `obtain` instead of using its seat.
+        """
+        return await self.seat.next_job()
 
     async def perform(self, task: Task[V]) -> None:
         """Do the job, inside its block."""
@@ -83,7 +88,14 @@ class JobLoop(Generic[V]):
                     await self.recover(task, error)
         finally:
             with suppress(TaskLost):
-                await self.confirm()
+                await self.rest()
+
+    async def rest(self) -> None:
+        """Wait for an acknowledgement in flight, and stop holding up the process's other loops."""
+        try:
+            await self.confirm()
+        finally:
+            self.seat.leave()
 
     async def obtain(self, timeout_s: float | None) -> Task[V]:
         """Like `Queue.obtain()`, but also raises TaskLost if the previous job was not accepted."""

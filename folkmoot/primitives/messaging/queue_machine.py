@@ -18,6 +18,7 @@ key, only the oldest can be delivered.
                dead(after, limit) -> [[id, value, attempts, reason], ...]
                delayed(due, after, limit) -> [log time, [[due, [id, value, attempts, ""]], ...]]
                status() and running(after, limit): see `queue_reports.py`
+               folkmoot_losses(id) -> `Losses`
     events     to who waited, as `base/grant_queue.py` has it: grant [request, token, DELIVERY]
                DELIVERY: [token, id, attempt, value]; in an event, nil for a large value, which is
                then asked for by value(token): many of them at once would end the session
@@ -116,6 +117,19 @@ class QueueState(TypedDict):
     """Of the first: session, client's name, item."""
     size_max: int
     attempts_max: int
+
+
+class Losses(TypedDict):
+    """What a worker needs to decide whether to run a job alone (`separation.py`)."""
+
+    count: int
+    """The attempts that ended with their worker's session, since the last ordinary failure."""
+    is_last: bool
+    """Whether the job has no attempt left after those delivered so far."""
+    is_ready: bool
+
+
+NO_LOSSES: Losses = {"count": 0, "is_last": False, "is_ready": False}
 
 
 def _sets_dead_letters(settings: Changes) -> bool:
@@ -469,6 +483,15 @@ class QueueMachine(ConfigurableMachine):
         return None if found is None else self._items[found[2]].value
 
     @query
+    @needs("consume")
+    def folkmoot_losses(self, context: QueryContext, job: int) -> Losses:
+        """Return how often in a row a job was lost with its worker."""
+        if (item := self._items.get(job)) is None or job in self._dead:
+            return NO_LOSSES
+        count = item.tries - item.tries_at_return - (not self._is_idle(job))
+        return {"count": count, "is_last": self._is_spent(item), "is_ready": item.is_free}
+
+    @query
     def dead(self, context: QueryContext, after: int, limit: int) -> list[Told]:
         """Return dead items with ids above `after`, rising, as far as a page goes."""
         return self._told((one for one in sorted(self._dead) if one > after), limit)
@@ -672,6 +695,7 @@ class QueueMachine(ConfigurableMachine):
             item = Item(number or index, index, value, priority, key, order or index)
             self._folkmoot_store(item)
         item.tries, item.due = self._tried.get(item.id, tries), context.time + delay_ms
+        item.tries_at_return = tries
         if item.id in self._dead:
             return
         self._order.enter(item)
@@ -718,7 +742,7 @@ class QueueMachine(ConfigurableMachine):
         """Let this entry own that an item was taken back, in the place of the one before."""
         if item.returned:
             context.supersede(item.returned)
-        item.returned = context.index
+        item.returned, item.tries_at_return = context.index, item.tries
         self._add(context, item, delay_ms)
         context.restate(_RETURNED, item.id, item.order, item.tries, delay_ms)
         self._tried.pop(item.id, None)

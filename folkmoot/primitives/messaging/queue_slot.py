@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import anyio
@@ -23,6 +24,8 @@ class QueueSlot(Slot[Task[Any]], JobLoop[Any]):
     def __init__(self, pool: Pool, function: Function) -> None:
         Slot.__init__(self, pool, function)
         JobLoop.__init__(self, pool.proxy, pool.retry)
+        if pool.limits.ttl_s < math.inf:  # the pool ends or abandons each job
+            self.seat.patience_s = math.inf
 
     async def run(self) -> None:
         """Run jobs until the pool closes or abandons this slot."""
@@ -33,9 +36,9 @@ class QueueSlot(Slot[Task[Any]], JobLoop[Any]):
         while self.continues():
             with self.waiting():
                 if self._pool.is_paused:
-                    await self.confirm()
+                    await self.rest()
                     await anyio.sleep_forever()
-                task = await self.obtain(None)
+                task = await self.seat.next_job()
                 if self.takes_jobs():
                     return task
                 claim_of(task).apply(Input.GIVE_UP)
@@ -55,6 +58,10 @@ class QueueSlot(Slot[Task[Any]], JobLoop[Any]):
                 self.client.warn(f"{self._name(task)} was not acknowledged: {error}")
         if failure is not None and not (failure is not error and isinstance(failure, TaskLost)):
             self.client.log_error(self._name(task), failure)
+
+    def _abandon(self, task: Task[Any]) -> None:
+        super()._abandon(task)
+        self.seat.leave()
 
     def _name(self, task: Task[Any]) -> str:
         return f"job {task.id} of {self.queue!r} (attempt {task.attempt})"

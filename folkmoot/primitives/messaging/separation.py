@@ -1,0 +1,239 @@
+"""Runs a job alone in its process if it may have crashed an earlier one.
+
+A crash uses an attempt of every job in the process, and the next worker receives the same jobs. A
+job that keeps being lost is therefore a suspect, and gets a turn in which no other job runs.
+
+Each job loop has a `Seat` in its process's `_Group`. When a seat receives a suspect:
+
+    1. it asks for a turn, and the other seats withdraw their waits and put back unstarted jobs
+    2. if any job is running, it also puts the suspect back, because that job may be the culprit
+    3. once no other seat has a job, it takes the suspect again if necessary, and runs it
+
+Putting a job back uses no attempt. The cluster only reports the losses, and the log gets no new
+kind of entry.
+"""
+
+# ruff: noqa: SLF001 - seats work with each other, and are a part of `Queue`
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+from weakref import WeakValueDictionary
+
+import anyio
+
+from folkmoot.core.client.deadline import LEAVE_S
+from folkmoot.core.client.resource import ResourceHandle
+from folkmoot.core.errors import FolkmootError, TaskTimeout
+from folkmoot.core.runtime import real_time
+from folkmoot.core.runtime.wakeup import Waiter
+from folkmoot.core.session.claim_states import Input
+from folkmoot.primitives.grants.claim import UNUSED
+from folkmoot.primitives.grants.guarded_grant import claim_of
+from folkmoot.primitives.messaging.queue_machine import NO_LOSSES, Losses, QueueMachine
+from folkmoot.primitives.messaging.task import Task
+from folkmoot.system.processes import at_fork
+from folkmoot.transport.backend import ON_BEHALF_OF
+
+SUSPICIOUS_LOSSES = range(2, 11)
+"""One loss is usually a restart or an outage. Without the upper bound, a culprit with unlimited
+attempts would take every turn, and no job behind it would run."""
+PATIENCE_S = 300.0
+"""How long a job without a `ttl` can hold up the others. It may be waiting for one of them."""
+_POLL_S = 1.0
+_QUERY_TIMEOUT_S = 10.0
+
+
+class _Group:
+    """The seats of one process. Dictionaries serve as ordered sets."""
+
+    def __init__(self) -> None:
+        self.taking: dict[Seat, None] = {}
+        """The seats that run no job, but that the cluster may regard as having one."""
+        self.checking: dict[Seat, anyio.Event] = {}
+        """The seats that are asking whether their job is a suspect."""
+        self.running: dict[Seat, None] = {}
+        self.turns: dict[Seat, None] = {}
+        """The seats that have received a suspect. The first one has the turn."""
+        self.asleep: dict[Seat, Waiter[None]] = {}
+
+    @property
+    def first(self) -> Seat | None:
+        return next(iter(self.turns), None)
+
+    @property
+    def is_suspended(self) -> bool:
+        """Whether a suspect has outlasted its turn. All jobs run together until it ends."""
+        return (first := self.first) is not None and first in self.running and first._is_overdue
+
+    @property
+    def is_open(self) -> bool:
+        """Whether any seat may start a job."""
+        return not self.turns or self.is_suspended
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a suspect has to wait for a running job."""
+        return not all(seat._is_overdue for seat in self.running)
+
+    def wake(self) -> None:
+        """Wake the seat that has the turn, or all if there is none."""
+        for seat in [first] if (first := self.first) else list(self.asleep):
+            if (waiter := self.asleep.pop(seat, None)) is not None:
+                waiter.set_result(None)
+
+
+_GROUPS: WeakValueDictionary[int | None, _Group] = WeakValueDictionary()
+"""All blocking clusters share an event loop, and the group under None. Each async client has its
+own group, because it may be in another thread, or stand for a process in a simulation."""
+at_fork(after_in_child=_GROUPS.clear)
+
+
+class Seat:
+    """Decides when one job loop may take and start a job. It gets two methods of that loop."""
+
+    def __init__(
+        self,
+        resource: ResourceHandle,
+        obtain: Callable[[float | None], Awaitable[Task[Any]]],
+        confirm: Callable[[], Awaitable[None]],
+    ) -> None:
+        self.patience_s = PATIENCE_S
+        self._resource, self._client = resource, resource.client
+        self._obtain, self._confirm = obtain, confirm
+        self._group = _GROUPS.setdefault(None if ON_BEHALF_OF.get() else id(self._client), _Group())
+        self._receiving: anyio.CancelScope | None = None
+        self._suspect = 0
+        """The ID of the job for which it has asked for a turn."""
+        self._started_at = 0.0
+
+    async def next_job(self) -> Task[Any]:
+        """Wait for a job that may start. It counts as running until the next call or `leave`."""
+        group = self._group
+        self.leave()
+        group.taking[self] = None  # the acknowledgement of its last job may be in flight
+        try:
+            while True:
+                if not group.is_open:
+                    await self._stand_back()
+                if (task := await self._receive()) is not None and await self._keep(task):
+                    del group.taking[self]
+                    group.running[self], self._started_at = None, self._client.now()
+                    return task
+        except BaseException:
+            self.leave()
+            raise
+
+    def leave(self) -> None:
+        """Stop holding up the other seats. Idempotent."""
+        self._group.taking.pop(self, None)
+        self._group.running.pop(self, None)
+        self._end_turn()
+
+    @property
+    def _is_overdue(self) -> bool:
+        return self._client.now() - self._started_at >= self.patience_s
+
+    async def _stand_back(self) -> None:
+        """Wait without a job until the turns are over, or its own has come."""
+        group = self._group
+        await self._confirm()
+        del group.taking[self]
+        group.wake()
+        ask_at = self._client.now() + _POLL_S
+        while not (group.is_open or (group.first is self and not group.is_busy)):
+            if group.first is self and self._client.now() >= ask_at:
+                ask_at = self._client.now() + _POLL_S
+                if not (await self._losses_of(self._suspect))["is_ready"]:
+                    self._end_turn()  # another process has taken it
+            else:
+                await self._sleep()
+        group.taking[self] = None
+
+    async def _receive(self) -> Task[Any] | None:
+        """Take a job. Return None if a turn interrupts the wait, or its own turn finds no job."""
+        try:
+            with self._client.scope_type() as self._receiving:
+                return await self._obtain(0 if self in self._group.turns else None)
+        except TaskTimeout:
+            self._end_turn()
+            return None
+        finally:
+            self._receiving = None
+        # This withdraws nothing. Its answer follows that of the cancelled wait's withdrawal.
+        with suppress(FolkmootError):
+            number = next(self._client.numbers)
+            await self._resource.undo(QueueMachine.withdraw, number).wait(LEAVE_S)
+        return None
+
+    async def _keep(self, task: Task[Any]) -> bool:
+        """Wait until a job may start, or else put it back and return False."""
+        claim = claim_of(task)
+        try:
+            if await self._may_start(task):
+                claim.check()
+                return True
+        except BaseException:
+            claim.apply(Input.GIVE_UP)
+            raise
+        await claim.release(UNUSED)
+        return False
+
+    async def _may_start(self, task: Task[Any]) -> bool:
+        group = self._group
+        if task.attempt == 1 or not await self._is_suspect(task) or group.is_suspended:
+            self._end_turn()
+            for answered in tuple(group.checking.values()):  # a crash would cost them an attempt
+                await answered.wait()
+            return group.is_open
+        self._ask_for_turn(task)
+        if group.first is not self:
+            return False
+        why = f"{claim_of(task).title} was lost with its last worker, which it may have crashed"
+        if group.is_busy:
+            self._client.warn(f"{why}, so this process finishes its jobs before it takes another")
+            return False
+        while len(group.taking) > 1:
+            await self._sleep()
+        self._client.warn(f"{why}, so attempt {task.attempt} runs alone in this process")
+        return True
+
+    async def _is_suspect(self, task: Task[Any]) -> bool:
+        self._group.checking[self] = anyio.Event()
+        try:
+            found = await self._losses_of(task.id)
+        finally:
+            self._group.checking.pop(self).set()
+        return found["count"] in SUSPICIOUS_LOSSES or (found["count"] > 0 and found["is_last"])
+
+    async def _losses_of(self, job: int) -> Losses:
+        query = QueueMachine.folkmoot_losses
+        try:
+            found, _ = await self._resource.query(query, job, timeout=_QUERY_TIMEOUT_S)
+        except FolkmootError:  # as from a server of an earlier release; the job must still run
+            return NO_LOSSES
+        return found
+
+    def _ask_for_turn(self, task: Task[Any]) -> None:
+        self._group.turns[self], self._suspect = None, task.id
+        if self._group.first is self:
+            for seat in self._group.taking:
+                if seat._receiving is not None:
+                    seat._receiving.cancel()
+
+    def _end_turn(self) -> None:
+        if self._group.turns:
+            self._group.turns.pop(self, None)
+            self._group.wake()
+
+    async def _sleep(self) -> None:
+        """Wait for a change in the group, or long enough for a job to become overdue."""
+        waiter = self._group.asleep[self] = Waiter()
+        try:
+            with real_time.move_on_after(_POLL_S):
+                await waiter.wait()
+        finally:
+            self._group.asleep.pop(self, None)
+        self._client.check_running()
