@@ -130,6 +130,7 @@ class Callback(Background[_Delivery]):
 
         In the child, a watch starts with a `Resync` that holds the current state. A topic continues
         after the last message that the parent had handled. The parent's callback keeps running.
+        A child that the function itself forks, as for a process pool, does not run it.
 
         The restart, or the warning about a callback that is not restarted, waits for the child's
         first call to a cluster under uWSGI, which does not run Python's fork hooks by default. So
@@ -146,8 +147,14 @@ class Callback(Background[_Delivery]):
         self._policy = CALLBACK._replace(after_fork=action)
         if enabled and not self._is_closed:
             self._watch_forks(may_start=True)
-            self._after_fork(can_start=True)  # if this is already a child
+            super()._after_fork(can_start=True)  # if this is already a child
         return self
+
+    def _after_fork(self, *, can_start: bool) -> None:
+        # A child of the function itself would get the same event, and fork again without end.
+        if self._run is None and any(run.loop.calls.is_current for run in self._runs.values()):
+            self._policy = CALLBACK._replace(after_fork=AfterFork.NOTHING)
+        super()._after_fork(can_start=can_start)
 
     def close(self) -> None:
         """Unsubscribe without waiting. A running call finishes, and may call this. Idempotent."""

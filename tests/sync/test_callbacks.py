@@ -108,6 +108,17 @@ if not (child := os.fork()):
     sys.exit()
 assert os.waitpid(child, 0)[1] == 0
 assert changes.get(timeout=20).value == 2 and not watching.is_closed
+
+def fork(_):
+    if not (child := os.fork()):
+        os._exit(not forking.is_closed)  # a restart would fork again
+    statuses.put(os.waitpid(child, 0)[1])
+
+dropped.close()
+statuses, forking = queue.SimpleQueue(), cluster.topic("forks").on_message(fork)
+forking.restart_after_fork()
+cluster.topic("forks").publish(1)
+assert statuses.get(timeout=20) == 0
 """
 
 LATE_PATCH = """

@@ -101,6 +101,11 @@ class Calls:
         """Mark the current task or thread, and the tasks that it starts, as this callback's."""
         _CALLS.set(self)
 
+    @property
+    def is_current(self) -> bool:
+        """Whether the calling code runs in one of these calls."""
+        return _CALLS.get() is self
+
     @contextmanager
     def waiting(self) -> Iterator[bool]:
         """Enclose a wait for these calls. Yields False if that wait could never end."""
