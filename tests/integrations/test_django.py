@@ -2,6 +2,7 @@
 
 # ruff: noqa: PT012  # what is raised here is raised by a statement with a body
 
+import asyncio
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -9,7 +10,7 @@ from pathlib import Path
 
 import django
 import pytest
-from asgiref.sync import markcoroutinefunction
+from asgiref.sync import markcoroutinefunction, sync_to_async
 from django.conf import settings
 from django.db import connection, connections
 from django.db.transaction import atomic, on_commit
@@ -18,7 +19,7 @@ from django.test import override_settings
 import folkmoot
 from folkmoot.integrations import sql
 from folkmoot.integrations.django import cluster, transaction
-from tests.polling import wait_until
+from tests.polling import until, wait_until
 
 
 @pytest.fixture
@@ -228,3 +229,28 @@ def test_a_connection_that_cannot_be_closed_fails_no_call(store, monkeypatch, ca
     monkeypatch.setattr(connections["default"], "close_if_unusable_or_obsolete", lambda: 1 / 0)
     assert store.election("e").run(lambda _: balance()) == 100
     assert "cannot close the connection to database 'default'" in caplog.text
+
+
+@pytest.mark.parametrize("form", ["worker", "callback"])
+def test_async_functions_recover_from_a_dropped_connection(store, form):
+    done = []
+
+    @sync_to_async
+    def query(item):
+        done.append(balance() and item.value)
+        if item.value == "drops":
+            connection.connection.close()
+
+    async def function(item):
+        await query(item)
+
+    async def main():
+        async with folkmoot.open("memory://") as cluster:
+            queue, topic = cluster.queue("q", attempts=1), cluster.topic("t")
+            async with queue.worker(function), topic.on_message(function):
+                for value in "drops", "fails", "recovers":
+                    await (queue.put if form == "worker" else topic.publish)(value)
+                await until(lambda: done == ["drops", "recovers"])
+        await sync_to_async(connections.close_all)()
+
+    asyncio.run(main())
