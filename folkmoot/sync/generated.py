@@ -19,7 +19,7 @@ from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import Duration, SessionLifetime
 from folkmoot.primitives.base.grant_proxy import HeldChange, HeldDescription
-from folkmoot.primitives.base.options import Fence, ReadOptions, Timestamp, WriteOptions
+from folkmoot.primitives.base.options import OMITTED, Fence, ReadOptions, Timestamp, WriteOptions
 from folkmoot.primitives.coordination import barrier as _barrier
 from folkmoot.primitives.coordination import double_barrier as _double_barrier
 from folkmoot.primitives.coordination import election as _election
@@ -1072,7 +1072,7 @@ class Lock(Watchable, Entered[_lock.Lock]):
         )
 
     def break_lock(
-        self, *, token: int | None = None, timeout: Duration | None = None
+        self, *, token: int | None = OMITTED, timeout: Duration | None = None
     ) -> int | None:
         """Forcibly release the lock and end any lock delay.
 
@@ -1081,7 +1081,8 @@ class Lock(Watchable, Entered[_lock.Lock]):
         `Lost`.
 
         Args:
-            token: Break the lock only if the holder has this fencing token.
+            token: Break the lock only if the holder has this fencing token. `None` matches any
+                holder, with a warning.
             timeout: Seconds to wait for the response. `None` means no limit.
 
         Returns:
@@ -1948,7 +1949,7 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
 
     def resign(
         self,
-        candidate: Candidate[V] | Leader[V] | int | None = None,
+        candidate: Candidate[V] | Leader[V] | int | None = OMITTED,
         *,
         timeout: Duration | None = None,
     ) -> int:
@@ -1958,7 +1959,8 @@ class Election(Watchable, Proxy[_election.Election[V]], Generic[V]):
         elected once the old leader's block has exited, which can be after this call returns.
 
         Args:
-            candidate: The candidate or its number. `None` selects all of this client's candidates.
+            candidate: The candidate or its number. Omit it to withdraw all of this client's
+                candidates. `None` does the same, with a warning.
             timeout: Seconds to wait for the response. `None` means no limit.
 
         Returns:
@@ -3165,7 +3167,7 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         *,
         priority: int = 0,
         delay: Duration | None = None,
-        key: str = "",
+        key: str | None = "",
         **options: Unpack[WriteOptions],
     ) -> int:
         """Add a job to the queue.
@@ -3174,7 +3176,8 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
             value: The job's value.
             priority: Jobs with a higher priority are delivered first.
             delay: Seconds before the job can be delivered.
-            key: Jobs with the same non-empty key are processed one at a time, in order.
+            key: Jobs with the same key are processed one at a time, in order. `None` or an empty
+                string means no key.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -3379,15 +3382,16 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
 
     def discard(
         self,
-        item: QueueItem[V] | int | None = None,
+        item: QueueItem[V] | int | None = OMITTED,
         *,
         if_dead: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int:
-        """Delete a job that is not in progress, or all dead-lettered jobs.
+        """Cancel or delete a job that is not in progress, or delete all dead-lettered jobs.
 
         Args:
-            item: The job or its ID. `None` selects all dead-lettered jobs.
+            item: The job or its ID. Omit it to delete all dead-lettered jobs. `None` does the
+                same, with a warning.
             if_dead: Delete the job only if it is still dead-lettered.
             **options: Write options: `fence` and `timeout`.
 

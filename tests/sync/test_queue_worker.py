@@ -12,6 +12,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
+from folkmoot.core.diagnostics import unapplied
 from folkmoot.core.runtime import native
 from folkmoot.transport import shelter
 from tests.polling import wait_until
@@ -281,3 +282,14 @@ def test_lost_jobs_run_alone_among_all_clusters_of_a_process(url):
             queue.worker(job, concurrency=2).start()
         wait_until(lambda: len(seen) == 4)
     assert seen == [1] * 4
+
+
+@pytest.mark.parametrize("arguments", [(), (None,)])
+def test_none_is_no_key_and_still_discards_all_dead_letters(jobs, arguments, monkeypatch):
+    monkeypatch.setattr(unapplied, "_logged", {})
+    for value in range(3):
+        jobs.put(value, key=None)
+    for task in [jobs.obtain(timeout=0), jobs.obtain(timeout=0)]:
+        task.fail()
+    assert (jobs.discard(*arguments), left_in(jobs)) == (2, [(2, 0)])
+    assert len(unapplied._logged) == len(arguments)

@@ -18,6 +18,7 @@ RULES = {
     "id_fence": "ID generator {!r} ignores fence= for IDs that it has reserved: use block=1",
     "keep": "semaphore {!r}: keep({}) cannot add to a grant of {}; acquire the others",
     "next": "queue {!r}: next() stops at {} bytes and may omit jobs; status() counts all",
+    "none": "{!r}: {} {}: check for None first, or omit the argument if that is intended",
     "reason": "fail() cuts reason= to {} bytes: log the details instead",
     "session_timeout": (
         "the servers replace session_timeout_s={:g} with {:g}: request that, or change "

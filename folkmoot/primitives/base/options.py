@@ -4,18 +4,40 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
+from enum import Enum
 from numbers import Real
-from typing import Protocol, TypedDict, runtime_checkable
+from typing import Any, Protocol, TypedDict, TypeVar, runtime_checkable
 
 from folkmoot.core.client.resource import Fence as Fence
+from folkmoot.core.diagnostics.unapplied import report_unapplied
 from folkmoot.core.errors import UsageError
 from folkmoot.core.types import DURATION_MAX_S, Consistency, Duration, seconds
 from folkmoot.primitives.maps._expiry import EPOCH
+
+T = TypeVar("T")
 
 EXPIRES_AT_MIN_S = 1_000_000_000
 """September 2001. A smaller number is probably a duration, or a date such as 20270101."""
 _UNIX_MAX_S = 253_402_387_200
 """The end of the year 9999 in any time zone. A larger number is probably in milliseconds."""
+
+
+class _Omitted(Enum):
+    OMITTED = 0
+
+    def __repr__(self) -> str:
+        return "OMITTED"
+
+
+OMITTED: Any = _Omitted.OMITTED
+"""The default of an argument without which a destructive call applies to everything."""
+
+
+def selection(argument: T | None, proxy: object, call: str, effect: str) -> T | None:
+    """Return None for `OMITTED`. Warn of an explicit None, which may come from a failed look-up."""
+    if argument is None:
+        report_unapplied("none", proxy, call, effect)
+    return None if argument is OMITTED else argument
 
 
 @runtime_checkable

@@ -42,7 +42,7 @@ from folkmoot.core.errors import (
 from folkmoot.core.session.requests import EXPIRED, Ending
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.grant_proxy import held_words
-from folkmoot.primitives.base.options import ReadOptions
+from folkmoot.primitives.base.options import OMITTED, ReadOptions, selection
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.coordination._candidacy import Candidacy, Nomination, warn_unstarted
 from folkmoot.primitives.coordination.election_machine import (
@@ -594,7 +594,7 @@ class Election(Proxy, Watchable, Generic[V]):
 
     async def resign(
         self,
-        candidate: Candidate[V] | Leader[V] | int | None = None,
+        candidate: Candidate[V] | Leader[V] | int | None = OMITTED,
         *,
         timeout: Duration | None = None,
     ) -> int:
@@ -604,12 +604,15 @@ class Election(Proxy, Watchable, Generic[V]):
         elected once the old leader's block has exited, which can be after this call returns.
 
         Args:
-            candidate: The candidate or its number. `None` selects all of this client's candidates.
+            candidate: The candidate or its number. Omit it to withdraw all of this client's
+                candidates. `None` does the same, with a warning.
             timeout: Seconds to wait for the response. `None` means no limit.
 
         Returns:
             The number of candidates withdrawn.
         """
+        effect = "withdraws all of this client's candidates"
+        candidate = selection(candidate, self, "resign(None)", effect)
         number = None if candidate is None else _number(candidate)
         claim = held_by_client(self._resource)
         left, call = Deadline(timeout), self._resource.send(ElectionMachine.resign, number, True)

@@ -26,7 +26,7 @@ from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import LockLost, LockTimeout, WouldBlock
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.base.grant_proxy import Entered, Party, claim_options, held_words
-from folkmoot.primitives.base.options import ReadOptions
+from folkmoot.primitives.base.options import OMITTED, ReadOptions, selection
 from folkmoot.primitives.base.settings import read_settings, write_settings
 from folkmoot.primitives.grants.call_origin import acquires
 from folkmoot.primitives.grants.guarded_grant import Grant, Guarded
@@ -239,7 +239,7 @@ class Lock(Entered, Watchable):
             raise WouldBlock(f"the lock {self.name!r} is not free") from error
 
     async def break_lock(
-        self, *, token: int | None = None, timeout: Duration | None = None
+        self, *, token: int | None = OMITTED, timeout: Duration | None = None
     ) -> int | None:
         """Forcibly release the lock and end any lock delay.
 
@@ -248,7 +248,8 @@ class Lock(Entered, Watchable):
         `Lost`.
 
         Args:
-            token: Break the lock only if the holder has this fencing token.
+            token: Break the lock only if the holder has this fencing token. `None` matches any
+                holder, with a warning.
             timeout: Seconds to wait for the response. `None` means no limit.
 
         Returns:
@@ -257,6 +258,7 @@ class Lock(Entered, Watchable):
         Raises:
             NotHeld: `token` is not the current holder's token.
         """
+        token = selection(token, self, "break_lock(token=None)", "removes any holder")
         broken = await self._resource.command(LockMachine.break_lock, token, timeout=timeout)
         return broken or None
 

@@ -25,7 +25,7 @@ from folkmoot.core.errors import (
     WouldBlock,
 )
 from folkmoot.core.types import Duration, check_text, integer, seconds
-from folkmoot.primitives.base.options import ReadOptions, WriteOptions
+from folkmoot.primitives.base.options import OMITTED, ReadOptions, WriteOptions, selection
 from folkmoot.primitives.base.settings import read_settings, requires_upgrade, write_settings
 from folkmoot.primitives.grants.claim import Claim, ClaimKind
 from folkmoot.primitives.grants.guarded_grant import (
@@ -200,7 +200,7 @@ class Queue(QueueOperator[V], Generic[V]):
         *,
         priority: int = 0,
         delay: Duration | None = None,
-        key: str = "",
+        key: str | None = "",
         **options: Unpack[WriteOptions],
     ) -> int:
         """Add a job to the queue.
@@ -209,7 +209,8 @@ class Queue(QueueOperator[V], Generic[V]):
             value: The job's value.
             priority: Jobs with a higher priority are delivered first.
             delay: Seconds before the job can be delivered.
-            key: Jobs with the same non-empty key are processed one at a time, in order.
+            key: Jobs with the same key are processed one at a time, in order. `None` or an empty
+                string means no key.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
@@ -218,6 +219,7 @@ class Queue(QueueOperator[V], Generic[V]):
         Raises:
             LimitExceeded: The queue is full.
         """
+        key = "" if key is None else key
         check_text(key, "key")
         data = self._values.encode("", value)
         delay_ms = 0 if delay is None else round(delay_seconds(delay) * 1000)
@@ -474,21 +476,23 @@ class Queue(QueueOperator[V], Generic[V]):
 
     async def discard(
         self,
-        item: QueueItem[V] | int | None = None,
+        item: QueueItem[V] | int | None = OMITTED,
         *,
         if_dead: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int:
-        """Delete a job that is not in progress, or all dead-lettered jobs.
+        """Cancel or delete a job that is not in progress, or delete all dead-lettered jobs.
 
         Args:
-            item: The job or its ID. `None` selects all dead-lettered jobs.
+            item: The job or its ID. Omit it to delete all dead-lettered jobs. `None` does the
+                same, with a warning.
             if_dead: Delete the job only if it is still dead-lettered.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             The number of jobs deleted.
         """
+        item = selection(item, self, "discard(None)", "deletes all dead letters")
         number = item.id if isinstance(item, QueueItem) else item
         if if_dead and number is not None:
             return await self._write(QueueMachine.discard_dead, number, **options)
