@@ -2,8 +2,10 @@
 
 from django.apps import AppConfig
 
+from folkmoot.integrations._url import prepare_django_tests
 from folkmoot.integrations.django._connections import install
 
+prepare_django_tests()  # before any app's models or `ready()` can use the real store
 install()  # before `ready()`, because an earlier app may start a worker in its own
 
 
