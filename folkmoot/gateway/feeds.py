@@ -11,6 +11,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable
 from contextlib import AbstractAsyncContextManager, aclosing
+from copy import copy
 from operator import itemgetter
 from typing import Any, Protocol
 
@@ -18,7 +19,6 @@ import anyio
 import attrs
 
 import folkmoot
-from folkmoot.core.runtime.wakeup import copy_to_raise
 from folkmoot.gateway.events import HEARTBEAT, Position, encode_event
 from folkmoot.gateway.problems import draining
 
@@ -180,8 +180,10 @@ class Feed:
             yield chunk or HEARTBEAT
 
     async def _wait(self) -> None:
+        if isinstance(self._error, folkmoot.FolkmootError):
+            raise copy(self._error)  # a traceback on the stored one would keep this feed alive
         if self._error is not None:
-            raise copy_to_raise(self._error)
+            raise self._error
         await self._changed.wait()
 
     def _after(self, position: Position) -> tuple[Position, bytes]:

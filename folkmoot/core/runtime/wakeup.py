@@ -109,7 +109,7 @@ def soon_caller(wakeup: Wakeup) -> Callable[[Callable[[], None]], object]:
     return lambda function: wakeup.set()
 
 
-def copy_to_raise(error: BaseException) -> BaseException:
+def _copy_to_raise(error: BaseException) -> BaseException:
     """Return a copy of a stored Folkmoot error, or any other exception unchanged.
 
     Raising the stored object would give it a traceback whose frames refer back to its owner. That
@@ -183,7 +183,7 @@ class Waiter(Generic[T]):
                 finally:
                     self._parked = None
         if self._error is not None:
-            raise copy_to_raise(self._error)
+            raise _copy_to_raise(self._error)
         return self._value  # type: ignore[return-value]  # set whenever done without an error
 
 
