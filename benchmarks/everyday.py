@@ -35,6 +35,7 @@ from benchmarks.processes import host_settings
 from benchmarks.report import Results
 from benchmarks.secure import Call
 from benchmarks.systems import Etcd, wait_for
+from benchmarks.used_store import copy_used_store
 from benchmarks.workers import VALUE, hold
 
 RECORD = {"name": "x" * 40, "limit": 10, "tags": ["a", "b"]}
@@ -132,6 +133,7 @@ def scripts(folder: str) -> Pairs:
         f"store = redis.Redis(unix_socket_path={f'{folder}/redis.sock'!r})",
         "with store.lock('script', timeout=30): pass",
     )
+    copy_used_store(Path(folder, "closed"))
     for name, directory in ("script", "data"), ("script-closed", "closed"):
         ours = script(
             "import folkmoot.sync",

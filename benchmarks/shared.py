@@ -31,6 +31,7 @@ from typing import Any
 
 import folkmoot.sync
 from benchmarks.processes import free_ports
+from benchmarks.used_store import copy_used_store
 
 WORKERS, KEYS, VALUE_BYTES, HOLD_S = 8, 1000, 100, 0.001
 Operations = tuple[Callable[[str, bytes], object], Callable[[], Any]]
@@ -136,7 +137,9 @@ def running(command: list[str], family: int, address: Any) -> Iterator[None]:
 
 
 async def measure_startup(place: Path) -> dict[str, float]:
-    """Time each way of starting a server, up to the first acknowledged write."""
+    """Time each way of starting a server on a used store, up to the first acknowledged write."""
+    for name in "plain", "data":
+        copy_used_store(place / name)
     figures, (peer, port) = {}, free_ports(2)
     command = [sys.executable, "-m", "folkmoot", "server", "--data-dir", str(place / "plain")]
     command += ["--address", f"127.0.0.1:{peer},127.0.0.1:{port}"]

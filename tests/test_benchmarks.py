@@ -115,7 +115,10 @@ def test_no_process_outlives_the_benchmark(name, tmp_path):
 def test_everyday_measures_each_row_of_a_peer(peer):
     if reason := everyday.missing(peer):
         pytest.skip(reason)
-    program = "from benchmarks import everyday, report; report.keep = id; everyday.main()"
+    program = (
+        "from benchmarks import everyday, report, used_store; report.keep = id; "
+        "used_store.USED_LOCKS = 10; everyday.main()"
+    )
     command = [sys.executable, "-c", program, f"--peers={peer}", "--seconds=0.05", "--repeats=1"]
     table = subprocess.check_output(command, cwd=publish.ROOT, text=True)
     titles = [line.split(" | ")[0][2:] for line in table.splitlines() if "**" in line]

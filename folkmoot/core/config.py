@@ -173,6 +173,10 @@ class StorageConfig:
     compaction_log_bytes: int = _number(6 << 20, 1 << 10, 1 << 40)
     """Log growth that triggers a compaction. If the last compaction wrote more than this in
     records (sessions, locks), that size is used instead."""
+    compaction_replay_s: float = _number(0.0, 0.0, 1e6)
+    """Estimated time to replay the log that also triggers a compaction, so that the next start is
+    fast. A large snapshot raises it. 0 chooses automatically: 0.1 seconds, or no such limit if the
+    server has custom state machines, or if `segment_bytes` or `compaction_log_bytes` is changed."""
     compaction_dead_share: float = _number(0.4, 0.05, 0.95)
     """Fraction of obsolete data at which a snapshot file is rewritten. Lower values save disk
     space but copy more."""
@@ -182,7 +186,8 @@ class StorageConfig:
     """Write rate limit for compaction, which leaves disk bandwidth for the log."""
     log_keep_bytes: int = _number(32 << 20, 0, 1 << 40)
     """Amount of log retained after compaction, so that a follower can catch up without a
-    snapshot."""
+    snapshot. Unless this is changed, a single server retains none, and a starting server drops
+    retained log that is larger than both its snapshot and 256 KiB."""
     log_keep_bytes_max: int = _number(256 << 20, 0, 1 << 40)
     """Maximum log retained for a reachable follower that still needs it. A follower further
     behind receives a snapshot, during which more is retained if the disk has space."""
@@ -194,8 +199,8 @@ class StorageConfig:
     """Keyring file from `folkmoot keyring init`, used to encrypt the log, snapshots and backups.
     All members need the same keys. Empty disables encryption at rest.
 
-    With a keyring, each start creates a log segment. Without `segment_bytes` of free space, the
-    server starts, but cannot store entries until that much is free.
+    With a keyring, each start creates or rewrites a segment. Without `segment_bytes` of free
+    space, the server starts, but cannot store entries until that much is free.
     """
     fsync: bool = True
     """Sync writes to disk before acknowledging them. Disable only for tests and benchmarks: a

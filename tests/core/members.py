@@ -151,7 +151,13 @@ class OneMember:
         self.desk, self.inbox = Desk(store), []
         new_raft = partial(Raft, rng=random.Random(self.node_id))
         environment = Environment(
-            self.desk, self, lambda: self.world.now, new_raft, self.trace.append, world.kind
+            self.desk,
+            self,
+            lambda: self.world.now,
+            new_raft,
+            self.trace.append,
+            world.kind,
+            is_persistent=world.is_persistent,
         )
         registry = world.registries[self.node_id]
         self.replica = finish(build_replica(store, config, registry, environment))
@@ -247,6 +253,8 @@ class Members:
         self.registries = dict.fromkeys(range(1, count + 1), registry)
         self.limits = limits or LimitsConfig()
         self.kind = kind
+        self.is_persistent = False
+        """Members keep their past and may compact early, as those on a real disk do."""
         self.calls: Calls = {}
         """What is in force from the beginning; mostly nothing is listed, to keep entries small."""
         self.configs = tuple(

@@ -234,6 +234,7 @@ class Member:
             new_raft=self._new_raft,
             trace=self._on_trace,
             state_type=WatchedMultiplexer,
+            is_persistent=bool(self.world.options.replay_s),
             new_reports=lambda: reports,
             unix_ms=lambda: int(1000 * (self.clock.now() + self.wall_offset_s)) if leases else 0,
             boot_id=f"{self.name}.{self.boots}".encode().ljust(16) if leases else b"",

@@ -34,6 +34,7 @@ COUNTED = (
     "starts refused",
     "tails lost",
     "tails recovered",
+    "short-lived servers",
 )
 
 
@@ -153,6 +154,21 @@ class HostMember(Member):
                 raise_receipts=self._raise_receipts,
                 sync=self.disk.store.sync,
             )
+
+    def _begin_to_run(self):
+        super()._begin_to_run()
+        if self.is_up:
+            self.loop.begin_overdue_upkeep()
+            if life_s := self.world.options.life_s:
+                self.world.scheduler.after(self._rng.random() * life_s, self._end_life, self.life)
+
+    def _end_life(self, life):
+        if self.is_up and self.life == life and not self.world.is_healing:
+            self.world.trace.count("short-lived servers")
+            if self._rng.random() < 0.7:
+                self.stop()
+            else:
+                self.crash(power_cut=False)
 
     def _raise_receipts(self, index):
         if self._rng.random() < 0.02:

@@ -189,6 +189,11 @@ class Options:
     """The part of restarts after which they do not fail at old entries."""
     replays_first: bool = False
     """Servers apply their log before their first turn, as those with custom machines do."""
+    replay_s: float = 0.0
+    """Servers keep their past and compact after this much replay time, as those on a real disk do.
+    A single server also finishes a compaction when it starts or stops."""
+    life_s: float = 0.0
+    """On one host, each server is stopped or killed after at most this long."""
 
     primitive_rate: float = 0.0
     """Commands per client to primitives that the application itself does not use."""
@@ -255,6 +260,9 @@ class Options:
 
     def storage(self, node_id: int) -> StorageConfig:
         """A server's configuration of its disk: each compacts at indexes of its own."""
+        return attrs.evolve(self._storage(node_id), compaction_replay_s=self.replay_s)
+
+    def _storage(self, node_id: int) -> StorageConfig:
         if self.disk_bytes:
             return _draw_small_storage(self.seed)
         if not self.compacts:
@@ -395,6 +403,8 @@ class Options:
             session_timeout_s=rng.choice((0.6, 1.5)),
             hold_s=rng.choice((0.02, 0.2)),
             replays_first=True,
+            replay_s=self.replay_s,
+            life_s=rng.choice((0.0, 0.1, 0.5)) if self.replay_s else 0.0,
         )
 
     def over_streams(self) -> Options:
@@ -436,11 +446,16 @@ class Options:
             across_rate=Maybe(random.Random(f"folkmoot across {seed}")).rate(0.4, 1.0, 8.0),
             encrypts=Maybe(random.Random(f"folkmoot encryption {seed}")).happens(0.2),
             **(_draw_later_faults(seed) if seed >= STORED_SEEDS else {}),
+            replay_s=_draw_replay_s(seed) if seed >= STORED_SEEDS else 0.0,
             low_bounds=seed >= STORED_SEEDS and seed % 3 == 0,
         )
         for one in [changes] if changes else _draw_changes(seed):
             options = options.with_changes(one)
         return options
+
+
+def _draw_replay_s(seed: int) -> float:
+    return random.Random(f"folkmoot early compaction {seed}").choice((0.0, 0.001, 0.004, 0.1))
 
 
 def _draw_small_storage(seed: int) -> StorageConfig:

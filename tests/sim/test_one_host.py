@@ -168,6 +168,8 @@ def test_every_bug_still_fits_the_source():
 
 def test_random_runs_are_clean_and_reach_every_case():
     counts = Counter(simulate(KILLS).counts)
+    counts.update(simulate(attrs.evolve(KILLS, replay_s=0.002, life_s=0.2)).counts)
+    assert counts["restore points opened"]
     for seed in range(scaled(8, 200)):
         counts.update(simulate(Options.draw(seed, changes="one-host")).counts)
     assert [name for name in COUNTED if not counts[name]] == []

@@ -196,12 +196,14 @@ def explain(options: Options, name: str, token: int | None) -> int:
     that were lost. With access control on, client addresses are omitted.
 
     Each server keeps the last 100 events per resource plus some earlier losses, up to 50,000 in
-    total, and the last 10,000 resources that closed sessions used. It rebuilds these from its log
-    at startup. For older events, try `folkmoot log replay DIR --until INDEX explain NAME` on a
-    stopped server.
+    total, and the last 10,000 resources that closed sessions used. After a restart, it knows only
+    the events since its last compaction. For older events, run `folkmoot log replay DIR explain
+    NAME` on its data directory, if necessary with --until. The server may be running.
 
     The history also shows why a group member or an owned key disappeared.
     """
+    import shlex
+
     import attrs
 
     from folkmoot.api.explanation import clock
@@ -209,6 +211,11 @@ def explain(options: Options, name: str, token: int | None) -> int:
 
     async def use(cluster: Cluster) -> int:
         found = await cluster.explain(name, timeout=options.timeout)
+        if found.since and options.past is None:
+            options.notice(
+                f"this server knows events since {clock(found.since)}: for earlier ones, run "
+                f"`folkmoot log replay DIR explain {shlex.quote(name)}` on its data directory"
+            )
         if found.type is None and not found.happenings:
             raise Absent(f"there is no resource {name!r}, and no history for that name")
         if token is not None:

@@ -2,7 +2,7 @@
 
 `inspect` and `verify` neither write, nor take the directory's LOCK, so they may look at the
 directory of a running server too; that is told then. `check` and `quarantine` are for a server that
-cannot start, and take it; `replay` does, too.
+cannot start, and take it. `check` and `replay` read a copy if the server is running.
 """
 
 from __future__ import annotations
@@ -93,7 +93,7 @@ def inspect(options: Options, directory: Path, entries: bool, first: int, values
     live, dead share, bytes) and per finding ("found", file, offset, kind, description).
 
     It takes no lock. With --entries, the columns are index, term, log time, kind, count, session
-    and operations.
+    and operations. The list includes the compacted log that is kept for `log replay`.
     """
     found, files = _examined(options, directory)
     if entries:
@@ -203,8 +203,9 @@ def replay(
     """Query the state at an earlier log index or time.
 
     COMMAND is ls (the default), inspect, explain, locks, get, keys, items, counter, group or
-    registry. Stop the server first, or use a copy of its data directory. DIRECTORY is not
-    modified. State from before the last compaction is not available.
+    registry. The server may be running, and DIRECTORY is not modified. Unless its disk is nearly
+    full, a server keeps at least storage.compaction_log_bytes of compacted log for this command.
+    `explain` replays all of that log, so it also finds events from before a restart.
 
     Pass the server's --config and --machine options. To restore an earlier state, save it with
     `folkmoot snapshot save FILE --data DIRECTORY --before INDEX`.
@@ -214,9 +215,7 @@ def replay(
     folkmoot log replay data --until 2026-12-24T03:00 inspect invoice/4711
     """
     from folkmoot.cli.app import program
-    from folkmoot.cli.storage.offline import stopped_member
-    from folkmoot.cli.storage.past import past_cluster, state_as_of
-    from folkmoot.core.storage.memory import MemoryFiles
+    from folkmoot.cli.storage.past import past_cluster, past_state
 
     words = [*command] or ["ls"]
     if words[0] not in ASKING:
@@ -224,8 +223,8 @@ def replay(
             f"{words[0]!r} cannot be used with `log replay`: use one of {', '.join(ASKING)}"
         )
     kinds = [load_machine(text) for text in machines]
-    with stopped_member(options, directory, kinds, MemoryFiles()) as member:
-        options.past = past_cluster(state_as_of(options, member, until))
+    state = past_state(options, directory, kinds, until, with_events=words[0] == "explain")
+    options.past = past_cluster(state)
     with program.make_context(program.name, words, obj=options) as context:
         return int(program.invoke(context))
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
+from contextlib import suppress
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any
 
 from folkmoot.cli.common.output import plain
@@ -10,6 +13,7 @@ from folkmoot.core.errors import FolkmootError, StorageError
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Group, Kind
 from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations
 from folkmoot.core.protocol.lease_scope import LeaseScope, acts_for_lease
+from folkmoot.core.storage.live_copy import compacted_batches
 from folkmoot.core.storage.segment import Segment, read_records
 from folkmoot.transport.codec import unpack
 
@@ -31,27 +35,50 @@ def show_entries(
 
     One line each: index of its first entry, term, log time, kind, count, session, operations.
     """
-    for batch in _batches(files, found, first):
+    for batch in _batches(options, files, found, first):
         for row in group_rows(batch, values=values):
             options.out.event(row, [row[column] for column in COLUMNS])
 
 
-def _batches(files: DirectoryFiles, found: Examination, first: int) -> Iterator[Batch]:
-    for one in found.segments:
-        segment = one.segment
-        if segment is None or segment.last_index < first:
-            continue
-        try:
-            yield from _batches_of(files, segment, first)
-        except StorageError:
-            continue  # it was replaced while it was read, or the examination has told of it
+def _batches(
+    options: Options, files: DirectoryFiles, found: Examination, first: int
+) -> Iterator[Batch]:
+    for start, batches in _read_listed(files, found, first):
+        if first < start:  # compacted before the examination, or since
+            yield from _compacted(options, files, first, start)
+        with suppress(StorageError):  # the examination has reported the damage
+            for batch in batches:
+                yield batch
+                first = batch.last_index + 1
+
+
+def _read_listed(
+    files: DirectoryFiles, found: Examination, first: int
+) -> list[tuple[float, Iterator[Batch]]]:
+    """Read the segments at once, before a server removes them. Each comes with its first index."""
+    listed: list[tuple[float, Iterator[Batch]]] = []
+    for segment in filter(None, (one.segment for one in found.segments)):
+        with suppress(StorageError):
+            if segment.last_index >= first:
+                listed.append((segment.first_index, _batches_of(files, segment, first)))
+    return listed or [(math.inf, iter(()))]
+
+
+def _compacted(options: Options, files: DirectoryFiles, first: int, end: float) -> Iterator[Batch]:
+    """Yield the compacted batches from the one that holds `first`, and before the entry `end`."""
+    try:
+        for batch in takewhile(lambda one: one.first_index < end, compacted_batches(files, first)):
+            if batch.last_index >= first:
+                yield batch
+    except StorageError as error:
+        options.notice(f"the compacted log cannot be listed: {error}")
 
 
 def _batches_of(files: DirectoryFiles, segment: Segment, first: int) -> Iterator[Batch]:
     """Read from the batch that holds `first`, or the segment's first one, to the end."""
     start, _ = segment.span(first, 0)
     data = files.read(segment.name, start, segment.end - start)
-    yield from read_records(data, segment, start, segment.name)
+    return read_records(data, segment, start, segment.name)
 
 
 def group_rows(batch: Batch, *, values: bool) -> Iterator[dict[str, Any]]:

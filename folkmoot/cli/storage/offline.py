@@ -7,8 +7,9 @@ whose machine fails there; or, where no machine is at fault, that entry and all 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -23,8 +24,9 @@ from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 from folkmoot.core.storage import manifest
 from folkmoot.core.storage.files import DirectoryFiles, Files
 from folkmoot.core.storage.keyring import Keyring
-from folkmoot.core.storage.live_copy import current_manifest, open_copy
+from folkmoot.core.storage.live_copy import current_manifest, open_copy, open_from, restore_points
 from folkmoot.core.storage.log_store import LogStore
+from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.rescue_folder import replay_manifest
 from folkmoot.core.storage.scratch_copy import OverlayFiles
 from folkmoot.primitives import BUILTIN_MACHINES
@@ -168,6 +170,24 @@ def any_member(
         if member is None:
             member = _member(directory, open_copy(files, config.storage, entry), config, machines)
         yield member
+
+
+def earlier_members(
+    options: Options, directory: Path, machines: Sequence[type[Machine]]
+) -> dict[int, Callable[[], AbstractContextManager[StoppedMember]]]:
+    """Return a way to open the member at each of its snapshots, by their index, oldest first.
+
+    The server may be running.
+    """
+    config, files = _open(options, directory)
+
+    @contextmanager
+    def open_at(point: int) -> Iterator[StoppedMember]:
+        yield _member(directory, open_from(files, config.storage, point), config, machines)
+
+    *earlier, latest = restore_points(files)
+    current = partial(any_member, options, directory, machines, MemoryFiles(), entry=latest + 1)
+    return {**{point: partial(open_at, point) for point in earlier}, latest: current}
 
 
 def _open(options: Options, directory: Path) -> tuple[NodeConfig, Files]:

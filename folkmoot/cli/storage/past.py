@@ -1,28 +1,71 @@
-"""The state as of an entry of a stopped member's log, asked by the commands that ask a cluster."""
+"""The state as of an entry of a member's log, asked by the commands that ask a cluster."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from datetime import datetime
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from folkmoot.api.cluster import Cluster
 from folkmoot.api.explanation import clock
 from folkmoot.cli.common.progress_bar import progress
+from folkmoot.cli.storage.offline import StoppedMember, earlier_members
 from folkmoot.core.client.client import Client
-from folkmoot.core.errors import CommandError, UsageError
+from folkmoot.core.errors import CommandError, FolkmootError, UsageError
 from folkmoot.core.protocol.batch import Batch, Kind, decode_initialize
 from folkmoot.core.server.replay import EntryFault
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import Query
 from folkmoot.core.state.access.policy import LOCAL
+from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.types import ConnectionState, Duration
 from folkmoot.transport.codec import pack, unpack
 
 if TYPE_CHECKING:
     from folkmoot.cli.common.options import Options
-    from folkmoot.cli.storage.offline import StoppedMember
     from folkmoot.core.session.timeouts import Pending
+    from folkmoot.core.state.machine import Machine
     from folkmoot.core.state.multiplexer import Multiplexer
+
+
+def past_state(
+    options: Options,
+    directory: Path,
+    machines: Sequence[type[Machine]],
+    until: int | datetime | None,
+    *,
+    with_events: bool,
+) -> Multiplexer:
+    """Replay a directory from the latest snapshot before `until`.
+
+    No snapshot holds the events for `explain`, so `with_events` starts from the earliest instead.
+    """
+    members = earlier_members(options, directory, machines)
+    points = [one for one in members if not isinstance(until, int) or one <= until] or [
+        min(members)
+    ]
+    *preferred, last = points if with_events else reversed(points)
+    for point in preferred:
+        try:
+            with members[point]() as member:
+                return state_as_of(options, member, until)
+        except _TooEarly as error:
+            if with_events:
+                raise UsageError(str(error)) from None
+        except (FolkmootError, MachineFault) as error:  # a machine's code may have changed
+            if not with_events:
+                raise
+            options.notice(f"the log from entry {point + 1} on cannot be replayed: {error}")
+    try:
+        with members[last]() as member:
+            return state_as_of(options, member, until)
+    except _TooEarly as error:
+        raise UsageError(str(error)) from None
+
+
+class _TooEarly(UsageError):
+    """The wanted state precedes the snapshot that the replay starts from."""
 
 
 def state_as_of(
@@ -43,7 +86,7 @@ def state_as_of(
     if (until is not None and until < state.index) or (
         until_ms is not None and until_ms < state.journal.unix(state.time)
     ):
-        raise UsageError(
+        raise _TooEarly(
             f"the state before {_when(state)} is no longer available: the log was compacted"
         )
     with progress(options, "applying the log", member.log_entries, "entries") as bar:

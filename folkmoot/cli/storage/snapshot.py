@@ -101,9 +101,10 @@ def save(
     disk. The command reports anything it has to omit: a resource whose state machine fails or, if
     no single resource is responsible, everything from the failing entry onwards.
 
-    With --before, the server may be running. Use it to rescue a broken resource, with the index
-    from its error: DIR keeps that state through compaction, until the resource is deleted or the
-    disk is low. The working copy is then in memory.
+    With --before, the server may be running. Use it to undo a mistake: DIR keeps at least
+    storage.compaction_log_bytes of compacted log, also after a backup. Or use it to rescue a broken
+    resource, with the index from its error: DIR keeps that state until the resource is deleted.
+    A server with a low disk keeps neither. The working copy may be in memory.
 
     If the command fails, FILE is unchanged. If it is killed, it can leave a FILE.*.partial, which
     you can delete. The leader compacts its log first, which needs free disk space, and then sends

@@ -43,6 +43,11 @@ _SEGMENT_S = 1024
 """At the lowest rate, commands fill a segment in this long. Only deletes can end a shortage."""
 
 
+def has_default_retention(config: StorageConfig) -> bool:
+    """Return whether a server may retain less than `log_keep_bytes` where that helps nobody."""
+    return config.log_keep_bytes == StorageConfig().log_keep_bytes
+
+
 def _manifest_bytes(config: StorageConfig) -> int:
     """Return a generous size for a manifest, or for the entries that a new leader appends."""
     return min(config.segment_bytes // 8, 256 << 10)
@@ -65,7 +70,7 @@ class DiskUsage:
     """The file that every compaction writes anew."""
     snapshot_bytes: int = 0
     retained_bytes: int = 0
-    """Log that the snapshot has replaced."""
+    """Log and earlier snapshots that the snapshot has replaced."""
     dead_bytes: int = 0
     """Superseded entries in the snapshot."""
     temporary_bytes: int = 0
@@ -204,6 +209,8 @@ class DiskBudget(Reserve):
         """Whether there is space for a term's first entries, a manifest, one segment, and two."""
         self.data_bytes = self.data_capacity_bytes = 0
         """The live data, and how much of it this disk can hold before it is low."""
+        self.state_bytes = self.item_bytes = self.uncompacted_bytes = 0
+        """The size of the snapshot's records, of its live entries, and of the log after it."""
         self._headroom_bytes = self._slack_bytes = 0
         """The free space beyond the reserve, and beyond what the next compaction needs."""
         self._has_warned = False
@@ -232,6 +239,8 @@ class DiskBudget(Reserve):
         self.reserve_bytes = effective_reserve(config, record_bytes, log_bytes)
         self._headroom_bytes = free_bytes - self.reserve_bytes
         self.data_bytes = usage.snapshot_bytes - usage.dead_bytes + usage.uncompacted_bytes
+        self.state_bytes, self.uncompacted_bytes = usage.state_bytes, usage.uncompacted_bytes
+        self.item_bytes = usage.snapshot_bytes - usage.state_bytes - usage.dead_bytes
         spare_bytes = self._headroom_bytes + usage.retained_bytes + usage.dead_bytes
         self.data_capacity_bytes = max(self.data_bytes + spare_bytes, 0)
         events = self._update(free_bytes, is_exhausted=self.is_full)
@@ -260,6 +269,12 @@ class DiskBudget(Reserve):
             spare_bytes = self._slack_bytes - snapshot_space(config, usage.snapshot_bytes)
             self.allowance_bytes = min(self.allowance_bytes, spare_bytes // 2)
 
+    @property
+    def has_spare_space(self) -> bool:
+        """Whether the disk is far enough from a shortage to compact early and to keep the past."""
+        spare_bytes = min(self._headroom_bytes, self._slack_bytes) - self._config.log_room_bytes
+        return self.shortage is None and spare_bytes >= self._margin_bytes
+
     def is_worth_compacting(self, log_bytes: int) -> bool:
         """Return whether a low disk should seal a segment to compact this much log.
 
@@ -282,13 +297,15 @@ class DiskBudget(Reserve):
         """The log after which an early compaction is due. It starts when that segment ends."""
         return max(covered_log_bytes(self._config) - self._config.segment_bytes, 1)
 
-    def log_retention(self, *, for_snapshot: bool) -> tuple[int, int]:
+    def log_retention(self, *, for_snapshot: bool, is_alone: bool = False) -> tuple[int, int]:
         """Return the bytes of log to retain: always, and at most for a follower that needs it.
 
         `for_snapshot`: a follower is catching up from a snapshot, and would have to start again
-        without the log.
+        without the log. `is_alone`: the cluster has no other member.
         """
         config = self._config
+        if is_alone and has_default_retention(config):
+            return 0, 0
         most = max(config.log_keep_bytes, config.log_keep_bytes_max)
         if self.free_bytes is None:
             return config.log_keep_bytes, most

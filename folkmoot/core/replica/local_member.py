@@ -30,9 +30,16 @@ class LocalMember:
     """Installing a snapshot replaces this object, so do not keep it between calls."""
     clock: Callable[[], float]
     started_at: float
+    is_persistent: bool = False
+    """Whether the data outlives the process, so that the next start and the past matter."""
     trace: Callable[[Any], None] = lambda event: None
     """Receives each `TraceEvent` for the server's log."""
     history: RecentHistory = attrs.field(factory=RecentHistory)
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether the cluster has no other member, not even one without a vote."""
+        return self.raft.configuration.members.keys() == {self.node_id}
 
     def estimated_log_time(self) -> int:
         """Return the approximate log time now, in ms. The applied time moves only with entries."""

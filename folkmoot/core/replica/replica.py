@@ -28,6 +28,7 @@ from folkmoot.core.errors import Overloaded, RemoteProtocolError, Unavailable
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.levels import PROGRAM, level_of
+from folkmoot.core.protocol.replay_cost import replay_limit_us
 from folkmoot.core.raft import Raft, Ready
 from folkmoot.core.raft.messages import Append
 from folkmoot.core.raft.trace import Committed
@@ -116,19 +117,22 @@ class Replica:
         storage: StoragePort,
         peers: PeerPort,
         clock: Callable[[], float],
+        is_persistent: bool = False,
     ) -> None:
         self.config = config = attrs.evolve(config, limits=multiplexer.limits)
         """With the limits of the cluster (core/snapshot/bootstrap.py)."""
         self.node_id, self.raft = config.node_id, raft
         self.due_at = self._leader_since = clock()
         """When `turn` must be called next even if nothing arrives (seconds, by `clock`)."""
-        self.local = LocalMember(config, config.node_id, raft, multiplexer, clock, self.due_at)
+        self.local = LocalMember(
+            config, config.node_id, raft, multiplexer, clock, self.due_at, is_persistent
+        )
         self.timer = MaintenanceTimer()
         self.table = ConnectionTable(config.limits.connections_max)
         self.storage = storage
         self.peers = peers
         self.counts, self.timings = Counts(), Timings(config.slow_operation_s)
-        limits, kept, retry_s = config.limits, config.storage, 2 * config.raft.election_timeout_s
+        limits, retry_s = config.limits, 2 * config.raft.election_timeout_s
         self.outstanding = OutstandingCommands(
             limits.pending_bytes_max, limits.session_window_bytes, retry_s, timings=self.timings
         )
@@ -148,11 +152,7 @@ class Replica:
         )
         self.processes = ProcessWatch(self.local, self.outstanding)
         self.comparison = StateComparison(self.local, self.post)
-        disk, memory = self.space.disk, self.space.memory
-        self.compacting = CompactionPolicy(kept, raft, multiplexer, storage, disk, clock)
-        self.snapshots = Snapshots(
-            raft, self.compacting, storage, kept, memory, self._free_memory, self.post, self._trace
-        )
+        self._create_compaction()
         self.reads = ReadQueue()
         directory = multiplexer.directory
         self.member_types = MemberTypes(directory.calls(), directory.level_rules)
@@ -193,6 +193,17 @@ class Replica:
             self.compacting,
             self.comparison,
             self.maintenance,
+        )
+
+    def _create_compaction(self) -> None:
+        local, raft, storage, kept = self.local, self.raft, self.storage, self.config.storage
+        state, disk, memory = local.multiplexer, self.space.disk, self.space.memory
+        limit_us = replay_limit_us(kept, has_custom_machines=state.has_custom_types)
+        self.compacting = CompactionPolicy(
+            kept, raft, state, storage, disk, local.clock, limit_us if local.is_persistent else None
+        )
+        self.snapshots = Snapshots(
+            raft, self.compacting, storage, kept, memory, self._free_memory, self.post, self._trace
         )
 
     def _create_membership(self, identity: Identity) -> None:

@@ -8,8 +8,10 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Literal
 
-from folkmoot.core.errors import StorageFull
+from folkmoot.core.diagnostics.loggers import server as log
+from folkmoot.core.errors import StorageError, StorageFull
 from folkmoot.core.protocol.snapshot_data import Frozen
+from folkmoot.core.replica.maintenance.rescue import PastUnavailable
 from folkmoot.core.snapshot.jobs import Job
 from folkmoot.core.storage.compaction import Compaction, merged
 from folkmoot.core.storage.log_store import LogStore
@@ -41,6 +43,9 @@ class Housekeeper(ABC):
         self.compaction: Compaction | None = None
         self.phase: Literal["idle", "write", "install", "finish"] = "idle"
         self.written_bytes = 0
+        self.is_hurried = False
+        """Whether a start or stop waits for the compaction, so that it should not pause."""
+        self._has_lost_past = False
         self._steps: Iterator[int] = iter(())
         self._compacted: Then = lambda _: None
 
@@ -104,9 +109,21 @@ class Housekeeper(ABC):
 
     def install(self, compaction: Compaction) -> None:
         """Make the written files the store's snapshot."""
+        self._extend_past(compaction.index)
         with self._pause_writer():
             self.store.install(compaction)
         self.frozen, self.phase = [], "finish"
+
+    def _extend_past(self, index: int) -> None:
+        """A failure costs only the earlier states, so it is logged once and not raised."""
+        try:
+            self.store.extend_past(index)
+        except StorageError as error:
+            if not self._has_lost_past:
+                log.warning("%s", PastUnavailable(str(error)))
+            self._has_lost_past = True
+        else:
+            self._has_lost_past = False
 
     def abandon(self, _cause: StorageFull | None = None, /) -> None:
         """End the compaction, if there is one, and keep its frozen state for the next."""

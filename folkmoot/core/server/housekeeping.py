@@ -2,7 +2,8 @@
 
 A compaction must not compete with the event loop. It holds the interpreter for about a millisecond
 at a time, and then sleeps long enough to stay within `compaction_duty` and
-`compaction_bytes_per_s`. It sleeps less when the log grows faster than it is compacted.
+`compaction_bytes_per_s`. It sleeps less when the log grows faster than it is compacted, and not at
+all while the server waits for it in order to start or stop.
 """
 
 from __future__ import annotations
@@ -103,8 +104,9 @@ class Housekeeping(Housekeeper):
     def _next_task(self) -> tuple[Task, Then] | None:
         """Wait for a task, compacting in the meantime. None ends the thread."""
         while self.compaction is not None:
+            pause_s = 0.0 if self.is_hurried else max(self._step_at - time.monotonic(), 0.0)
             with suppress(queue.Empty):
-                return self._jobs.get(timeout=max(self._step_at - time.monotonic(), 0.0))
+                return self._jobs.get(timeout=pause_s)
             self._work()
         return self._jobs.get()
 

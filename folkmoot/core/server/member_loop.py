@@ -28,6 +28,7 @@ class MemberLoop:
         self.stop_by: float | None = None
         """The deadline of a graceful stop, once the driver has requested one."""
         self._transfer_term = 0
+        self._is_stopping = False
 
     def turn(self, now: float) -> None:
         """Deliver all pending inputs, and run one turn."""
@@ -47,15 +48,49 @@ class MemberLoop:
                 replica.raft.peer_connected(node_id)
         self._receive(now)
         replica.turn(now)
+        if self._is_stopping and not self.awaits_upkeep():
+            replica.due_at = now  # so that the driver asks `may_stop` again
 
     def durable(self, number: int, now: float) -> None:
         """Continue a turn whose writes the driver has synced inline."""
         self.replica.raft.durable(number, now)
         self.replica.settle(now)
 
+    def begin_overdue_upkeep(self) -> None:
+        """Catch up if earlier servers were killed before they could compact.
+
+        Call this after the replay, and report the start once `awaits_upkeep` is false.
+        """
+        if self._finishes_upkeep and self.replica.compacting.is_overdue:
+            self._begin_upkeep()
+
+    def awaits_upkeep(self) -> bool:
+        """Return whether a start or stop must still wait for a compaction."""
+        if not self.replica.compacting.is_finishing:
+            self._housekeeper.is_hurried = False
+        return self._housekeeper.is_hurried
+
+    @property
+    def _finishes_upkeep(self) -> bool:
+        """Only a single server lives briefly, and can commit its whole log without waiting."""
+        return self.replica.local.is_persistent and self.replica.local.is_alone
+
+    def _begin_upkeep(self) -> None:
+        self.replica.compacting.finish_due()
+        self.replica.timer.look()
+        self._housekeeper.is_hurried = True
+
     def may_stop(self, now: float) -> bool:
-        """Return whether a requested stop can proceed. A leader first tries to hand over."""
+        """Return whether a requested stop can proceed.
+
+        A single server first finishes the compaction that is due, and a leader tries to hand over.
+        """
         assert self.stop_by is not None, "no stop was requested"
+        if self._finishes_upkeep and not self._is_stopping:
+            self._is_stopping = True
+            self._begin_upkeep()
+        if self._is_stopping:
+            return now >= self.stop_by or not self.awaits_upkeep()
         raft = self.replica.raft
         if raft.role is not Role.LEADER or now >= self.stop_by:
             if 0 < self._transfer_term < raft.term:

@@ -44,6 +44,7 @@ from folkmoot.core.replica.membership.founding import (
 )
 from folkmoot.core.replica.membership.handshake import Met
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay
+from folkmoot.core.runtime import real_time
 from folkmoot.core.runtime.wakeup import Wakeup
 from folkmoot.core.server.applied_log import AppliedLog
 from folkmoot.core.server.audit_trail import AuditTrail
@@ -98,7 +99,8 @@ LATE_S = 0.15
 LET_RUN_S = 0.01
 """Recovery yields to other tasks this often."""
 STOP_TIMEOUT_S = 5.0
-"""The longest that a graceful stop waits for another member to take over."""
+"""The longest that a graceful stop waits for another member to take over, or for a compaction."""
+UPKEEP_POLL_S = 0.005
 TRACEBACKS_MAX, TRACEBACKS_S = 20, 10.0
 """The rate limit for machines' tracebacks. Further faults are logged as one line each."""
 
@@ -200,7 +202,10 @@ class Server:
             async with anyio.create_task_group() as tasks:
                 self.peers.begin(tasks, self.replica.peer_handshake, self.replica.lifecycle)
                 listeners.extend(await self._listen())
+                self.loop.begin_overdue_upkeep()
                 tasks.start_soon(self._loop, tasks.cancel_scope)
+                while self.loop.awaits_upkeep():
+                    await real_time.sleep(UPKEEP_POLL_S)
                 await self._downtime.catch_up()
                 task_status.started()
                 if self.config.join.addresses:
@@ -327,6 +332,7 @@ class Server:
             memory_gauge=FreeMemory if self.config.storage.memory_reserve_bytes else None,
             running_processes=None if data_dir is None else ProofReader(data_dir).running,
             begins_call_list=True,
+            is_persistent=not isinstance(self._files, MemoryFiles),
             version=__version__,
             self_report=self._self_report,
             dead_links=self.peers.dead_links,

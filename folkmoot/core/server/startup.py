@@ -50,6 +50,7 @@ class Environment:
     """Creates `Replica.free_memory`, given the number of bytes that count as plenty."""
     running_processes: Callable[[Iterable[bytes]], set[bytes] | None] | None = None
     begins_call_list: bool = False
+    is_persistent: bool = False
     version: str = ""
     self_report: Callable[[], Mapping[str, object]] = dict
     dead_links: Callable[[], Sequence[Mapping[str, object]]] = list
@@ -72,6 +73,7 @@ def build_replica(
         storage=environment.storage,
         peers=environment.peers,
         clock=environment.clock,
+        is_persistent=environment.is_persistent,
     )
     replica.local.trace, replica.timings.report = environment.trace, environment.report_slow
     replica.router.boot_id = environment.boot_id

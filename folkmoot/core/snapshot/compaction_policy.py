@@ -6,8 +6,9 @@ files in another thread.
 Each server compacts independently. A snapshot ends where a segment does, so the state is frozen
 when exactly the entries up to such a boundary are applied. A compaction is due after
 `compaction_log_bytes` of log, or the size of the state file if that is larger. It can also be
-requested, which seals the active segment early. The reasons are a backup, a low disk, a snapshot
-that a follower has no space for, and files that lack the current encryption key.
+requested, which seals the active segment early. The reasons are a log that would be slow to replay
+(`replay_trigger.py`), a stop, a backup, a low disk, a snapshot that a follower has no space for,
+and files that lack the current encryption key.
 
 One pass rewrites only as many files as the disk has space for. Further passes at the same index
 use the space gained, and need neither a freeze nor a new segment.
@@ -36,6 +37,7 @@ from folkmoot.core.snapshot.compaction_states import (
     Phase,
 )
 from folkmoot.core.snapshot.jobs import Job, Roll
+from folkmoot.core.snapshot.replay_trigger import ReplayTrigger
 from folkmoot.core.state.machine_faults import NotSaved
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.transport.codec import pack, unpack
@@ -52,6 +54,12 @@ ROOM_S = 10.0
 """The interval between checks for deleted data on a low disk."""
 MINIMIZE_S = 5.0
 """Compactions reclaim all that they can for this long after a snapshot did not fit."""
+STOP_SHARE = 0.2
+"""A stop compacts from this fraction of the replay limit, which saves the next start more time than
+it costs."""
+OVERDUE_FACTOR = 2
+"""A start waits for a compaction if it has replayed this many times the log that triggers one."""
+_WORKING = frozenset({Phase.SEALING, Phase.FREEZING, Phase.WRITING})
 
 
 class CompactionPort(Protocol):
@@ -91,6 +99,7 @@ class CompactionPolicy:
         storage: CompactionPort,
         budget: DiskBudget,
         clock: Callable[[], float],
+        replay_limit_us: int | None = None,
     ) -> None:
         self._config = config
         self._raft = raft
@@ -98,6 +107,7 @@ class CompactionPolicy:
         self._storage = storage
         self._budget = budget
         self._clock = clock
+        self._replay = ReplayTrigger(replay_limit_us, budget)
         self.phase = Phase.IDLE
         self.is_held = False
         """No freeze may begin, because the state here may differ from the other members'."""
@@ -105,6 +115,8 @@ class CompactionPolicy:
         """`is_due or is_slicing`, as an attribute for the loop that applies entries."""
         self._threshold = config.compaction_log_bytes
         self._requested_index = 0
+        self._finish_index = 0
+        """The entry that the snapshot must include before a start or stop proceeds."""
         self._retry_at = math.inf
         """When a phase of `BACKING_OFF` ends."""
         self._deletes_at = self._rewrite_at = math.inf
@@ -119,6 +131,7 @@ class CompactionPolicy:
         self.index = self._multiplexer.index
         self._applied_bytes = 0
         """Log applied since the last freeze."""
+        self._replay.count_from(self._multiplexer.replay_us)
         self._frozen_unacked_bytes = self._multiplexer.sessions.kept.size_bytes
         self._last_job = self._empty_job(self.index)
         """What the storage was last given, without its content."""
@@ -134,7 +147,9 @@ class CompactionPolicy:
         self.phase, effect = transition
         match effect:
             case Effect.SEAL:
-                self._storage.post(Roll(), self._on_sealed)
+                self._replay.began(self._clock())
+                is_routine = self._replay.is_enabled and self._budget.has_spare_space
+                self._storage.post(Roll(is_routine), self._on_sealed)
             case Effect.FREEZE:
                 self._freeze()
             case Effect.DISCARD_FREEZE:
@@ -152,6 +167,7 @@ class CompactionPolicy:
                 self._retry_at = self._clock() + RETRY_S * factor
             case Effect.FINISH:
                 self.index, self._rewrite_at = self._last_job.index, self._clock()
+                self._replay.finished(self._clock())
                 self._replace_stale(above=self.index)  # trimming and rewriting replace the others
             case Effect.RESET:
                 self._reset()
@@ -162,6 +178,8 @@ class CompactionPolicy:
 
     def _freeze(self) -> None:
         self._multiplexer.freeze()
+        self._replay.began(self._clock())
+        self._replay.count_from(self._multiplexer.replay_us)
         self._applied_bytes = 0
         self._frozen_unacked_bytes = self._multiplexer.sessions.kept.size_bytes
 
@@ -209,6 +227,22 @@ class CompactionPolicy:
         return is_needed and self._budget.shortage is not None
 
     @property
+    def is_overdue(self) -> bool:
+        """Whether the log that this server has replayed at its start was far too long."""
+        budget = self._budget
+        bytes_max = max(OVERDUE_FACTOR * self._config.compaction_log_bytes, budget.state_bytes)
+        is_slow = self._multiplexer.replay_us >= OVERDUE_FACTOR * self._replay.limit_us
+        return is_slow or budget.uncompacted_bytes >= bytes_max
+
+    @property
+    def is_finishing(self) -> bool:
+        """Whether the work of `finish_due` continues. A compaction that cannot proceed ends it."""
+        if self.phase in _WORKING:
+            return True
+        can_begin = self.phase is Phase.IDLE and not self.is_held and self._budget.shortage is None
+        return can_begin and self._last_job.index < self._finish_index
+
+    @property
     def is_slicing(self) -> bool:
         """Whether there is a slice to serialize, so that the next turn is due at once."""
         return self.phase is Phase.FREEZING
@@ -233,7 +267,7 @@ class CompactionPolicy:
         if not self._accepts(Input.AT_BOUNDARY):
             return math.inf  # the storage's answer starts a turn
         retry_at = self._retry_at if self.phase in BACKING_OFF else math.inf
-        return max(min(retry_at, self._deletes_at, self._rewrite_at), now)
+        return max(min(retry_at, self._deletes_at, self._rewrite_at, self._replay.look_at), now)
 
     def _accepts(self, event: Input) -> bool:
         return event in TRANSITIONS[self.phase]
@@ -241,12 +275,25 @@ class CompactionPolicy:
     # -- requests --------------------------------------------------------------------------------
 
     def applied(self, size_bytes: int) -> bool:
-        """Count applied log, and return whether it reached the threshold."""
+        """Count applied log, and return whether it reached a threshold."""
         before, self._applied_bytes = self._applied_bytes, self._applied_bytes + size_bytes
         if before < self._threshold <= self._applied_bytes:
             self._refresh()
             return True
-        return False
+        return self._multiplexer.replay_us >= self._replay.look_at_us
+
+    def finish_due(self) -> None:
+        """Request the compaction that a server with a longer life would soon have made."""
+        state = self._multiplexer
+        # By bytes alone, a compaction also waits for the end of its segment.
+        wait_bytes = 0 if self._replay.is_enabled else self._config.segment_bytes
+        if (
+            self._applied_bytes >= self._threshold + wait_bytes
+            or self._replay.share_of_limit(state.replay_us) >= STOP_SHARE
+            or (self.is_due and self._requested_index > self.index)
+        ):
+            self._finish_index = state.index
+            self.request(state.index)
 
     def request(self, index: int) -> bool:
         """Ask for a snapshot that includes `index`, and return whether there already is one."""
@@ -335,9 +382,10 @@ class CompactionPolicy:
                 self._deletes_at = now
             if self._rewrite_at == math.inf:
                 self._rewrite_at = now
+        is_slow_to_replay = self._replay.poll(self._multiplexer.replay_us, now)
         if not self._accepts(Input.AT_BOUNDARY):
             return
-        if budget.must_compact_now(self._applied_bytes):
+        if is_slow_to_replay or budget.must_compact_now(self._applied_bytes):
             self.request(self._multiplexer.index)
         if now >= self._deletes_at:
             self._deletes_at = math.inf if budget.shortage is None else now + ROOM_S

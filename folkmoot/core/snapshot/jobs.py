@@ -88,7 +88,7 @@ class StorePort(Protocol):
         """Store what has become known of the cluster."""
         ...
 
-    def roll(self) -> None:
+    def roll(self, *, is_routine: bool = False) -> None:
         """Seal the active segment."""
         ...
 
@@ -102,6 +102,10 @@ class StorePort(Protocol):
 
     def keep_for_rescue(self, fault_indexes: Collection[int], committed: int) -> None:
         """Preserve the snapshot and log from before these entries."""
+        ...
+
+    def keep_past(self, *, is_wanted: bool) -> None:
+        """Keep earlier states from now on, or remove them."""
         ...
 
     def archive(self) -> ArchivePort | None:
@@ -144,12 +148,14 @@ class Roll:
     """
 
     exclusive: ClassVar[bool] = True
+    is_routine: bool = False
+    """Whether the next segment will probably be sealed early too."""
 
     def run(self, store: StorePort) -> bool:
         """Do it."""
         has_room = store.space().has_log_room
         if has_room:
-            store.roll()
+            store.roll(is_routine=self.is_routine)
         return has_room
 
 
@@ -193,6 +199,22 @@ class KeepForRescue:
         """Update the rescue folder."""
         try:
             store.keep_for_rescue(self.fault_indexes, self.committed)
+        except StorageError as error:
+            return error
+        return None
+
+
+@lazy_attrs.frozen
+class KeepPast:
+    """Keep earlier states through later compactions, or remove them. An error is returned."""
+
+    exclusive: ClassVar[bool] = False
+    is_wanted: bool
+
+    def run(self, store: StorePort) -> StorageError | None:
+        """Update the rescue folder."""
+        try:
+            store.keep_past(is_wanted=self.is_wanted)
         except StorageError as error:
             return error
         return None

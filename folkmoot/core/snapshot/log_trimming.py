@@ -40,7 +40,7 @@ class LogTrimmer:
             return math.inf
         return self._checked_at + TRIM_S if index == self._checked_index else -math.inf
 
-    def trim(self, now: float, *, sending: int | None) -> None:
+    def trim(self, now: float, *, sending: int | None, is_alone: bool = False) -> None:
         """Remove what is not needed. `sending` is the index of the oldest snapshot being sent."""
         self._checked_index, self._checked_at = self._compaction.index, now
         needed = self._raft.reachable_match(now)
@@ -48,7 +48,7 @@ class LogTrimmer:
             needed = sending if needed is None else min(needed, sending)
         is_lagging = needed is not None and needed < self._compaction.index
         self._is_catching_up = sending is not None or (self._is_catching_up and is_lagging)
-        limits = self._budget.log_retention(for_snapshot=self._is_catching_up)
+        limits = self._budget.log_retention(for_snapshot=self._is_catching_up, is_alone=is_alone)
         if self._compaction.needs_snapshot:
             limits = 0, 0  # it lacks committed entries, so it cannot lead and send this log
         target = self._storage.trim_target(*limits, needed)

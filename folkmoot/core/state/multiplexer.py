@@ -45,6 +45,7 @@ from folkmoot.core.protocol.codec_record import CODEC_KEY
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.lease_scope import LEASE_LEVEL
 from folkmoot.core.protocol.levels import PROGRAM, Levels, check_known, level_of
+from folkmoot.core.protocol.replay_cost import BATCH_US, ENTRY_US, LOG_BYTES_PER_US, RESOURCE_US
 from folkmoot.core.protocol.snapshot_data import RecordKind, SnapshotSource
 from folkmoot.core.state.apply_results import Applied, Ended, Kept, Opened, Results
 from folkmoot.core.state.commands import CommandRunner
@@ -116,6 +117,8 @@ class Multiplexer:
         """All that this server was told of, also of entries that are applied, by entry and
         resource.
         """
+        self.replay_us = 0
+        """The estimated time to replay all batches that this object has applied. Not replicated."""
         self.is_pressing = False
         """Whether `next_deadline` may be earlier than before the last batch."""
         self._usable = True
@@ -146,6 +149,7 @@ class Multiplexer:
         )
         assert batch.log_time >= self.time, f"log time {batch.log_time} after {self.time}"
         self._usable = False
+        resources_added = self._changes.resources_added
         is_new_second = batch.log_time // 1000 > self.time // 1000
         self.time = batch.log_time
         applied = self._frame.begin(batch.first_index, batch.log_time)
@@ -167,6 +171,13 @@ class Multiplexer:
         if self.sessions.cut:
             self._frame.forget_full()
         self._frame.context.withhold()
+        self.replay_us += (
+            BATCH_US
+            + ENTRY_US * (batch.last_index - self.index)
+            + RESOURCE_US * (self._changes.resources_added - resources_added)
+            + len(batch.data) // LOG_BYTES_PER_US
+            + self._frame.context.told
+        )
         self.index = batch.last_index
         self._usable = True
         deadlines, sessions = self._deadlines, self.sessions

@@ -49,6 +49,7 @@ class Changes:
 
     def __init__(self, deadlines: Deadlines) -> None:
         self.period = 1
+        self.resources_added = 0
         self.ledger = Ledger()
         """The items of this period."""
         self.freezing: Freeze | None = None
@@ -97,6 +98,7 @@ class Changes:
 
     def add_resource(self, resource: Resource) -> None:
         """Note a new resource."""
+        self.resources_added += 1
         resource.touched = max(resource.touched, self.period)
         self._changed[RecordKind.RESOURCE, resource.id] = resource
         if resource.type_name == "queue":

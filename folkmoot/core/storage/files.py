@@ -126,6 +126,21 @@ def own_names(files: Files, subdir: str) -> list[str]:
     return [name for name in files.list(subdir) if _OWN_NAME.fullmatch(name)]
 
 
+def replace_file(files: Files, name: str, data: bytes, temporary: str, size_bytes: int = 0) -> None:
+    """Create or replace a file atomically and durably, padded with zeros to `size_bytes`.
+
+    `temporary` is a name in the same directory. A file that a crash has left there is replaced.
+    """
+    subdir, _, base = temporary.rpartition("/")
+    if base in files.list(subdir):
+        files.unlink(temporary)
+    files.create(temporary, size_bytes)
+    files.write(temporary, 0, data)
+    files.sync(temporary)
+    files.rename(temporary, name)
+    files.sync_dir(subdir)
+
+
 class DirectoryFiles:
     """A real directory.
 

@@ -44,7 +44,6 @@ from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState, LogPoint, Write
 from folkmoot.core.protocol.snapshot_data import Frozen
-from folkmoot.core.storage import rescue_folder
 from folkmoot.core.storage.applied_file import AppliedFile
 from folkmoot.core.storage.archive import Archive
 from folkmoot.core.storage.compaction import Compaction, merged
@@ -58,6 +57,7 @@ from folkmoot.core.storage.known_faults import (
 )
 from folkmoot.core.storage.manifest import is_outdated
 from folkmoot.core.storage.recovery import Recovered, open_directory
+from folkmoot.core.storage.rescue_folder import RescueFolder
 from folkmoot.core.storage.segment import Segment, read_batches
 from folkmoot.core.storage.segmented_log import Counters, SegmentedLog
 from folkmoot.core.storage.snapshot_file import SpaceCheck
@@ -100,14 +100,14 @@ class LogStore:
         self._applied_file = AppliedFile(files)
         self.applied = self._applied_file.read(self.identity)
         """How far the previous server is known to have applied the log."""
-        self._rescue_bytes = rescue_folder.size_bytes(files)
+        self._rescue = RescueFolder(files, config)
         self.needs_migration = is_outdated(files)
         """Whether the directory has an earlier format. The first write migrates it, so a start that
         fails before then leaves it usable by the release that wrote it.
         """
         self._needs_renewal = bool(files.keyring.keys)
         if not self.needs_migration:
-            self._renew_if_it_fits()
+            self._renew_if_it_fits(may_rewrite=True)
 
     def migrate(self) -> None:
         """Lock out the earlier release, which would misread new entries. One rename does that."""
@@ -115,14 +115,17 @@ class LogStore:
         self._renew_if_it_fits()
         self.needs_migration = False
 
-    def _renew_if_it_fits(self) -> None:
+    def _renew_if_it_fits(self, *, may_rewrite: bool = False) -> None:
         """On a full disk, renewal waits for the first append, so that the server can start."""
         if self._needs_renewal and self.space().can_seal(self._log.next.made_bytes):
-            self._renew_encryption()
+            self._renew_encryption(may_rewrite=may_rewrite)
 
-    def _renew_encryption(self) -> None:
-        """Start a new segment. Records lost in a crash may have used the old one's next nonces."""
-        self._log.renew()
+    def _renew_encryption(self, *, may_rewrite: bool = False) -> None:
+        """Continue with a new salt. Records lost in a crash may have used the next nonces."""
+        if may_rewrite and self._log.can_rewrite_active:
+            self._log.rewrite_active()
+        else:
+            self._log.renew()
         renew_known_faults(self._files)
         self._needs_renewal = False
 
@@ -156,10 +159,16 @@ class LogStore:
 
     def keep_for_rescue(self, fault_indexes: Collection[int], committed: int) -> None:
         """Update the rescue folder. A StorageError here leaves the log usable."""
-        try:
-            rescue_folder.keep(self._files, self._log.manifest, fault_indexes, committed)
-        finally:
-            self._rescue_bytes = rescue_folder.size_bytes(self._files)
+        self._rescue.keep_faults(self._log.manifest, fault_indexes, committed)
+
+    def keep_past(self, *, is_wanted: bool) -> None:
+        """Keep earlier states from now on, or remove them. A StorageError leaves the log usable."""
+        self._rescue.keep_past(self._log.manifest, is_wanted=is_wanted)
+
+    def extend_past(self, index: int) -> None:
+        """Preserve what a compaction is about to replace. A StorageError leaves the log usable."""
+        is_stale = bool(self.snapshot.stale()) or self._log.stale_index() > self.compaction.index
+        self._rescue.extend_past(self._log.manifest, index, has_current_key=not is_stale)
 
     @property
     def identity(self) -> Identity:
@@ -323,10 +332,10 @@ class LogStore:
         """
         return self._log.trim_target(keep_bytes, keep_bytes_max, needed)
 
-    def roll(self) -> None:
+    def roll(self, *, is_routine: bool = False) -> None:
         """Seal the active segment where it is, so that the log's end becomes a boundary."""
         with self._guard:
-            self._log.roll()
+            self._log.roll(is_routine=is_routine)
 
     def compact(self, frozen: Sequence[Frozen], check_space: SpaceCheck = None) -> Compaction:
         """Begin a compaction of what was frozen. Its steps may be taken in another thread.
@@ -375,6 +384,7 @@ class LogStore:
         free_bytes, segments = self.free_bytes(), log.segments
         space = DiskSpace(self._config, free_bytes)
         dead_bytes = sum(one.total_bytes - one.live_bytes for one in snapshot.items_files)
+        retained_bytes = sum(one.end for one in segments if one.last_index <= index)
         return DiskUsage(
             free_bytes=free_bytes,
             log_capacity_bytes=space.log_capacity(active_bytes, next_bytes),
@@ -383,7 +393,7 @@ class LogStore:
             uncompacted_bytes=sum(one.end for one in segments if one.last_index > index),
             state_bytes=snapshot.state_bytes,
             snapshot_bytes=snapshot.size_bytes,
-            retained_bytes=sum(one.end for one in segments if one.last_index <= index),
+            retained_bytes=max(retained_bytes, self._rescue.past_bytes),  # they share files
             dead_bytes=dead_bytes,
             temporary_bytes=min(temporary_bytes, snapshot.temporary_bytes),
         )
@@ -493,7 +503,8 @@ class LogStore:
             "size_bytes": self.size_bytes,
             "compaction_index": self.compaction.index,
             **self.snapshot.status(),
-            "rescue_bytes": self._rescue_bytes,
+            "rescue_bytes": self._rescue.fault_bytes,
+            "past_bytes": self._rescue.past_bytes,
             "key": self._files.keyring.current_id or None,
             "bytes_by_key": self.bytes_by_key(),
             "failure": str(self._guard.failure or ""),

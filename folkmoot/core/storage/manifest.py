@@ -104,6 +104,11 @@ class Manifest:
         owner = self.directory_id, NodeId(self.node_id), self.bootstrap
         return Identity(*owner, self.cluster_id, self.is_founded, self.restore_id)
 
+    def without_retained_log(self) -> Manifest:
+        """Return a copy whose log starts where the snapshot ends."""
+        later = tuple(one for one in self.segments if one.first_index > self.compaction.index)
+        return attrs.evolve(self, start=self.compaction, segments=later)
+
     def check(self) -> str:
         """Return what is wrong with it; empty if nothing."""
         return self._check_segments() or self._check_files()

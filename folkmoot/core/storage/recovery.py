@@ -37,6 +37,7 @@ import time
 import attrs
 
 from folkmoot.core import lazy_attrs
+from folkmoot.core.budget.disk import DiskSpace, has_default_retention
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.identity import NO_CLUSTER, Identity
@@ -52,6 +53,8 @@ from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, SUBDIR, Se
 from folkmoot.core.storage.snapshot_store import leftovers
 
 NEWER = "it has records and a higher id than any that MANIFEST lists: that is an old one"
+CHEAP_LOG_BYTES = 256 << 10
+"""This much retained log does not slow a start noticeably."""
 
 
 @lazy_attrs.frozen
@@ -110,12 +113,16 @@ def open_directory(
         where = files.describe(hard_state.NAME)
         raise corrupt(where, 0, f"it is of {mine}, MANIFEST of {theirs}")
     repaired += _remove_leftovers(files, found)
-    segments, torn_tail = _load_segments(files, config, found)
+    needed = found.without_retained_log() if _drops_retained_log(files, config, found) else found
+    segments, torn_tail = _load_segments(files, config, needed)
     last = segments[-1]
     if last.last_term > state.state.term:
         # Bugs A2: a term is durable before its entries are, so this hard state is not the last one.
         why = f"term {state.state.term}, and the log has an entry of term {last.last_term}"
         raise corrupt(files.describe(hard_state.NAME), 0, why)
+    if needed is not found:
+        manifest.replace_manifest(files, needed)
+        _remove_leftovers(files, needed)
     recovered = Recovered(
         created=created,
         batches=sum(len(one.firsts) for one in segments),
@@ -126,7 +133,22 @@ def open_directory(
         repaired=tuple(repaired),
         elapsed_s=time.perf_counter() - started_s,
     )
-    return OpenedDirectory(found, state, segments, recovered)
+    return OpenedDirectory(needed, state, segments, recovered)
+
+
+def _drops_retained_log(files: Files, config: StorageConfig, found: Manifest) -> bool:
+    """Return whether the log that is retained for followers would cost more than it saves.
+
+    A start must read all log that it keeps. A follower that needs it can get the snapshot instead.
+    """
+    index = found.compaction.index
+    retained_bytes = sum(one.end for one in found.segments if one.first_index <= index)
+    return (
+        retained_bytes > max(sum(one.end for one in found.files), CHEAP_LOG_BYTES)
+        and has_default_retention(config)
+        and DiskSpace(config, files.free_bytes()).has_manifest_room
+        and not manifest.is_outdated(files)
+    )
 
 
 def start_segment(files: Files, new: Segment, *, allocated: bool = False) -> None:
@@ -285,6 +307,8 @@ def _remove_leftovers(files: Files, found: Manifest) -> list[str]:
     for name in newer_segments(files, found):
         raise corrupt(files.describe(name), HEADER_BYTES, NEWER)
     leftover = sorted((name for name in present if name not in live), reverse=True)
+    if segment.RENEWED_NAME.rpartition("/")[2] in files.list(SUBDIR):
+        leftover.append(segment.RENEWED_NAME)
     said = []
     if manifest.NEW_NAME in files.list():
         files.unlink(manifest.NEW_NAME)
@@ -346,7 +370,8 @@ def _load_active(
 ) -> tuple[Segment, TornTail | None]:
     """Find the end of the last segment; cut a torn tail; make durable what stays."""
     size_bytes = files.size(segment.segment_name(found.segments[-1].segment_id))
-    one = Segment.load(files, found.segments[-1], term, max(size_bytes, config.segment_bytes))
+    capacity = max(size_bytes, min(config.segment_bytes, segment.SHORT_BYTES))
+    one = Segment.load(files, found.segments[-1], term, capacity)
     where = files.describe(one.name)
     data = files.read(one.name)
     why = walk(one, data)

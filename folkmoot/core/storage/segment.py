@@ -58,7 +58,11 @@ from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.manifest import SegmentEntry
 
 SUBDIR = "log"
+RENEWED_NAME = f"{SUBDIR}/segment.new"
+"""The temporary name of an encrypted segment that is being written again."""
 HEADER_BYTES = 512
+SHORT_BYTES = 1 << 20
+"""The least that is allocated for a segment that will probably be sealed early."""
 _MAGIC = b"FMSEGMNT"
 _VERSION = 1
 _ENCRYPTED_VERSION = 2
@@ -186,7 +190,15 @@ class Segment:
         """Read the header; the index is still empty. Raises StorageCorrupt, KeyMissing."""
         name = segment_name(entry.segment_id)
         data = files.read(name, 0, HEADER_BYTES)
-        where = files.describe(name)
+        found = cls.decode(data, files.describe(name), files.keyring, entry)
+        found.last_term, found.capacity = last_term, capacity
+        return found
+
+    @classmethod
+    def decode(
+        cls, data: bytes, where: str, keyring: Keyring, entry: SegmentEntry | None = None
+    ) -> Segment:
+        """Verify a header, and that it belongs to `entry` if that is given."""
         if len(data) < HEADER_BYTES:
             raise corrupt(where, 0, f"{len(data)} bytes, a header has {HEADER_BYTES}")
         crc, said = zlib.crc32(data[: -_CHECK.size]), _CHECK.unpack(data[-_CHECK.size :])[0]
@@ -200,14 +212,21 @@ class Segment:
                 f"{where}: format version {version}, this program knows 1 to {_ENCRYPTED_VERSION}; "
                 "use the release that wrote this directory, or a newer one"
             )
+        entry = entry or SegmentEntry(segment_id, first_index)
         if (magic, segment_id, first_index) != (_MAGIC, entry.segment_id, entry.first_index):
             found = f"segment {segment_id} from index {first_index} ({magic!r})"
             raise corrupt(where, 0, f"{found} where the manifest lists {entry}")
         cipher = PLAIN
         if version == _ENCRYPTED_VERSION:
             stamp = data[_HEADER.size : _HEADER.size + STAMP_BYTES]
-            cipher = files.keyring.cipher(data[: _HEADER.size], stamp, where)
-        return cls(entry, previous_id, chain, last_term, directory_id, node_id, capacity, cipher)
+            cipher = keyring.cipher(data[: _HEADER.size], stamp, where)
+        return cls(entry, previous_id, chain, 0, directory_id, node_id, HEADER_BYTES, cipher)
+
+    def end_of_records(self, data: bytes, offset: int) -> int:
+        """Return where this segment's records end in `data`, given where they begin."""
+        while not isinstance(record := decode_record(data, offset, self.tag), str):
+            offset += RECORD_BYTES + record[0]
+        return offset
 
     @property
     def point(self) -> LogPoint:

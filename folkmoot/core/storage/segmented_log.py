@@ -31,13 +31,24 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import HardState, LogPoint
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.files import Files, replace_file
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry, replace_manifest
+from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.recovery import start_segment
-from folkmoot.core.storage.segment import HEADER_BYTES, SUBDIR, Segment, segment_name
+from folkmoot.core.storage.segment import (
+    HEADER_BYTES,
+    RENEWED_NAME,
+    SHORT_BYTES,
+    SUBDIR,
+    Segment,
+    read_batches,
+    segment_name,
+)
 
 SMALL_SEGMENTS_MAX = 256
 """So many segments are enough log to keep, however small they are."""
+REWRITE_BYTES_MAX = 128 << 10
+"""The largest encrypted segment that a start writes again, instead of sealing it."""
 
 
 @lazy_attrs.define
@@ -156,17 +167,47 @@ class SegmentedLog:
         self.flush()
         needed = HEADER_BYTES + self.active.overhead_bytes + batch_bytes
         if self.active.firsts:
-            self._seal(needed)
+            self._seal(max(needed, self._config.segment_bytes))
         else:
             self._files.extend(self.active.name, needed)
             self.active.capacity = needed
 
     # -- sealing, truncating, trimming -----------------------------------------------------------
 
-    def roll(self) -> None:
-        """Seal the active segment where it is, unless it is empty."""
+    def roll(self, *, is_routine: bool = False) -> None:
+        """Seal the active segment where it is, unless it is empty.
+
+        After a routine roll, the next segment will probably end as early. It then gets less than
+        `segment_bytes`, because writing zeros would be most of the cost of a small compaction.
+        """
         if self.active.firsts:
-            self._seal(0)
+            short_bytes = max(3 * self.active.end, SHORT_BYTES, self.next.made_bytes)
+            self._seal(min(short_bytes, self._config.segment_bytes) if is_routine else 0)
+
+    @property
+    def can_rewrite_active(self) -> bool:
+        """Whether the active segment is so small that `rewrite_active` is better than `renew`."""
+        active = self.active
+        is_small = active.end <= min(REWRITE_BYTES_MAX, self._config.segment_bytes // 4)
+        return is_small and active.cipher.key_id == self._files.keyring.current_id
+
+    def rewrite_active(self) -> None:
+        """Encrypt the recovered active segment again, with a new salt, so that it can be continued.
+
+        Otherwise every start would add a file. One rename replaces the segment, and MANIFEST does
+        not change. No other thread may read the log meanwhile.
+        """
+        files, old = self._files, self.active
+        entry = old.entry(sealed=False)
+        new = Segment(entry, *old.link, old.last_term, *old.owner, old.capacity, files.keyring)
+        for batch in read_batches(files, [old], old.first_index, old.end):
+            new.stage(batch, batch.first_index - 1)
+        draft = MemoryFiles({new.name: new.header})
+        new.flush(draft)
+        if new.firsts:
+            new.mark(draft)
+        replace_file(files, new.name, draft.read(new.name), RENEWED_NAME, new.capacity)
+        self._use([*self.segments[:-1], new])
 
     def renew(self) -> None:
         """Go on in a new segment, which takes the place of the active one if that is empty."""
@@ -230,16 +271,19 @@ class SegmentedLog:
         replace_manifest(self._files, replacement)
         self.manifest = replacement
 
-    def _seal(self, needed: int) -> None:
+    def _seal(self, capacity: int) -> None:
         """Make the active segment durable in full, which is what sealed means; start the next."""
         self._sync_active()
         self.durable_index = self.last_index
         old = self.active
-        self._start_segment(self.manifest, self.segments, needed)
+        self._start_segment(self.manifest, self.segments, capacity)
         self._shear(old)
 
-    def _start_segment(self, manifest: Manifest, keep: Sequence[Segment], needed: int) -> None:
-        """Make `keep`, all sealed, and a new segment the log. `manifest` says all the rest."""
+    def _start_segment(self, manifest: Manifest, keep: Sequence[Segment], capacity: int) -> None:
+        """Make `keep`, all sealed, and a new segment the log. `manifest` says all the rest.
+
+        A `capacity` of 0 means `segment_bytes`.
+        """
         previous = keep[-1] if keep else None
         before = previous.point if previous else manifest.start
         entry = SegmentEntry(self.next.segment_id, before.index + 1)
@@ -251,7 +295,7 @@ class SegmentedLog:
             before.term,
             manifest.directory_id,
             manifest.node_id,
-            max(self._config.segment_bytes, needed),
+            capacity or self._config.segment_bytes,
             self._files.keyring,
         )
         start_segment(self._files, new, allocated=allocated)

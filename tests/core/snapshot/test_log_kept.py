@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 import attrs
+import pytest
 
+from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.snapshot.compaction_policy import RETRY_S
 from folkmoot.core.snapshot.log_trimming import TRIM_S
@@ -140,3 +142,34 @@ def test_a_full_disk_ends_a_compaction_and_nothing_else() -> None:
     assert one.desk.store.compaction.index == index
     assert one.desk.store.status()["segments"] <= segments
     assert one.desk.store.snapshot.status()["live_entries"] == 10
+
+
+@pytest.mark.parametrize(
+    ("settings", "keys", "is_kept"),
+    [({}, 1, False), ({"log_keep_bytes": 1 << 20}, 1, True), ({}, 20, True)],
+    ids=["larger than the snapshot", "explicit setting", "smaller than the snapshot"],
+)
+def test_a_start_reads_retained_log_only_if_that_pays(settings, keys, is_kept):
+    def write_and_compact(count, value):
+        for number in range(count):
+            world.put(str(number % keys), value)
+        world.settle()
+        index = world[1].replica.multiplexer.index
+        world.until(lambda: world[1].replica.compacting.request(index))
+
+    world = Members(3, StorageConfig(log_keep_bytes=0))
+    world.start()
+    world.open()
+    write_and_compact(keys, "x" * 30_000)
+    world.run(2.0)
+    world[1].kill()
+    world.storage[1] = StorageConfig(**settings)
+    world.start(1)
+    write_and_compact(10, "y" * 30_000)
+    world[1].kill()
+    world.start(1)
+    store = world[1].desk.store
+    assert (store.recovered.size_bytes > 300_000) is is_kept
+    assert len(world[1].files.list("log")) == store.recovered.segments
+    world.put("after", 1)
+    world.settle()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.sim.checks import Checker
 from tests.sim.checks.across import NoCircles, OneOfSeveral, SoldTogether
-from tests.sim.checks.compaction import DiskBounded, OnlyWhatIsListed, SnapshotSpeaks
+from tests.sim.checks.compaction import DiskBounded, OnlyWhatIsListed, PastIsWhole, SnapshotSpeaks
 from tests.sim.checks.consensus import (
     CommitRule,
     ElectionSafety,
@@ -98,6 +98,7 @@ CHECKERS: list[type[Checker]] = [
     SnapshotSpeaks,
     OnlyWhatIsListed,
     DiskBounded,
+    PastIsWhole,
     RotationEnds,
     RulesDecide,
     KeptWhileCountedOn,

@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING
 import attrs
 
 from folkmoot.core.protocol.batch import Batch
-from folkmoot.core.storage import incoming_snapshot, segment
+from folkmoot.core.storage import incoming_snapshot, live_copy, segment
 from folkmoot.core.storage import snapshot_file as snapshot_file
+from folkmoot.core.storage.keyring import Keyring
+from folkmoot.core.storage.memory import MemoryFiles
 from tests.sim.checks import Checker
 
 if TYPE_CHECKING:
@@ -91,6 +93,22 @@ class OnlyWhatIsListed(Checker):
                 f"server {member.name} has {sorted(present - allowed)} too many in {where}, "
                 f"and misses {sorted(needed - present)}"
             )
+
+
+@attrs.define(eq=False, slots=False)
+class PastIsWhole(Checker):
+    rule = "each restore point of the past opens, and its log reaches the member's last entry"
+
+    def booted(self, member: Member, batches: list[Batch]) -> None:
+        files, store = member.disk.files, member.disk.store
+        for point in live_copy.restore_points(files)[:-1]:
+            counts = self.world.trace.counts
+            counts["restore points opened"] = counts.get("restore points opened", 0) + 1
+            # A copy has its own keyring, so that it draws no salts from the member's.
+            copy = MemoryFiles(files.contents(), Keyring(files.keyring.keys))
+            past = live_copy.open_from(copy, member.config.storage, point)
+            if (past.compaction.index, past.last_index) != (point, store.last_index):
+                self.fail(f"server {member.name} replays from {point} to {past.last_index}")
 
 
 @attrs.define(eq=False, slots=False)

@@ -7,6 +7,7 @@ import attrs
 from folkmoot.core.protocol.batch import Kind
 from folkmoot.transport.codec import pack
 from tests.sim.checks import Checker
+from tests.sim.checks.compaction import PastIsWhole
 from tests.sim.checks.ownership import BelieversExclude
 from tests.sim.checks.sessions import NeverMalformed
 
@@ -128,4 +129,5 @@ CHECKERS = [
     NumbersAreNeverReused,
     BelieversExclude,
     NeverMalformed,
+    PastIsWhole,
 ]

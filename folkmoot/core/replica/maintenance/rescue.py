@@ -1,4 +1,4 @@
-"""Decides which failures the rescue folder covers (core/storage/rescue_folder.py).
+"""Decides what the rescue folder preserves (core/storage/rescue_folder.py).
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -13,7 +13,7 @@ from folkmoot.core.diagnostics.trace import TraceEvent
 from folkmoot.core.errors import StorageError
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.ports import StoragePort
-from folkmoot.core.snapshot.jobs import KeepForRescue
+from folkmoot.core.snapshot.jobs import KeepForRescue, KeepPast
 
 
 @lazy_attrs.frozen
@@ -30,14 +30,41 @@ class RescueUnavailable(TraceEvent):
         )
 
 
+@lazy_attrs.frozen
+class PastUnavailable(TraceEvent):
+    """This member does not preserve the states from before its snapshot."""
+
+    severity: ClassVar[str] = "warning"
+    reason: str
+
+    def __str__(self) -> str:
+        return (
+            f"this member cannot keep its compacted log: {self.reason}. Until that is corrected, "
+            "`folkmoot log replay` and `snapshot save --before` reach only the last compaction"
+        )
+
+
 class RescueKeeper:
-    """Keeps the files for every broken resource, unless the disk is low."""
+    """Keeps the recent past and the files for every broken resource, unless the disk is low."""
 
     def __init__(self, local: LocalMember, storage: StoragePort) -> None:
         self._local = local
         self._storage = storage
         self._covered: tuple[Set[int], bool] | None = None
         """The broken resources and whether the disk was low, when the last job was posted."""
+        self._keeps_past: bool | None = None
+
+    def update_past(self, *, has_space: bool) -> None:
+        """Post a job if the past must give way or may return. Call this before `update`."""
+        if self._local.is_persistent and has_space != self._keeps_past:
+            if not has_space and self._storage.status().get("past_bytes"):
+                self._local.trace(PastUnavailable("its disk is nearly full"))
+            self._keeps_past = has_space
+            self._storage.post(KeepPast(has_space), self._past_done)
+
+    def _past_done(self, error: StorageError | None) -> None:
+        if error is not None:
+            self._local.trace(PastUnavailable(str(error)))
 
     def update(self, committed: int, *, is_disk_low: bool) -> None:
         """Post a job if anything has changed. Call this before posting a compaction."""

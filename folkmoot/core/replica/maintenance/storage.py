@@ -74,6 +74,8 @@ class StorageMaintenance:
     def after(self, now: float, applicable: int) -> None:
         """Advance snapshots and compaction. `applicable` is the last committed, durable index."""
         snapshots, is_disk_low = self._snapshots, self._space.disk.shortage is not None
+        needs_space = self._compacting.needs_snapshot or self._compacting.is_short_of_room
+        self._rescue.update_past(has_space=self._space.disk.has_spare_space and not needs_space)
         self._rescue.update(applicable, is_disk_low=is_disk_low)
         refusals, self._seen_refusals = self._seen_refusals, self._space.refusals
         has_refused_log = refusals != self._seen_refusals
@@ -132,7 +134,9 @@ class StorageMaintenance:
         if compacting.is_held or not self._findings.is_quiet:
             self.hold_compaction()
         if now >= self._trimmer.deadline():
-            self._trimmer.trim(now, sending=self._snapshots.sender.oldest)
+            self._trimmer.trim(
+                now, sending=self._snapshots.sender.oldest, is_alone=self._local.is_alone
+            )
         compacting.tick(now)
         if compacting.is_due:
             compacting.maybe_start()

@@ -1,0 +1,69 @@
+"""Requests a compaction when the log would make the next start slow.
+
+Pure: no I/O, no clock, no randomness. Bytes are a poor measure of that: 8 MiB of large values is
+replayed in a few hundredths of a second, and 8 MiB of locks in several seconds.
+"""
+
+from __future__ import annotations
+
+import math
+
+from folkmoot.core.budget.disk import DiskBudget
+from folkmoot.core.protocol.replay_cost import restore_us
+
+REST_FACTOR = 5
+REST_MAX_S = 10.0
+"""After a compaction, the trigger rests for a multiple of its duration, up to a limit. A busy
+server or a slow disk therefore spends little of its time on early compactions."""
+
+
+class ReplayTrigger:
+    """Compares the replay time since the last freeze with a limit that grows with the snapshot.
+
+    Each `replay_us` is a reading of `Multiplexer.replay_us`.
+    """
+
+    def __init__(self, limit_us: int | None, budget: DiskBudget) -> None:
+        """Without a limit, the trigger never fires."""
+        self.is_enabled = limit_us is not None
+        self._base_us = math.inf if limit_us is None else limit_us
+        self._budget = budget
+        self._frozen_us = 0
+        self._began_at = math.inf
+        self._rests_until = -math.inf
+        self.look_at_us = self._base_us
+        """The reading at which `poll` must be called."""
+        self.look_at = math.inf
+        """The time at which `poll` must be called."""
+
+    @property
+    def limit_us(self) -> float:
+        """The replay time that is worth a compaction."""
+        return self._base_us + restore_us(self._budget.state_bytes, self._budget.item_bytes) // 2
+
+    def share_of_limit(self, replay_us: int) -> float:
+        """Return the replay time since the last freeze, as a fraction of the limit."""
+        return (replay_us - self._frozen_us) / self.limit_us
+
+    def poll(self, replay_us: int, now: float) -> bool:
+        """Return whether a compaction is due, and set when to look again."""
+        due_us = self._frozen_us + self.limit_us
+        is_reached = replay_us >= due_us
+        is_resting = now < self._rests_until
+        self.look_at_us = math.inf if is_reached else due_us
+        self.look_at = self._rests_until if is_reached and is_resting else math.inf
+        return is_reached and not is_resting and self._budget.has_spare_space
+
+    def began(self, now: float) -> None:
+        """Note that a compaction is under way."""
+        self._began_at = min(self._began_at, now)
+
+    def count_from(self, replay_us: int) -> None:
+        """Count anew, after a freeze or with another member's snapshot."""
+        self._frozen_us = replay_us
+        self.look_at_us, self.look_at = replay_us + self._base_us, math.inf
+
+    def finished(self, now: float) -> None:
+        """Begin to rest, because a snapshot was written."""
+        took_s, self._began_at = max(now - self._began_at, 0.0), math.inf
+        self._rests_until = now + min(REST_FACTOR * took_s, REST_MAX_S)

@@ -1,0 +1,66 @@
+"""The compacted log in the rescue folder, as files named `FIRST-LAST-KEY.part`.
+
+A part holds the entries from FIRST to LAST, as one or more whole segments in their original bytes.
+It begins as a hard link to a sealed segment. Small parts are later concatenated, so the number of
+files does not depend on how often a segment is sealed. KEY is the start of the encryption key's ID.
+
+The names match those that 0.7.0 removes from the folder, so a rollback leaves no data behind.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.segment import HEADER_BYTES, Segment, corrupt, read_records
+
+_NAME = re.compile(r"(\d{10,})-(\d{10,})-([0-9a-f]{8})\.part")
+
+
+class Part(NamedTuple):
+    """One file of compacted log."""
+
+    first_index: int
+    last_index: int
+    key: str
+
+    @property
+    def name(self) -> str:
+        """The file's name within the folder."""
+        return f"{self.first_index:010d}-{self.last_index:010d}-{self.key}.part"
+
+
+def key_label(key_id: str) -> str:
+    """Return how a file's name states its key. Plaintext is eight zeros."""
+    return key_id[:8] or "0" * 8
+
+
+def parts_up_to(names: Iterable[str], index: int) -> list[Part]:
+    """Return the longest run of parts without a gap that ends with an entry, oldest first.
+
+    After an interrupted concatenation, the result of it is used instead of its sources.
+    """
+    matches = filter(None, map(_NAME.fullmatch, names))
+    parts = sorted((Part(int(one[1]), int(one[2]), one[3]) for one in matches), reverse=True)
+    ending_at = {part.last_index: part for part in parts}
+    run = []
+    while (part := ending_at.pop(index, None)) is not None:
+        run.append(part)
+        index = part.first_index - 1
+    return run[::-1]
+
+
+def batches_in(files: Files, part: Part, data: bytes, where: str) -> Iterator[Batch]:
+    """Verify and decode the bytes of a part. Raises StorageCorrupt or KeyMissing."""
+    offset, index = 0, part.first_index
+    while index <= part.last_index:
+        segment = Segment.decode(data[offset : offset + HEADER_BYTES], where, files.keyring)
+        start, offset = offset + HEADER_BYTES, segment.end_of_records(data, offset + HEADER_BYTES)
+        for batch in read_records(data[start:offset], segment, HEADER_BYTES, where, segment.tag):
+            if batch.first_index != index:
+                raise corrupt(where, start, f"entry {batch.first_index} in the place of {index}")
+            yield batch
+            index = batch.last_index + 1
