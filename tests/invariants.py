@@ -47,6 +47,7 @@ from folkmoot.core.snapshot.receiver import SnapshotReceiver
 from folkmoot.core.snapshot.sender import SnapshotSender
 from folkmoot.core.state import signature
 from folkmoot.core.state.access.quotas import Quotas
+from folkmoot.core.state.access.usage import Tally, WatchTallies, stored_bytes, watches_of
 from folkmoot.core.state.context import _NOBODY, EntryContext
 from folkmoot.core.state.deadlines import _BUCKET_MAX, Deadlines
 from folkmoot.core.state.deadlock import BlockedTasks
@@ -473,6 +474,26 @@ def _(it: Quotas) -> None:
     assert it.created == Counter(one.creator for one in resources if isinstance(one.creator, str))
     charged = {(who, one) for who, found in it._charged.items() for one in found}
     assert charged == {(who, one) for one in resources for who in one.charged_to}
+    for who, tally in it._bytes.items():
+        assert {*tally._amounts, *tally._stale} == {*filter(tally.counts, it._charged[who])}
+        assert all(amount == stored_bytes(one) for one, amount in tally._amounts.items())
+
+
+@holds(Tally)
+def _(it: Tally[Any]) -> None:
+    assert it._stale.isdisjoint(it._amounts)
+    assert it._sum == sum(it._amounts.values())
+
+
+@holds(WatchTallies)
+def _(it: WatchTallies) -> None:
+    for who, tally in it._by_identity.items():
+        sessions = [*it._sessions.charged_to(who)]
+        assert sessions
+        terms = {(one.id, resource) for one in sessions for resource in one.opened.values()}
+        assert {*tally._amounts, *tally._stale} == terms
+        for session_id, resource in tally._amounts.keys() - tally._failing:
+            assert tally._amounts[session_id, resource] == watches_of(resource, session_id)
 
 
 @holds(Places)

@@ -171,7 +171,7 @@ class CommandRunner:
                     and len(operation) == 3
                     and (resource := opened.get(resource_id)) is not None
                 ):
-                    if resource.touched < period:
+                    if resource.touched < period or resource.tallies:
                         changes.touch_resource(resource)
                     context.resource = resource
                     handed.index, handed.time, handed.session = index, time, session.id

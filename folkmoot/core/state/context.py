@@ -702,6 +702,8 @@ class EntryContext(ReadContext):
             self._changes.ledger.deleted.append(resource.id)
         self._changes.break_resource(resource, fault)
         self._broken[resource.id] = resource
+        for session_id in resource.sessions:
+            self._sessions.watches.changed(resource.id, session_id)
         answer = broken(where, fault)
         self.publish_for(resource, resource.sessions, "broken", str(answer)[:WORDS_MAX])
         self.note("broken", 0, why=str(fault)[: NOTE_MAX // 2])

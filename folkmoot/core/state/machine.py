@@ -653,6 +653,13 @@ class Machine:
         """
         return 0
 
+    def folkmoot_report_watches(self, changed: Callable[[int], None]) -> None:
+        """Report later changes to the watches that quotas count. Internal to built-in machines.
+
+        Args:
+            changed: To be called with the ID of each session whose count changes.
+        """
+
     def owned_by(self, session: int) -> dict[str, int]:
         """Return counts of what a session owns, such as `{"seats": 2}`. Must not change state.
 

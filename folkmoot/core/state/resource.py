@@ -7,7 +7,7 @@ Pure: no I/O, no clock, no randomness. Resources are made and kept by
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
@@ -32,6 +32,9 @@ from folkmoot.core.state.machine_faults import (
 from folkmoot.core.state.owned_items import NOTHING, OwnedItems
 from folkmoot.core.state.signature import Operation
 from folkmoot.transport.codec import pack
+
+if TYPE_CHECKING:
+    from folkmoot.core.state.access.usage import Tally
 
 UNTRACKED = 1 << 63
 """A period that never begins: what was touched in it is not noted as changed."""
@@ -71,6 +74,10 @@ class Resource:
     """What the machine may supersede; None: its word is taken for it (see `Machine.is_proven`)."""
     touched: int = attrs.field(init=False, repr=False)
     """The period (see core/state/snapshot_freeze.py) in which it changed last."""
+    tallies: list[tuple[Tally[Any], object]] | None = attrs.field(
+        init=False, default=None, repr=False
+    )
+    """The terms of quota totals that its next change makes stale. Not replicated."""
 
     @property
     def fault(self) -> Fault | None:
@@ -99,6 +106,13 @@ class Resource:
         creator, *writers = users if type(users) is list else [users]
         fields = resource_id, name, type_name, version, config, creator, machine
         return cls(*fields, writers=tuple(writers), codec=codec)
+
+    def invalidate_on_change(self, tally: Tally[Any], term: object) -> None:
+        """Have `Changes.touch_resource` invalidate a term once, before the machine next changes."""
+        if self.tallies is None:
+            self.tallies = [(tally, term)]
+        else:
+            self.tallies.append((tally, term))
 
     def give_up(self, fault: Fault) -> None:
         """Be broken from now on."""

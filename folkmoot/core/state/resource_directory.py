@@ -43,7 +43,8 @@ from folkmoot.core.protocol.levels import Shapes
 from folkmoot.core.protocol.space_shortage import Shortage, Supply
 from folkmoot.core.state.access.authorizer import Authorizer
 from folkmoot.core.state.access.policy import CLIENT
-from folkmoot.core.state.access.quotas import Quotas, stored_bytes
+from folkmoot.core.state.access.quotas import Quotas
+from folkmoot.core.state.access.usage import stored_bytes
 from folkmoot.core.state.codecs import CodecRecords
 from folkmoot.core.state.context import LOSS, TOLD_MAX, EntryContext, ReadContext
 from folkmoot.core.state.deadlines import Deadlines
@@ -688,6 +689,7 @@ class Directory(LeaseCommands):
             session = self._sessions.holder(session_id)
             self._changes.touch_session(session)
             del session.opened[resource.id]
+            self._sessions.watches.closed(session, resource)
         resource.sessions.clear()
 
     def check_open(self, resource: Resource | None, session: Session, *, beside: int = 0) -> None:
@@ -711,6 +713,7 @@ class Directory(LeaseCommands):
         self._changes.touch_session(session)
         session.opened[resource.id] = resource
         resource.sessions.add(session_id)
+        self._sessions.watches.opened(session, resource)
 
     def open_for_lease(self, context: EntryContext, resource: Resource, lease: Lease) -> None:
         """Mark a resource as open for a lease, and leave up to two that it no longer uses.
@@ -837,10 +840,10 @@ class Directory(LeaseCommands):
         context.resource = self.itself
         return found
 
-    @staticmethod
-    def _leave(context: EntryContext, session: Session, resource: Resource) -> None:
+    def _leave(self, context: EntryContext, session: Session, resource: Resource) -> None:
         """Have a living session leave a resource, with all that it has there."""
         del session.opened[resource.id]
+        self._sessions.watches.closed(session, resource)
         context.lose(resource, session.id)
         resource.sessions.discard(session.id)
 

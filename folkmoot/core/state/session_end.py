@@ -73,6 +73,7 @@ class SessionEnd:
         self._changes.touch_session(session)
         for resource_id in as_many_as_fit(context, opened, told_max):
             resource = opened.pop(resource_id)
+            self._sessions.watches.closed(session, resource)
             context.lose(resource, session.id)
             resource.sessions.remove(session.id)
         if not opened:

@@ -32,6 +32,7 @@ from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import hash_secret
 from folkmoot.core.protocol.unacknowledged_bytes import KeptTotal
 from folkmoot.core.state.access.policy import Policy
+from folkmoot.core.state.access.usage import WatchTallies
 from folkmoot.core.state.apply_results import Ended, Kept, Opened, Results
 from folkmoot.core.state.deadlock import BlockedTasks
 from folkmoot.core.state.leases.table import Lease, LeaseTable
@@ -100,6 +101,8 @@ class SessionTable:
         """What each identity may do."""
         self.by_identity: dict[str, dict[Session, None]] = {}
         """The living sessions of each, in the order of their ids."""
+        self.watches = WatchTallies(self)
+        """Cached totals for quotas. Every change to `Session.opened` must be reported to it."""
         self.floor = 0
         """Log time of the last Initialize: silence counts from there at the earliest."""
         self._sessions: dict[int, Session] = {}
@@ -232,6 +235,8 @@ class SessionTable:
         del self._leaving_by_identity[left.identity][left]
         if not self._leaving_by_identity[left.identity]:
             del self._leaving_by_identity[left.identity]
+            if left.identity not in self.by_identity:
+                self.watches.forget(left.identity)
 
     def expiry(self, session: Session) -> int:
         """Return the log time at which the session will have been silent for its timeout."""

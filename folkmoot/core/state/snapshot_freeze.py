@@ -72,6 +72,10 @@ class Changes:
 
     def touch_resource(self, resource: Resource) -> None:
         """Note that a resource's machine, or a deadline of it, is about to change."""
+        if resource.tallies:
+            for tally, term in resource.tallies:
+                tally.invalidate(term)
+            resource.tallies = None
         if resource.touched < self.period:
             self.withhold()
             resource.touched = self.period

@@ -328,7 +328,7 @@ class TransactionRunner(Trials):
                 if resource is None or (plain is None and acts_for_lease(operation)):
                     value, size_bytes = self._apply(session, operation)
                 else:
-                    if resource.touched < self._changes.period:
+                    if resource.touched < self._changes.period or resource.tallies:
                         self._changes.touch_resource(resource)
                     context.resource, size_bytes = resource, 0
                     if plain is None:

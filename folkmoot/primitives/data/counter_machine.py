@@ -14,7 +14,7 @@ and says what a user may rely on.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 from typing import Annotated, Any, ClassVar, Self, TypedDict
 
@@ -163,6 +163,11 @@ class CounterMachine(WaitingMachine, ConfigurableMachine):
         context.accept()
         context.worked(len(self._waits))
         self.folkmoot_load_config(config)
+
+    def folkmoot_report_watches(self, changed: Callable[[int], None]) -> None:
+        """Report waits too, because quotas count them as watches."""
+        super().folkmoot_report_watches(changed)
+        self._waits.on_change = changed
 
     def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
         """Copy the value and its bounds."""

@@ -9,6 +9,7 @@ client with many requests would hold up every server at each change.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from heapq import heappop, heappush
 from operator import attrgetter
 
@@ -53,7 +54,16 @@ class Waiters(WaitList[RangeWaiter]):
       others, and a few.
     """
 
-    __slots__ = ("_between", "_exact", "_falling", "_high", "_low", "_numbered", "_rising")
+    __slots__ = (
+        "_between",
+        "_exact",
+        "_falling",
+        "_high",
+        "_low",
+        "_numbered",
+        "_rising",
+        "on_change",
+    )
 
     _between: dict[tuple[int, int], dict[tuple[int, int], _Ordered]]
     _exact: dict[int, list[_Ordered]]
@@ -62,6 +72,8 @@ class Waiters(WaitList[RangeWaiter]):
 
     def __init__(self, low: int, high: int) -> None:
         super().__init__()
+        self.on_change: Callable[[int], None] | None = None
+        """Called with each session whose number of requests may have changed."""
         self._low, self._high = low, high
         self._arrange()
 
@@ -92,10 +104,14 @@ class Waiters(WaitList[RangeWaiter]):
             self._arrange()
         super().add(session, request, wanted)
         self._place(wanted)
+        if self.on_change is not None:
+            self.on_change(session)
 
     def remove(self, session: int, request: int) -> RangeWaiter | None:
         """Forget a request; return its range, or None where it does not wait."""
         waiter = super().remove(session, request)
+        if self.on_change is not None:
+            self.on_change(session)
         if waiter is not None and self._has_two_bounds(waiter):
             span = waiter.at_least, waiter.at_most
             del self._between[span][session, request]

@@ -16,7 +16,7 @@ core/state/snapshot_freeze.py).
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any, ClassVar
 
 import attrs
@@ -92,6 +92,7 @@ class Subscriptions:
         "_order",
         "_own",
         "_prefixes",
+        "on_change",
     )
 
     def __init__(self, keys: Set[str] | None = None) -> None:
@@ -107,6 +108,8 @@ class Subscriptions:
         """What `_find_nested` has found since prefixes came or went last."""
         self._count = 0
         self._allowed = keys
+        self.on_change: Callable[[int], None] | None = None
+        """Called with each subscriber that gains or loses a filter."""
 
     def __bool__(self) -> bool:
         return bool(self._own)
@@ -152,6 +155,8 @@ class Subscriptions:
             insort(self._everybody, subscriber)
         own.owners[kind, text] = owner
         self._count += 1
+        if self.on_change is not None:
+            self.on_change(subscriber)
         subscribers = table.setdefault(text, [])
         if kind == PREFIX:
             _count_up(own.lengths, len(text))
@@ -174,6 +179,8 @@ class Subscriptions:
             return []
         owner = own.owners.pop((kind, text))
         self._count -= 1
+        if self.on_change is not None:
+            self.on_change(subscriber)
         if not own.owners:
             del self._own[subscriber]
             del self._everybody[bisect_left(self._everybody, subscriber)]
@@ -457,6 +464,10 @@ class SubscribedMachine(Machine):
     def watches_of(self, session: int) -> int:
         """Return how many filters the session has."""
         return self._subscriptions.count(session)
+
+    def folkmoot_report_watches(self, changed: Callable[[int], None]) -> None:
+        """Report each session that gains or loses a filter."""
+        self._subscriptions.on_change = changed
 
     def restore_subscription(self, context: RestoreContext, args: list[Any]) -> None:
         """Restore a retained subscription. Call it from `restore_item()`.

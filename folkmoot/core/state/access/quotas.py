@@ -10,17 +10,19 @@ same. The rate of operations is each server's own matter (core/replica/serving/a
     bytes        what is stored in the resources that it has written to under a quota, and in
                  those that it has created and may write to
 
-Nothing is counted along but which resources are whose. Bytes and watches are added up when they
-are needed, for identities with such a quota only, and that counts as work of the batch.
+Bytes and watches are running totals (usage.py). Releases before `TALLY_LEVEL` added them up for a
+check, and charged that work to the batch. The charge decides which commands are deferred, so it is
+the same here until that level is in force.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from folkmoot.core.errors import LimitExceeded
+from folkmoot.core.protocol.levels import PROGRAM, level_of
+from folkmoot.core.state.access.usage import ByteTally, stored_bytes
 
 if TYPE_CHECKING:
     from folkmoot.core.state.access.resource_lookup import ResourceLookup
@@ -29,35 +31,47 @@ if TYPE_CHECKING:
     from folkmoot.core.state.sessions import SessionTable
     from folkmoot.core.state.snapshot_freeze import Changes
 
+TALLY_LEVEL = 7
+"""The feature level from which a check uses the exact total, and charges its batch no work."""
 _PER_WORK = 2
-"""So many resources are added up in the time of one event."""
-_WAIT = "wait_for"
-"""A counter's. It counts as a watch, as it takes room and needs no more than the right to read."""
-_STORING = frozenset({"write", "publish", "lock"})
-"""Without one of these, who happened to use a resource first does not pay for what is in it."""
+"""Below that level, a check charges one unit of work for this many resources."""
+_WATCHING = "subscribe", "wait_for"
+"""A wait for a counter counts as a watch: it takes memory, and needs only the right to read."""
 
 
-class _Sum(NamedTuple):
-    """An identity's bytes, kept from one command of a frame to the next."""
+class _FrameSum(NamedTuple):
+    """An identity's bytes below `TALLY_LEVEL`, carried from one command of a frame to the next.
+
+    It follows only one resource, so it misses most of a transaction. Old logs depend on that.
+    """
 
     resource: Resource
-    """The only one that may have changed since."""
     others_bytes: int
+
+    @classmethod
+    def before(cls, resource: Resource, total: int) -> _FrameSum:
+        return cls(resource, total - stored_bytes(resource))
+
+    @property
+    def total(self) -> int:
+        return self.others_bytes + stored_bytes(self.resource)
 
 
 class Quotas:
     """Which resources count for whom.
 
     - `created` and `_charged` follow from `Resource.creator` and `Resource.writers`.
+    - A tally in `_bytes` has those of its identity's `_charged` that count under its rights.
     """
 
     def __init__(self, directory: ResourceLookup, sessions: SessionTable, changes: Changes) -> None:
         self.created: Counter[str] = Counter()
         self._charged: dict[str, set[Resource]] = {}
+        self._bytes: dict[str, ByteTally] = {}
         self._directory = directory
         self._sessions = sessions
         self._changes = changes
-        self._sum: _Sum | None = None
+        self._sum: _FrameSum | None = None
 
     def add(self, resource: Resource) -> None:
         """Count a resource that is new, or restored."""
@@ -65,15 +79,20 @@ class Quotas:
             self.created[resource.creator] += 1
         for identity in resource.charged_to:
             self._charged.setdefault(identity, set()).add(resource)
+            if identity in self._bytes and self._bytes[identity].counts(resource):
+                self._bytes[identity].add(resource)
 
     def remove(self, resource: Resource) -> None:
         """Count a resource no more."""
-        self._sum = None
+        self._sum = resource.tallies = None
         if isinstance(resource.creator, str):
             self.created[resource.creator] -= 1
         for identity in dict.fromkeys(resource.charged_to):  # the creator may be a writer, too
             self._charged[identity].remove(resource)
+            if identity in self._bytes:
+                self._bytes[identity].discard(resource)
             if not self._charged[identity]:
+                self._bytes.pop(identity, None)
                 del self._charged[identity], self.created[identity]
 
     def usage_of(self, identity: str) -> dict[str, int]:
@@ -81,8 +100,8 @@ class Quotas:
         return {
             "sessions": self._sessions.count_charged_to(identity),
             "resources": self.created[identity],
-            "bytes": sum(map(stored_bytes, self._counted(identity))),
-            "watches": sum(self._watches(identity)),
+            "bytes": self._bytes_of(identity).total(),
+            "watches": self._sessions.watches.of(identity).total(),
             "leases": len(self._sessions.leases.by_identity.get(identity, ())),
         }
 
@@ -96,93 +115,87 @@ class Quotas:
             )
 
     def begin_frame(self) -> None:
-        """Forget what was added up: others have had their turn since."""
+        """Forget the previous frame's sum."""
         self._sum = None
 
     def check_command(self, context: EntryContext, operation: list[Any], beside: int) -> None:
-        """Raise LimitExceeded for a command that takes more of what is used up. `beside`: so many
-        commands before it in its transaction are not done yet.
+        """Raise LimitExceeded if a command needs a quota that is used up.
+
+        `beside` is the number of earlier commands in its transaction, which are not applied yet.
         """
         identity, directory = context.identity, self._directory
         quota = self._sessions.policy.quota_of(identity)
-        reference, name, args = operation[:3]
-        if name in ("subscribe", _WAIT) and "watches" in quota:
-            counts = self._watches(identity)
-            context.count_work(len(counts) // _PER_WORK)
-            self.check(identity, "watches", sum(counts) + beside)
+        reference, name, args = operation[0], operation[1], operation[2]
+        if "watches" in quota:
+            self._check_watches(context, name, beside)
         if "bytes" not in quota:
             return
         is_named = type(reference) is list
         resource = directory.named(reference[0]) if is_named else directory.resources.get(reference)
-        types = directory.types
+        types, tally = directory.types, self._bytes_of(identity)
         if resource is None:
             stores = is_named and types.may_store(reference[1], name, args)
         else:
             stores = resource.fault is None and types.may_store(resource.type_name, name, args)
-        if stores:
-            self._check_bytes(context, resource)
-        elif self._sum is not None and resource is not None and self._counts(identity, resource):
-            used = self._sum.others_bytes + stored_bytes(self._sum.resource)
-            self._sum = _Sum(resource, used - stored_bytes(resource))  # it may give some back
+        if not stores:
+            tally.catch_up()
+            if self._sum is not None and resource is not None and resource in tally:
+                self._sum = _FrameSum.before(resource, self._sum.total)  # it may free some bytes
+        elif level_of(context.levels, PROGRAM) < TALLY_LEVEL:
+            self._check_by_frame(context, tally, resource)
+        else:
+            used = tally.total_with(resource)
+            if used >= quota["bytes"] or (resource is not None and resource not in tally):
+                self._check_bytes(identity, resource, used)
 
     def predict(self, identity: str, resource: Resource, name: str, args: list[Any]) -> None:
         """Raise LimitExceeded if a command needs a quota that is used up. Changes nothing."""
-        usage = self.usage_of(identity)
-        if name in ("subscribe", _WAIT):
-            self.check(identity, "watches", usage["watches"])
-        if self._directory.types.may_store(resource.type_name, name, args):
-            added = 0 if self._counts(identity, resource) else stored_bytes(resource)
-            self.check(identity, "bytes", usage["bytes"] + added)
+        quota = self._sessions.policy.quota_of(identity)
+        if "watches" in quota and name in _WATCHING:
+            self.check(identity, "watches", self._sessions.watches.of(identity).total())
+        if "bytes" in quota and self._directory.types.may_store(resource.type_name, name, args):
+            self.check(identity, "bytes", self._bytes_of(identity).total_with(resource))
 
-    def _check_bytes(self, context: EntryContext, resource: Resource | None) -> None:
-        """Refuse a write, or let its resource count for the writer; None: it will be new."""
-        identity = context.identity
-        if self._sum is None:
-            context.count_work(len(self._charged.get(identity, ())) // _PER_WORK)
-            used = sum(map(stored_bytes, self._counted(identity)))
-        else:
-            used = self._sum.others_bytes + stored_bytes(self._sum.resource)
-        self._sum = None
-        if resource is None or self._counts(identity, resource):
-            self.check(identity, "bytes", used)
-        else:
-            used += stored_bytes(resource)
-            self.check(identity, "bytes", used)
+    def _check_watches(self, context: EntryContext, name: str, beside: int) -> None:
+        tally = self._sessions.watches.of(context.identity)
+        if name not in _WATCHING:
+            tally.catch_up()
+            return
+        if level_of(context.levels, PROGRAM) < TALLY_LEVEL:
+            context.count_work(tally.count_terms() // _PER_WORK)
+        self.check(context.identity, "watches", tally.total() + beside)
+
+    def _check_bytes(self, identity: str, resource: Resource | None, used: int) -> None:
+        """Refuse a write, or make its resource count for the writer. None is a new resource."""
+        self.check(identity, "bytes", used)
+        if resource is not None and resource not in (tally := self._bytes_of(identity)):
             self._changes.touch_record(resource)
             resource.writers += (identity,)
             self._charged.setdefault(identity, set()).add(resource)
+            tally.add(resource)
+
+    def _check_by_frame(
+        self, context: EntryContext, tally: ByteTally, resource: Resource | None
+    ) -> None:
+        """Check a write below `TALLY_LEVEL`."""
+        if self._sum is None:
+            context.count_work(len(self._charged.get(context.identity, ())) // _PER_WORK)
+            used = tally.total_with(resource)
+        else:
+            used, self._sum = self._sum.total, None
+            if resource is not None and resource not in tally:
+                used += stored_bytes(resource)
+        self._check_bytes(context.identity, resource, used)
         if resource is not None:
-            self._sum = _Sum(resource, used - stored_bytes(resource))
+            self._sum = _FrameSum.before(resource, used)
 
-    def _counted(self, identity: str) -> list[Resource]:
-        return [one for one in self._charged.get(identity, ()) if self._counts(identity, one)]
-
-    def _counts(self, identity: str, resource: Resource) -> bool:
-        """Whether the bytes of a resource count for an identity."""
-        if resource.creator != identity:
-            return resource in self._charged.get(identity, ())
-        rights = self._sessions.policy.rights_of(identity).on(resource.name)
-        return not _STORING.isdisjoint(rights) or identity in resource.writers
-
-    def _watches(self, identity: str) -> list[int]:
-        """Return how many there are in each resource that a session of the identity has open."""
-        counts = []
-        for session in self._sessions.charged_to(identity):
-            for resource in session.opened.values():
-                with suppress(Exception):  # a user's machine must not stop the server here
-                    counts.append(_watches_of(resource, session.id))
-        return counts
-
-
-def _watches_of(resource: Resource, session_id: int) -> int:
-    machine = resource.hooks
-    waits = machine.owned_by(session_id)["waits"] if resource.type_name == "counter" else 0
-    return int(machine.watches_of(session_id) + waits)
-
-
-def stored_bytes(resource: Resource) -> int:
-    """Return what a resource's machine says that it stores."""
-    try:
-        return int(resource.hooks.stored_bytes)
-    except Exception:  # noqa: BLE001 - a user's machine must not stop the server here
-        return 0
+    def _bytes_of(self, identity: str) -> ByteTally:
+        """Return an identity's tally under the current rules."""
+        tally, rights = self._bytes.get(identity), self._sessions.policy.rights_of(identity)
+        if tally is None:
+            tally = ByteTally(identity, rights, self._charged.get(identity, ()))
+            if identity in self._charged:
+                self._bytes[identity] = tally
+        elif tally.rights is not rights:
+            tally.adopt(rights, self._charged[identity])
+        return tally
