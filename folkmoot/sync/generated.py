@@ -2529,6 +2529,7 @@ class CounterMap(Map[int]):
         *,
         ttl: Duration | None = None,
         expires_at: Timestamp | None = None,
+        ensure_expiry: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int:
         """Add to a counter atomically. An existing counter keeps its TTL.
@@ -2540,14 +2541,19 @@ class CounterMap(Map[int]):
             n: The amount to add, which can be negative.
             ttl: Seconds until the counter expires, if this call creates it. `None` means never.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            ensure_expiry: Also apply `ttl` or `expires_at` to an existing counter that has no
+                expiry, such as one that `set()` has reset. Needs feature level 7.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             The new value.
+
+        Raises:
+            UsageError: `ensure_expiry` is set without `ttl` or `expires_at`.
         """
         return self._run_method(
             lambda proxy: cast("_counter_map.CounterMap", proxy).add(
-                key, n, ttl=ttl, expires_at=expires_at, **options
+                key, n, ttl=ttl, expires_at=expires_at, ensure_expiry=ensure_expiry, **options
             )
         )
 

@@ -10,10 +10,13 @@ from folkmoot.primitives.maps.map_machine import MAP_PROXY_COMMANDS
 from tests.tables import Operation
 from tests.tables.map import KEYS, table_of_kin
 
+EXPIRING = "folkmoot_add_expiring", "folkmoot_add_ensuring_expiry"
+
 
 def more(random: Random, number: int) -> list[Operation]:
     args = [random.choice([*KEYS, "n", "n"]), random.randrange(-2, 3)]
-    return [("add", args)] * 6 + [("folkmoot_add_expiring", [*args, random.choice([3, 20])])] * 3
+    with_ttl = [*args, random.choice([3, 20])]
+    return [("add", args)] * 5 + [(name, with_ttl) for name in EXPIRING] * 2
 
 
 async def use(cluster: Any, other: Any) -> None:
@@ -24,7 +27,11 @@ async def use(cluster: Any, other: Any) -> None:
     assert await mine.items() == [("a", 6), ("b", -2)]
     with pytest.raises(folkmoot.OutOfBounds, match="more than 64 bits"):
         await mine.add("a", (1 << 63) - 1)
+    with pytest.raises(folkmoot.UsageError, match="pass ttl= or expires_at="):
+        await mine.add("a", ensure_expiry=True)
+    assert await mine.add("a", 0, ttl=600, ensure_expiry=True) == 6
+    assert (await its.entry("a")).ttl
     assert await mine.pop("a") == 6
 
 
-TABLE = table_of_kin(use, more, MAP_PROXY_COMMANDS, acts={"add", "folkmoot_add_expiring"})
+TABLE = table_of_kin(use, more, MAP_PROXY_COMMANDS, acts={"add", *EXPIRING})

@@ -23,6 +23,7 @@ NEW_NAMES = (
     b"\xacdead_letters",
     b"\xa6revoke",
     b"\xa7enqueue",
+    b"\xbcfolkmoot_add_ensuring_expiry",
 )
 """As MessagePack strings, because the message of a refusal may mention them."""
 
@@ -162,6 +163,13 @@ CALLS = {
     "default dead letters": (default_dead_letters, None, 4),
     "removable topic": (lambda c: c.topic("t", age=60, remove_idle=True).publish(1), None, 6),
     "permanent topic": (lambda c: c.topic("t", age=60, remove_idle=False).publish(1), None, 4),
+    "counter with a TTL": (lambda c: c.counter_map("c").add("k", ttl=60), None, 4),
+    "ensure an expiry": (lambda c: c.counter_map("c").add("k", ttl=9, ensure_expiry=True), None, 7),
+    "ensure an expiry in another type": (
+        lambda c: c.counter_map("old").add("k", ttl=9, ensure_expiry=True),
+        ResourceTypeError,
+        4,
+    ),
     "two features": (
         lambda c: transact(c, (new(c).set, "k", 1), (c.queue("q", dead_letters=5).put, 1)),
         None,
@@ -238,6 +246,7 @@ def test_rights_and_quotas(right, quota, name, outcome, level):
         (5, "create", None, 5),
         (5, "revoke", BadCommand, 4),
         (5, "configure dead letters", BadCommand, 4),
+        (6, "ensure an expiry", BadCommand, 4),
     ],
 )
 def test_one_member_runs_an_earlier_release(third, name, outcome, level):

@@ -217,6 +217,7 @@ async def test_newer_map_calls_work_or_advise_an_upgrade(old_environment):
                 lambda: m.touch("k", if_value=1),
                 lambda: m.delete_many(["k"]),
                 lambda: cluster.counter_map("c").add("k", ttl=60),
+                lambda: cluster.counter_map("c").add("k", ttl=60, ensure_expiry=True),
             ):
                 with pytest.raises(folkmoot.BadCommand, match="upgrade all servers"):
                     await call()

@@ -58,6 +58,7 @@ class WriteFlags:
     expires_at: float | None = None
     if_version: int | None = None
     recursive: bool | None = None
+    ensure_expiry: bool | None = None
 
     def only(self, adapter: Adapter, *supported: str) -> dict[str, Any]:
         """Return the options that were given. Raises UsageError for an unsupported one."""

@@ -213,6 +213,12 @@ def set_(
 @kind_option
 @ttl_option
 @expires_option
+@click.option(
+    "--ensure-expiry",
+    is_flag=True,
+    default=None,
+    help="In a counter map, also give the expiry to an existing key that has none.",
+)
 @name_argument
 @click.argument("first", metavar="[KEY]")
 @click.argument("second", metavar="VALUE", required=False)
@@ -237,7 +243,8 @@ def add(
     folkmoot add roles ada editor --kind multi_map  prints whether it is new
     folkmoot add hits /home 5 --kind counter_map    prints the count
 
-    VALUE is read as by `set`. --ttl and --expires-at apply only if the entry is new.
+    VALUE is read as by `set`. Without --ensure-expiry, --ttl and --expires-at apply only if the
+    entry is new.
     """
     from folkmoot.cli.common.argument_types import bytes_of
     from folkmoot.cli.contents.adapter_base import WriteFlags

@@ -215,8 +215,10 @@ class CounterMapAdapter(MapAdapter):
         return words[0], words[1] if words[1:] else b"1"
 
     async def add(self, key: str, data: bytes, codec: CodecName, flags: WriteFlags) -> Record:
-        """Add to a count. An expiry applies only if the key is new."""
-        given = flags.only(self, *EXPIRY)
+        """Add to a count. A key that has an expiry keeps it."""
+        given = flags.only(self, *EXPIRY, "ensure_expiry")
+        if flags.ensure_expiry and given.keys().isdisjoint(EXPIRY):
+            raise UsageError("--ensure-expiry has no expiry to set: pass --ttl or --expires-at")
         counts = self.cluster.counter_map(self.name)
         return {"value": await counts.add(key, integer_in(data), **given, timeout=self.timeout_s)}
 

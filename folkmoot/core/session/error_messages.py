@@ -28,6 +28,9 @@ _MESSAGES: dict[type[errors.FolkmootError], dict[str, str]] = {
         r"(?s).* has no command 'folkmoot_add_expiring'.*": (
             "add() with an expiry needs a newer release: upgrade all servers"
         ),
+        r"(?s).* has no command 'folkmoot_add_ensuring_expiry'.*": (
+            "add(ensure_expiry=True) needs release 0.8.0 or later: upgrade all servers"
+        ),
         r"(?s).* has no command 'folkmoot_delete_if'.*": (
             "delete(if_value=) needs a newer release: upgrade all servers, or use if_version="
         ),

@@ -21,7 +21,7 @@ _GROUP = _KEYS | {"join", "leave", "send"}
 COMMANDS = {
     "barrier": _WATCH | {"wait", "withdraw", "abort", "reset"},
     "counter": _NUMBER,
-    "counter_map": _MAP | {"add", "folkmoot_add_expiring"},
+    "counter_map": _MAP | {"add", "folkmoot_add_expiring", "folkmoot_add_ensuring_expiry"},
     "double_barrier": _WATCH | {"enter", "leave", "withdraw", "abandon"},
     "election": _GRANT | {"campaign", "proclaim", "resign", "evict", "promote", "transfer"},
     "group": _GROUP,

@@ -81,13 +81,15 @@ def _touch(entry: Entry | None, seen: Entry, ttl: int) -> Iterator[Entry]:
             yield found._replace(expires=ttl != 0)
 
 
-def _add(entry: Entry | None, amount: int, total: Any, version: Any, ttl: int) -> Iterator[Entry]:
+def _add(
+    entry: Entry | None, amount: int, total: Any, version: Any, ttl: int, existing_ttl: int
+) -> Iterator[Entry]:
     for old in (entry, *_see(entry, None)):
         before = 0 if old is None else _number(old.value)
         after = total if before is UNKNOWN else before + amount
         if fits(after, total) and (after is UNKNOWN or abs(after) <= 1 << 63):
             value = UNKNOWN if after is UNKNOWN else pack(after)
-            yield from _write(old, UNKNOWN, value, version, ttl if old is None else KEEP_TTL)
+            yield from _write(old, UNKNOWN, value, version, ttl if old is None else existing_ttl)
 
 
 def _number(value: Any) -> Any:
@@ -159,8 +161,10 @@ class _Keys:
             case "set_many":
                 for key, value in call.args[0].items():
                     add(key, _write, UNKNOWN, value, output, call.arg(1, 0))
-            case "add" | "folkmoot_add_expiring":
-                add(key, _add, value, field(output, 0), field(output, 1), call.arg(2, 0))
+            case "add" | "folkmoot_add_expiring" | "folkmoot_add_ensuring_expiry":
+                ttl = call.arg(2, 0)
+                ensured = ttl if call.name == "folkmoot_add_ensuring_expiry" else 0
+                add(key, _add, value, field(output, 0), field(output, 1), ttl, ensured or KEEP_TTL)
             case "join":
                 name = _member(call, call.arg(2, 0))
                 add(name, _write, UNKNOWN, value, field(output, 1), 0, True)

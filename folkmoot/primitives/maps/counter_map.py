@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Unpack
 
 from folkmoot.core.diagnostics.usage_hints import instead
+from folkmoot.core.errors import UsageError
 from folkmoot.core.types import Duration, integer
 from folkmoot.primitives.base.options import Timestamp, WriteOptions, time_to_live
 from folkmoot.primitives.maps.counter_map_machine import CounterMapMachine
@@ -40,6 +41,7 @@ class CounterMap(Map[int]):
         *,
         ttl: Duration | None = None,
         expires_at: Timestamp | None = None,
+        ensure_expiry: bool = False,
         **options: Unpack[WriteOptions],
     ) -> int:
         """Add to a counter atomically. An existing counter keeps its TTL.
@@ -51,14 +53,28 @@ class CounterMap(Map[int]):
             n: The amount to add, which can be negative.
             ttl: Seconds until the counter expires, if this call creates it. `None` means never.
             expires_at: Expire at this Unix time or aware datetime instead. Downtime counts.
+            ensure_expiry: Also apply `ttl` or `expires_at` to an existing counter that has no
+                expiry, such as one that `set()` has reset. Needs feature level 7.
             **options: Write options: `fence` and `timeout`.
 
         Returns:
             The new value.
+
+        Raises:
+            UsageError: `ensure_expiry` is set without `ttl` or `expires_at`.
         """
         args = self._key(key), integer(n, "n")
         if ttl_ms := time_to_live(ttl, expires_at):
-            call = self._write(CounterMapMachine.folkmoot_add_expiring, *args, ttl_ms, **options)
+            command = (
+                CounterMapMachine.folkmoot_add_ensuring_expiry
+                if ensure_expiry
+                else CounterMapMachine.folkmoot_add_expiring
+            )
+            call = self._write(command, *args, ttl_ms, **options)
+        elif ensure_expiry:
+            raise UsageError(
+                f"add({key!r}, ensure_expiry=True) has no expiry to set: pass ttl= or expires_at="
+            )
         else:
             call = self._write(CounterMapMachine.add, *args, **options)
         value, revision = await call

@@ -4,6 +4,7 @@ Pure: no I/O, no clock, no randomness. `counter_map.py` is the other half.
 
     commands   those of a map; add(key, n) -> [value, revision]
                folkmoot_add_expiring(key, n, ttl) -> the same
+               folkmoot_add_ensuring_expiry(key, n, ttl) -> the same
 
 A sum depends on what was there before, which is not in its entry. So the entry is kept as one that
 sets the sum.
@@ -11,7 +12,9 @@ sets the sum.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
+from typing import Any, Self
 
 from folkmoot.core.errors import BadCommand, OutOfBounds, RemoteProtocolError
 from folkmoot.core.state.machine import Context, command, needs_level
@@ -28,7 +31,11 @@ class CounterMapMachine(MapMachine):
 
     type_name = "counter_map"
     can_be_tried = True
-    of_one_key = MapMachine.of_one_key | {"add", "folkmoot_add_expiring"}
+    of_one_key = MapMachine.of_one_key | {
+        "add",
+        "folkmoot_add_expiring",
+        "folkmoot_add_ensuring_expiry",
+    }
     is_proven = True
     folkmoot_adopts = MAP_PROXY_COMMANDS
 
@@ -59,6 +66,28 @@ class CounterMapMachine(MapMachine):
         revision = self.set(context, key, data, ttl)
         context.restate("set", key, data, ttl)
         return n, revision
+
+    @command
+    @needs_level(7, feature="the ensure_expiry option")
+    def folkmoot_add_ensuring_expiry(
+        self, context: Context, key: Key, n: int, ttl: TimeToLive
+    ) -> tuple[int, int]:
+        """Like `add`, and give the key this expiry unless it has one."""
+        if key not in self._values or key in self._expiries:
+            return self.folkmoot_add_expiring(context, key, n, ttl)
+        value = n + _integer(key, self._values[key])
+        data = _packed(key, value)
+        revision = self.set(context, key, data, ttl)
+        context.restate("set", key, data, ttl, -1, self._owners.get(key, 0))
+        return value, revision
+
+    def draft(self, empty: Self, commands: Sequence[tuple[str, list[Any]]]) -> bool:
+        """Copy the keys' TTLs too, because they decide whether an addition sets an expiry."""
+        is_drafted = super().draft(empty, commands)
+        for key in empty._values:
+            if key in self._expiries:
+                empty._expiries[key] = self._expiries[key]
+        return is_drafted
 
 
 def _packed(key: str, value: int) -> bytes:

@@ -56,6 +56,15 @@ def test_versions_and_counter_expiry(shell, application):
     assert row == {"key": "k", "value": 2, "version": version}
 
 
+def test_ensured_counter_expiry(shell, application):
+    application.counter_map("c").set("k", 0)
+    assert "pass --ttl" in shell("add c k --ensure-expiry", 2)
+    assert "does not apply" in shell("add s k --kind set --ttl 60 --ensure-expiry", 2)
+    assert shell("add c k --ttl 60 --ensure-expiry") == "1"
+    assert application.counter_map("c").add("k", ttl=600, ensure_expiry=True) == 2
+    assert 0 < application.counter_map("c").entry("k").ttl <= 60
+
+
 def test_wait(shell, application):
     m = application.map("m", codec="json")
 

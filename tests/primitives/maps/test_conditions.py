@@ -130,6 +130,41 @@ def test_a_counter_counts_within_a_fixed_window():
     simulate(main, seed=1)
 
 
+@pytest.mark.parametrize("ttl", [300, EPOCH - 400])
+@pytest.mark.parametrize(
+    ("before", "value", "left_ms"),
+    [(None, 1, 300), (0, 6, 300), (50, 6, 50), (EPOCH - 150, 6, 50), (EPOCH - 100, 1, 300)],
+)
+def test_an_ensured_expiry_applies_unless_the_key_has_one(before, ttl, value, left_ms):
+    harness = Harness(CounterMapMachine)
+    if before is not None:
+        harness.command(1, "set", "k", b"\x05", before, -1, -1)
+    harness.unix_offset = 100
+    found, version = harness.command(2, "folkmoot_add_ensuring_expiry", "k", 1, ttl)
+    harness.restart()
+    assert (found, harness.query(2, "entry", "k")) == (value, [bytes([value]), version, left_ms])
+    harness.end(1)  # it still owns a key that was added to
+    assert harness.query(2, "contains", "k") == (value == 1)
+
+
+@pytest.mark.anyio
+async def test_a_transaction_knows_which_counters_have_an_expiry():
+    async with folkmoot.open("memory://") as cluster:
+        counts = cluster.counter_map("c")
+
+        async def expire_and_create():
+            async with cluster.transaction() as t:
+                t.do(counts.add, "k", expires_at=1_600_000_000, ensure_expiry=True)
+                t.do(counts.create, "k", 9)
+
+        await counts.set("k", 1, ttl=600)
+        with pytest.raises(folkmoot.NotDone):
+            await expire_and_create()
+        assert await counts.get_and_set("k", 1) == 1
+        await expire_and_create()
+        assert await counts.get("k") == 9
+
+
 def test_a_key_that_is_overdue_by_wall_time_is_absent():
     harness = Harness(CounterMapMachine)
     harness.command(1, "set", "k", b"\x05", EPOCH - 100, -1, -1)
