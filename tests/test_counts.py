@@ -20,16 +20,19 @@ import anyio
 import pytest
 
 import folkmoot
-from benchmarks import sizes
+from benchmarks import growth, sizes
 from folkmoot.core.config import NodeConfig, StorageConfig
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.node import Node
-from folkmoot.testing import simulate
+from folkmoot.testing import simulate, virtual_time
 from tests.faults.wire import members
+from tests.thorough import scaled
 
 pytestmark = pytest.mark.anyio
 
 PACKAGE = os.path.dirname(folkmoot.__file__) + os.sep
+UNCOUNTED = "folkmoot.testing", "folkmoot.transport.codec"
+"""The simulation is not the product, and the codec's work depends on the bytes of random secrets."""
 
 
 @pytest.fixture(scope="module")
@@ -210,6 +213,39 @@ def test_what_one_operation_does_does_not_grow_with_the_state(row: str) -> None:
             state.burst_s(operation)
         calls += counts
     assert calls[1] <= 1.1 * calls[0]
+
+
+async def executed_lines(call):
+    """Count lines rather than calls, so that each turn of a loop or comprehension shows."""
+
+    def count(frame, event, _):
+        counts[-1] += 1
+        return count
+
+    def enter(frame, event, _):
+        module = frame.f_globals.get("__name__", "")
+        return count if module.startswith("folkmoot") and not module.startswith(UNCOUNTED) else None
+
+    counts, tracer = [], sys.gettrace()
+    for _ in range(3):  # periodic work falls into some of the calls
+        counts.append(0)
+        sys.settrace(enter)
+        try:
+            await call()
+        finally:
+            sys.settrace(tracer)
+    return min(counts)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("quotas", [True, False][: scaled(1, 2)])
+@pytest.mark.parametrize("kind", growth.KINDS)
+def test_no_operation_costs_more_in_a_store_that_has_grown(kind, quotas):
+    size = 40
+    costs = virtual_time.run(lambda: growth.column(kind, size, executed_lines, quotas=quotas))
+    assert all(few > 0 for few, _ in costs.values())
+    # A scan executes at least one more line for each of the 9 * size additions.
+    assert {name: many - few for name, (few, many) in costs.items() if many - few > 6 * size} == {}
 
 
 @pytest.mark.parametrize(("operation", "most"), [("set", 225), ("get", 180), ("lock", 525)])

@@ -101,6 +101,8 @@ class Rights:
 
     def __init__(self, rules: Iterable[Rule]) -> None:
         self.rules = tuple(rules)
+        denied = {one.action for one in self.rules if one.name == EVERYTHING and not one.allows}
+        self.denies_everything = len(denied) == len(ACTIONS)
         names = {rule.name for rule in self.rules} - {EVERYTHING}
         ends = ("", "\0", "/", "0")  # "0" is the character behind "/"
         self._borders = sorted({name + end for name in names for end in ends})
@@ -177,9 +179,7 @@ class Policy:
 
     def shuts_out(self, identity: str) -> bool:
         """Whether an identity is denied everything on everything: it may not even connect."""
-        rules = self.rights_of(identity).rules
-        denied = {rule.action for rule in rules if rule.name == EVERYTHING and not rule.allows}
-        return len(denied) == len(ACTIONS)
+        return self.rights_of(identity).denies_everything
 
     def quota_of(self, identity: str) -> Mapping[str, int]:
         """Return the limits of an identity: each from the narrowest pattern that has one."""
