@@ -149,9 +149,9 @@ KINDS: dict[str, tuple[Callable[[Store, int], Awaitable[object]], int]] = {
     "leases": (add_lease, 1000),
     "tokens": (lambda s, n: s.command("add_token", IDENTITY, n.to_bytes(32), 1 << 35), 190),
     "rules": (lambda s, n: s.command("set_rules", IDENTITY, f"user/{n}", ["read"], True), 190),
+    "writers": (lambda s, n: s.open_session(f"client/{n}", [MAP, "set", ["w", b""]]), 200),
     "jobs": (lambda s, n: s.queue.put(n), 900),
     "grants": (lambda s, n: s.cluster.lock(f"held/{n}").acquire(), 500),
-    "writers": (lambda s, n: s.open_session(f"client/{n}", [MAP, "set", ["w", b""]]), 200),
 }
 """How to add one of each, and N in the benchmark. Writers are identities that share the map."""
 

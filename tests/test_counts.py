@@ -32,7 +32,7 @@ pytestmark = pytest.mark.anyio
 
 PACKAGE = os.path.dirname(folkmoot.__file__) + os.sep
 UNCOUNTED = "folkmoot.testing", "folkmoot.transport.codec"
-"""The simulation is not the product, and the codec's work depends on the bytes of random secrets."""
+"""The simulation is not the product, and the codec's work varies with random secrets."""
 
 
 @pytest.fixture(scope="module")
@@ -239,7 +239,7 @@ async def executed_lines(call):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("quotas", [True, False][: scaled(1, 2)])
-@pytest.mark.parametrize("kind", growth.KINDS)
+@pytest.mark.parametrize("kind", [*growth.KINDS][: scaled(9, len(growth.KINDS))])
 def test_no_operation_costs_more_in_a_store_that_has_grown(kind, quotas):
     size = 40
     costs = virtual_time.run(lambda: growth.column(kind, size, executed_lines, quotas=quotas))

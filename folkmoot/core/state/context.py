@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Sequence
-from typing import NoReturn, TypeVar, cast
+from typing import TYPE_CHECKING, NoReturn, TypeVar, cast
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics.audit import Audited
@@ -49,8 +49,10 @@ from folkmoot.core.state.machine_faults import (
 from folkmoot.core.state.provisional import ProvisionalClaims
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session, SessionTable
-from folkmoot.core.state.snapshot_freeze import Changes
 from folkmoot.transport.codec import pack, pack_checked
+
+if TYPE_CHECKING:
+    from folkmoot.core.state.snapshot_freeze import Changes
 
 T = TypeVar("T")
 TOLD_MAX = 50_000

@@ -22,7 +22,7 @@ from collections.abc import Collection, Iterator, Mapping, MutableMapping, Seque
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
-from typing import Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics.audit import DENIED
@@ -69,10 +69,12 @@ from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_types import ResourceTypes
 from folkmoot.core.state.sessions import Session, SessionTable, hash_secret
 from folkmoot.core.state.signature import Between, Count, Milliseconds, Request, Size
-from folkmoot.core.state.snapshot_freeze import Changes
 from folkmoot.core.util.sharded_dict import PLAIN_MAX, sharded
 from folkmoot.core.util.sorted_keys import SortedKeys
 from folkmoot.transport.codec import pack
+
+if TYPE_CHECKING:
+    from folkmoot.core.state.snapshot_freeze import Changes
 
 T = TypeVar("T")
 LISTED_CHARACTERS_MAX = 100_000

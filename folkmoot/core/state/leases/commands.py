@@ -10,7 +10,7 @@ import heapq
 import hmac
 from itertools import islice
 from operator import attrgetter
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 from folkmoot.core.diagnostics.lease_names import lease_name
 from folkmoot.core.errors import (
@@ -34,7 +34,9 @@ from folkmoot.core.state.leases import table as leases
 from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine import command, for_anybody, frees, operates, query
 from folkmoot.core.state.signature import Between, Size
-from folkmoot.core.state.snapshot_freeze import Changes
+
+if TYPE_CHECKING:
+    from folkmoot.core.state.snapshot_freeze import Changes
 
 LISTED_MAX = 500
 """Leases on one page of `list_leases`."""
