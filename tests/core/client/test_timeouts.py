@@ -358,6 +358,7 @@ async def test_who_was_cancelled_is_not_kept_until_his_timeout() -> None:
                     lambda: client.wait_ready(timeout=3600),
                 ):
                     tasks.start_soon(wait)
-        kept = [pending for _, _, pending in client._timeouts._heap]
+                await anyio.sleep(0.5)
+                kept = [pending for _, _, pending in client._timeouts._heap]
         assert len(kept) == 4
         assert [pending for pending in kept if not pending.done] == []

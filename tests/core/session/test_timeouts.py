@@ -66,3 +66,17 @@ def test_sequential_calls_retain_few_results():
         timeouts.add(1e9, caller)
         kept.add(caller)
     assert len(kept) == 1
+
+
+def test_a_sweep_drops_finished_callers_and_is_rarer_for_a_large_heap() -> None:
+    timeouts, finished = Timeouts(), Caller(3600, [], is_done=True)
+    timeouts.add(3600, finished)
+    kept = weakref.ref(finished)
+    del finished
+    assert timeouts.sweep_due == 0
+    timeouts.sweep(10)
+    assert (kept(), timeouts.sweep_due) == (None, 11)
+    for _ in range(3000):
+        timeouts.add(3600, Caller(3600, []))
+    timeouts.sweep(20)
+    assert timeouts.sweep_due == 23
