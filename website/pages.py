@@ -19,12 +19,6 @@ from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).parent.parent
 _COMMENT = re.compile(r"^<!-- (?:ci|snippet): .*?-->\n", re.M)
-_GENERATED_FROM = {
-    "../folkmoot/core/config.py": "reference/all-settings.md",
-    "../folkmoot/admin/metrics.py": "reference/metrics.md",
-    "../deploy/monitoring/alerts.yml": "reference/alerts.md",
-}
-"""A link titled "Reference" leads to the source in the repository, and to this page on the site."""
 _STYLE = """\
 /* Leave room for comments at the end of code lines. */
 .md-grid { max-width: 82rem; }
@@ -87,8 +81,6 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     up = "../" * page.file.src_uri.count("/")
     if not page.file.src_uri.startswith("reference/"):
         markdown = links.for_site(markdown)
-    for source, generated in _GENERATED_FROM.items():
-        markdown = markdown.replace(f'({source} "Reference")', f"({generated})")
     markdown = re.sub(r"\]\((?:\.\./)*examples/(\w+)\.py\)", rf"]({up}examples/\1.md)", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*examples\)", f"]({up}examples/index.md)", markdown)
     markdown = re.sub(r"\]\((?:\.\./)*CONTRIBUTING\.md", f"]({up}contributing.md", markdown)
