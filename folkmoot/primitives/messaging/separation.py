@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
-from weakref import WeakValueDictionary
+from weakref import WeakValueDictionary, ref
 
 import anyio
 
@@ -85,7 +85,7 @@ class _Group:
                 waiter.set_result(None)
 
 
-_GROUPS: WeakValueDictionary[int | None, _Group] = WeakValueDictionary()
+_GROUPS: WeakValueDictionary[object, _Group] = WeakValueDictionary()
 """All blocking clusters share an event loop, and the group under None. Each async client has its
 own group, because it may be in another thread, or stand for a process in a simulation."""
 at_fork(after_in_child=_GROUPS.clear)
@@ -103,7 +103,7 @@ class Seat:
         self.patience_s = PATIENCE_S
         self._resource, self._client = resource, resource.client
         self._obtain, self._confirm = obtain, confirm
-        self._group = _GROUPS.setdefault(None if ON_BEHALF_OF.get() else id(self._client), _Group())
+        self._group = _GROUPS.setdefault(None if ON_BEHALF_OF.get() else ref(self._client), _Group())
         self._receiving: anyio.CancelScope | None = None
         self._suspect = 0
         """The ID of the job for which it has asked for a turn."""
