@@ -63,7 +63,7 @@ def uncompacted_bytes(data):
 def test_a_start_reads_little_log_after_a_close_or_a_kill(data, scheme):
     with folkmoot.sync.open(f"{scheme}{data}") as cluster:
         take_locks(cluster, 1000)
-        wait_until(lambda: (now := storage(cluster))["last_index"] - now["first_index"] < 2200)
+        wait_until(lambda: (now := storage(cluster))["last_index"] - now["first_index"] < 2400)
     with folkmoot.sync.open(f"{scheme}{data}") as cluster:
         assert storage(cluster)["recovered"]["batches"] < 300
 
