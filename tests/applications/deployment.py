@@ -1,6 +1,7 @@
 """The processes of one application, and the two kinds of store that it can use."""
 
 import os
+import shlex
 import shutil
 import signal
 import subprocess
@@ -16,12 +17,13 @@ from folkmoot.shared.layout import Layout
 
 ROOT = Path(__file__).parents[2]
 SITES = "tests.applications.sites"
+UWSGI = Path(sys.executable).with_name("uwsgi")
 WORKERS = 2
 SESSION_TIMEOUT_S = 3
 
 
 class Service:
-    """A Python module that runs in its own process group, and appends to NAME.log."""
+    """A Python module, or uWSGI, that runs in its own process group, and appends to NAME.log."""
 
     def __init__(self, directory, name, command, **variables):
         self.name, self._directory, self._command = name, directory, command
@@ -30,9 +32,11 @@ class Service:
         self.process = None
 
     def start(self):
+        name, *arguments = shlex.split(self._command)
+        program = [UWSGI] if name == "uwsgi" else [sys.executable, "-m", name]
         with (self._directory / f"{self.name}.log").open("ab") as log:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", *self._command.split()],
+                [*program, *arguments],
                 cwd=self._directory,
                 env=self._environment,
                 stdin=subprocess.DEVNULL,
