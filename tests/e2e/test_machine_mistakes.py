@@ -320,7 +320,8 @@ async def rescue(site, cluster, error):
     await cli(restore)
     code = compile(program, MANUAL, "exec", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
     await eval(code, {"folkmoot": folkmoot, "cluster": cluster, "Tally": site.machine})
-    await until(lambda: not os.listdir("data/rescue"))
+    for_faults = ".manifest", ".seg"  # the other files are the recent past
+    await until(lambda: not any(one.endswith(for_faults) for one in os.listdir("data/rescue")))
 
 
 @pytest.fixture
