@@ -115,6 +115,16 @@ def worker(rig):
     return callback(rig, register, lambda: rig.cluster.queue("x").put(1))
 
 
+def schedule_worker(rig):
+    def register(function):
+        async def job(firing):
+            function(firing)
+
+        return rig.api.schedule("x", every=0.1).worker(job if rig.is_async else function).start()
+
+    return callback(rig, register, bool)
+
+
 def view(rig):
     copy = rig.call(rig.api.map("x").cached)
 
@@ -216,7 +226,7 @@ def celery_beat(rig):
     return called(lambda: getattr(beat._term, "held", False), serve)
 
 
-BOTH = campaign, worker, on_change, on_message, view, group_member, registration
+BOTH = campaign, worker, schedule_worker, on_change, on_message, view, group_member, registration
 RUNS = election_run, queue_run, schedule_run
 LOOPS = [
     *((start, "async") for start in (*BOTH, *RUNS, lease_renewal, gateway_renewal)),

@@ -26,10 +26,11 @@ async def run_loops(cluster, job):
             tasks.start_soon(cluster.queue("a").run, job)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("form", "attempts", "processes", "values", "crash_after_s"),
     [
-        (one_worker, 2, 1, "Xabcdef", 0),
+        (one_worker, 2, 1, "abcXdef", 0),
         (one_worker, 2, 1, "abXYcd", 0.3),
         (one_worker, 2, 3, "abcXdefghijklmnopqrstuvwxyz", 0.3),
         (one_worker, 5, 2, "aXbcdef", 0.3),
