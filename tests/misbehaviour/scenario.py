@@ -132,6 +132,8 @@ class Scenario:
     async def is_reported(self):
         if self.cell.kind == "queue":
             found = await diagnose_queues(self.cluster.client.admin)
+            # A worker must log its failures itself, although `doctor` quotes them too.
+            found = [one for one in found if one.topic != "failing jobs"]
             self.findings = str([one for one in found if self.name in one.text])
         elif self.cell.fault == "killed" and self.expected.report:
             self.findings = str(await self.cluster.explain(self.name))
