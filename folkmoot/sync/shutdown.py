@@ -101,7 +101,9 @@ def _end_with_last_thread() -> None:
     def is_running(thread: threading.Thread) -> bool:
         if not isinstance(thread, threading._DummyThread):  # noqa: SLF001 - those stay listed
             return True
-        return thread is threading.main_thread() and thread.ident in sys._current_frames()  # noqa: SLF001
+        is_greenlet = native.gevent_patches("threading")  # gevent does remove those that have ended
+        has_frame = thread.ident in sys._current_frames()  # noqa: SLF001
+        return thread is threading.main_thread() and (is_greenlet or has_frame)
 
     def wait_and_end() -> None:
         while application_threads():

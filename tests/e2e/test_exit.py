@@ -242,4 +242,7 @@ def test_a_greenlet_s_job_gets_its_grace_and_can_fork(store):
     pytest.importorskip("gevent")
     patch = "from gevent import monkey; monkey.patch_all()"
     text = f"{patch}{PRELUDE}{FORK}in_grace(lambda job: (fork(), use_threads(job)))"
-    assert run(store[0], "gevent", text) == ("ok\nok\n", "")
+    output, errors = run(store[0], "gevent", text)
+    assert output == "ok\nok\n", errors
+    # Since Python 3.13, gevent's own fork hook prints an error after the main thread has ended.
+    assert not errors or "FakeHandle" in errors

@@ -14,12 +14,14 @@ pytestmark = [
 
 FILES = {
     "settings": """
+import sys
 SECRET_KEY, ALLOWED_HOSTS = "test", ["*"]
 INSTALLED_APPS = ["shop.Shop", "folkmoot.integrations.django"]
 FOLKMOOT_URL = "shared://./real"
 CHANNEL_LAYERS = {"default": {"BACKEND": "folkmoot.integrations.channels.ChannelLayer"}}
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}}
-DATABASES["default"]["TEST"] = {"NAME": "test-db"}
+if "--parallel" not in sys.argv:  # a live server needs a file, which spawned workers cannot clone
+    DATABASES["default"]["TEST"] = {"NAME": "test-db"}
 ASGI_APPLICATION = "test_live.application"
 TEST_RUNNER = "folkmoot.testing.django.Runner"
 """,
