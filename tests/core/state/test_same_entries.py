@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator
 from importlib import import_module
-from pathlib import Path
 
 import attrs
 
@@ -13,13 +13,12 @@ from folkmoot.core.config import LimitsConfig, replicated_limits
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.primitives import BUILTIN_MACHINES
+from tests.core.pins import applying, check, recorded
 
-GOLDEN = Path(__file__).parents[2] / "golden" / "entries.txt"
 WHY = """
-These lines of tests/golden/entries.txt are not true any more. They decide what an entry does, and
-entries are applied again: by a member that starts, and by members of the release before. With
-another constant, default, signature or right they would do something else: what was acknowledged
-would be lost, or members would differ.
+These lines decide what an entry does, and entries are applied again: by a member that starts, and
+by members of the release before. With another constant, default, signature or right they would do
+something else: what was acknowledged would be lost, or members would differ.
 
 - A bound on arguments alone belongs into the signature (Count, Size, Between): there it may change.
 - Else leave the old command as it is, and add a new one, or a setting that defaults to the old way.
@@ -27,22 +26,7 @@ would be lost, or members would differ.
 - A level of core/protocol/levels.py has risen, or nobody has such entries: delete the line by
   hand, and run .venv/bin/pytest --rewrite tests/core/state/test_same_entries.py
 """
-APART = {
-    *(
-        "admission",
-        "batch",
-        "config",
-        "fault_votes",
-        "frame",
-        "journal",
-        "snapshot_freeze",
-        "machine_versions",
-    ),
-    "restore",
-}
-"""Modules that apply imports and whose numbers it does not go by, or that have versions or are kept
-by each cluster (core/snapshot/bootstrap.py).
-"""
+CONSTANT = re.compile(r"[\w.]+\.(?P<name>\w+) = (?P<value>\S+)")
 NO_ENTRIES = {
     *(
         "_ANNOUNCED_MAX",
@@ -61,20 +45,6 @@ NO_ENTRIES = {
     *("PAGE_BLOCKS", "PAGE_MESSAGES_MAX", "WAITERS_LISTED_MAX", "WATCHERS_LISTED_MAX"),
 }
 """Numbers on which only speed depends, or answers to reads, or who may connect."""
-
-
-def applying() -> dict[str, ast.Module]:
-    """All modules of ours that apply may run, from the multiplexer and the machines down."""
-    found: dict[str, ast.Module] = {}
-    waiting = ["folkmoot.core.state.multiplexer", *(kind.__module__ for kind in BUILTIN_MACHINES)]
-    while waiting:
-        name = waiting.pop()
-        if name in found or name.rpartition(".")[2] in APART:
-            continue
-        found[name] = ast.parse(Path(str(import_module(name).__file__)).read_text())
-        imports = [node for node in found[name].body if isinstance(node, ast.ImportFrom)]
-        waiting += [str(one.module) for one in imports if str(one.module).startswith("folkmoot.")]
-    return found
 
 
 def constants() -> Iterator[str]:
@@ -100,16 +70,35 @@ def signatures(kind: type[Machine]) -> Iterator[str]:
         yield f"{kind.type_name}: {name}({', '.join(types)}): {marks}"
 
 
+def follow_renames(pinned: list[str], found: list[str]) -> Iterator[str]:
+    """Yield the pinned lines, with the present name of each constant that was moved or renamed."""
+    new = [one for line in found if line not in pinned and (one := CONSTANT.fullmatch(line))]
+    for line in pinned:
+        old = None if line in found else CONSTANT.fullmatch(line)
+        if old:
+            # A constant that keeps its name must keep its value, so that two cannot swap theirs.
+            candidates = [one for one in new if one["name"] == old["name"]] or new
+            if same := [one for one in candidates if one["value"] == old["value"]]:
+                new.remove(same[0])
+                yield same[0].string
+                continue
+        yield line
+
+
 def test_old_entries_do_what_they_did(rewrite: bool) -> None:
     found = [*constants()]
     kinds: list[type[Machine]] = [Directory, *BUILTIN_MACHINES]
     for kind in kinds:
         found += signatures(kind)
-    gone = [line for line in GOLDEN.read_text().splitlines() if line not in found]
-    assert not gone, "\n".join([WHY, *gone])  # also with --rewrite, which is used by routine
-    if rewrite:
-        GOLDEN.write_text("".join(f"{line}\n" for line in found))
-    assert found == GOLDEN.read_text().splitlines(), "only new lines: add them with --rewrite"
+    pinned = follow_renames(recorded("entries.txt"), found)
+    check("entries.txt", found, WHY, rewrite=rewrite, pinned=pinned)
+
+
+def test_constants_may_be_renamed_but_not_changed() -> None:
+    pinned = ["a.X = 1", "a.Y = 2"]
+    assert [*follow_renames(pinned, ["b.X = 1", "b.Z = 2"])] == ["b.X = 1", "b.Z = 2"]
+    assert [*follow_renames(pinned, ["b.X = 2", "b.Y = 1"])] == pinned
+    assert [*follow_renames(pinned, ["a.X = 1", "a.Z = 1"])] == pinned
 
 
 def test_an_entry_does_the_same_whatever_limits_a_member_was_started_with() -> None:
