@@ -204,6 +204,16 @@ def test_call(name, servers):
     on_old_store(program, level=4, servers=servers)
 
 
+@pytest.mark.parametrize(("name", "level"), [("counter with a TTL", 6), ("ensure an expiry", 7)])
+def test_call_on_a_store_of_the_previous_release(name, level):
+    async def program(store):
+        async with store.open() as cluster:
+            assert await CALLS[name][0](cluster) == 1
+        assert store.level == level
+
+    on_old_store(program, level=6, servers=1)
+
+
 @pytest.mark.parametrize(
     ("right", "quota", "name", "outcome", "level"),
     [

@@ -32,19 +32,26 @@ class LevelRules:
                 self.by_command[type_name, SETTING + name] = kind.folkmoot_setting_rules[name]
         self.features: dict[str, int] = {}
         """The level that each feature needs."""
-        self._recent_names = {"open"}
+        self._names_above: list[set[str]] = [set() for _ in range(PROGRAM_LEVEL + 1)]
+        """By level: the commands that may need a higher one. "open" stands for the settings."""
         for (_, name), rule in self.by_command.items():
+            level = rule.level if isinstance(rule.level, int) else PROGRAM_LEVEL
             if rule.feature or isinstance(rule.level, int):
-                self._recent_names.add(name)
+                for names in self._names_above[:level]:
+                    names.add("open" if name.startswith(SETTING) else name)
             if rule.feature:
-                level = rule.level if isinstance(rule.level, int) else PROGRAM_LEVEL
                 self.features[rule.feature] = min(level, self.features.get(rule.feature, level))
         self._last: tuple[int, Calls, Calls] = 0, {}, {}
 
-    def may_apply(self, operations: list[Any]) -> bool:
-        """Return False if no command can need more than `AUTOMATIC_LEVEL`. This is a quick test."""
-        has_recent_name = not self._recent_names.isdisjoint(map(_NAME, operations))
-        return has_recent_name or list in map(type, map(_REFERENCE, operations))
+    def may_apply(self, operations: list[Any], in_force: int) -> bool:
+        """Return False if no command can need a level above both `in_force` and `AUTOMATIC_LEVEL`.
+
+        This is a quick test.
+        """
+        names = self._names_above[in_force]
+        if not names.isdisjoint(map(_NAME, operations)):
+            return True
+        return "open" in names and list in map(type, map(_REFERENCE, operations))
 
     def settings_above(
         self, level: int, type_name: str, names: Iterable[str]

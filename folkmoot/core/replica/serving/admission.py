@@ -137,7 +137,7 @@ def _premature(
     """Refuse the valid commands that need a higher feature level, and cannot raise it."""
     directory, in_force = state.directory, level_of(state.levels, PROGRAM)
     found: dict[int, BadCommand] = {}
-    if in_force >= AUTOMATIC_LEVEL and not directory.level_rules.may_apply(operations):
+    if in_force >= AUTOMATIC_LEVEL and not directory.level_rules.may_apply(operations, in_force):
         return found
     for position, (reference, name, args, *_) in enumerate(operations):
         if position in doubted and not isinstance(doubted[position], _NewerVersion):

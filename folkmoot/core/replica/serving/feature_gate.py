@@ -129,7 +129,7 @@ class FeatureGate:
         state = self._local.multiplexer
         in_force = level_of(state.levels, PROGRAM)
         self.is_needed = in_force < PROGRAM_LEVEL
-        if not self.is_needed or not state.directory.level_rules.may_apply(group.decoded):
+        if not self.is_needed or not state.directory.level_rules.may_apply(group.decoded, in_force):
             return group
         calls = [_Call(state.directory, one, in_force) for one in group.decoded]
         if not any(call.is_gated for call in calls):
