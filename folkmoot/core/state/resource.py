@@ -7,7 +7,7 @@ Pure: no I/O, no clock, no randomness. Resources are made and kept by
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import attrs
 
@@ -33,11 +33,15 @@ from folkmoot.core.state.owned_items import NOTHING, OwnedItems
 from folkmoot.core.state.signature import Operation
 from folkmoot.transport.codec import pack
 
-if TYPE_CHECKING:
-    from folkmoot.core.state.access.usage import Tally
-
 UNTRACKED = 1 << 63
 """A period that never begins: what was touched in it is not noted as changed."""
+
+
+class CachedTotal(Protocol):
+    """A total that depends on the state of resources (core/state/access/usage.py)."""
+
+    def invalidate(self, term: Any) -> None:
+        """Mark one of its terms as stale."""
 
 
 @lazy_attrs.define(eq=False)
@@ -74,7 +78,7 @@ class Resource:
     """What the machine may supersede; None: its word is taken for it (see `Machine.is_proven`)."""
     touched: int = attrs.field(init=False, repr=False)
     """The period (see core/state/snapshot_freeze.py) in which it changed last."""
-    tallies: list[tuple[Tally[Any], object]] | None = attrs.field(
+    tallies: list[tuple[CachedTotal, object]] | None = attrs.field(
         init=False, default=None, repr=False
     )
     """The terms of quota totals that its next change makes stale. Not replicated."""
@@ -107,7 +111,7 @@ class Resource:
         fields = resource_id, name, type_name, version, config, creator, machine
         return cls(*fields, writers=tuple(writers), codec=codec)
 
-    def invalidate_on_change(self, tally: Tally[Any], term: object) -> None:
+    def invalidate_on_change(self, tally: CachedTotal, term: object) -> None:
         """Have `Changes.touch_resource` invalidate a term once, before the machine next changes."""
         if self.tallies is None:
             self.tallies = [(tally, term)]

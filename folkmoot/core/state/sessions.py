@@ -127,6 +127,10 @@ class SessionTable:
         """Return a session that has resources open: it lives, or is leaving."""
         return self._owners.get(session_id) or self.leaving[session_id]
 
+    def find_holder(self, session_id: int) -> Session | None:
+        """Like `holder`, but return None for a session that is gone."""
+        return self._owners.get(session_id) or self.leaving.get(session_id)
+
     def charged_to(self, identity: str) -> Iterator[Session]:
         """Go through the sessions that count for an identity's quotas: those that leave, too. Else
         a client could have its sessions ended early, one after another, and all keep their room.

@@ -449,7 +449,7 @@ def test_while_the_disk_is_low_what_was_freed_in_records_becomes_room(how: str) 
     """Reproduces lists that were deleted and stayed on the disk, so that no write was taken."""
     bench = Bench()
     changes, session = bench.log.mux._changes, next(iter(bench.log.mux.sessions))
-    resource = mock.Mock(id=1, touched=0)
+    resource = mock.Mock(id=1, touched=0, tallies=None)
     bench.freeze()
     bench.storage.then(1)
     bench.turn(11.0, low_bytes=20_000)

@@ -13,18 +13,26 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
 from folkmoot.core.state.machine import is_built_in
 
 if TYPE_CHECKING:
     from folkmoot.core.state.access.policy import Rights
     from folkmoot.core.state.resource import Resource
-    from folkmoot.core.state.sessions import Session, SessionTable
+    from folkmoot.core.state.session_state import Session
 
 K = TypeVar("K")
 _STORING = frozenset({"write", "publish", "lock"})
 """A creator without one of these rights is not charged for what others store in its resource."""
+
+
+class _Sessions(Protocol):
+    """The part of the session table that watch totals read."""
+
+    def find_holder(self, session_id: int) -> Session | None: ...
+    def charged_to(self, identity: str) -> Iterable[Session]: ...
+    def count_charged_to(self, identity: str) -> int: ...
 
 
 class Tally(Generic[K]):
@@ -153,7 +161,7 @@ class WatchTallies:
     - Each has a term for every resource that a live or leaving session of its identity has open.
     """
 
-    def __init__(self, sessions: SessionTable) -> None:
+    def __init__(self, sessions: _Sessions) -> None:
         self._sessions = sessions
         self._by_identity: dict[str, WatchTally] = {}
 
@@ -178,7 +186,7 @@ class WatchTallies:
 
     def changed(self, resource_id: int, session_id: int) -> None:
         """Note that a session's number of watches in a resource has changed."""
-        session = self._sessions.get(session_id) or self._sessions.leaving.get(session_id)
+        session = self._sessions.find_holder(session_id)
         if session and session.identity in self._by_identity and resource_id in session.opened:
             term = session_id, session.opened[resource_id]
             self._by_identity[session.identity].invalidate(term)
