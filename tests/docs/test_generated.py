@@ -1,0 +1,63 @@
+"""The generated parts of the manual match the code, and its links work in the repository."""
+
+import re
+
+import pytest
+
+from folkmoot.primitives import BUILTIN_MACHINES
+from website import limits, links, refresh
+
+REMEDY = "run `python -m website.refresh`"
+COMMANDS = "reference/commands.md"
+
+
+def read(page):
+    return (refresh.DOCS / page).read_text(encoding="utf-8")
+
+
+def test_pages_are_current():
+    pages = [page for page in refresh.pages() if page != COMMANDS]
+    assert [page for page in pages if read(page) != refresh.render(page)] == [], REMEDY
+
+
+@pytest.mark.slow  # the layout depends on click's version, which only the long suite always pins
+def test_the_commands_are_current():
+    assert read(COMMANDS) == refresh.render(COMMANDS), REMEDY
+
+
+def test_every_primitive_lists_its_limits():
+    assert limits.PRIMITIVES.keys() == {machine.type_name for machine in BUILTIN_MACHINES}
+    assert limits.NOTES.keys() <= limits.PAGES.keys() <= set(refresh.pages())
+
+
+def test_an_outdated_limit_is_replaced():
+    page = "primitives/list.md"
+    current = limits.with_limits(page, "# List\n") + "\nLater text.\n"
+    assert "| Values | 10,000 |" in current
+    assert limits.with_limits(page, current.replace("10,000", "7")) == current
+    with pytest.raises(ValueError, match="exactly one block"):
+        limits.with_limits(page, current.replace(limits.END, ""))
+
+
+@pytest.mark.parametrize(
+    ("code", "target"),
+    [
+        ("`help(folkmoot.Map.set)`", "../../folkmoot/primitives/maps/map.py"),
+        ("`help(folkmoot.integrations.sql.fence)`", "../../folkmoot/integrations/sql.py"),
+        ("`folkmoot log check --help`", "../reference/commands.md#folkmoot-log-check"),
+    ],
+)
+def test_a_link_to_a_help_text_is_added_or_corrected(code, target):
+    for text in (code, f"[{code}](moved.py)"):
+        assert links.for_repository("guide/page.md", f"({text})") == f"([{code}]({target}))"
+
+
+def test_links_lead_to_files_of_the_repository():
+    """The site's build cannot check this, because it adds pages and rewrites links."""
+    found = [
+        (path, target)
+        for path in (*refresh.DOCS.parent.glob("*.md"), *refresh.DOCS.rglob("*.md"))
+        for target in re.findall(r"\]\(([\w./-]+)[#)]", path.read_text(encoding="utf-8"))
+    ]
+    assert len(found) > 500
+    assert [(path, target) for path, target in found if not (path.parent / target).exists()] == []
