@@ -162,7 +162,8 @@ def limits_of_a_batch(log: Log) -> Iterator[str]:
 def events_and_faults(log: Log) -> Iterator[str]:
     client, reader = log.client(), log.client()
     worker = reader.open("w", Worker.type_name)
-    client.send([0, "together", [2]], [worker, "work", [3]], [worker, "work", [5, True]])
+    first, second = (client.open(name, Worker.type_name) for name in "ab")
+    client.send([0, "together", [2]], [first, "work", [3]], [second, "work", [5, True]])
     yield "refused transaction"
     client.do(worker, "send", [reader.id, 999], 7)
     yield "events for a live and an unknown session"
@@ -189,9 +190,9 @@ def locks(log: Log) -> Iterator[str]:
     a, b = one.open("a", "lock"), other.open("b", "lock")
     one.do(a, "acquire", 1, None)
     other.do(b, "acquire", 1, None)
-    for client, held, wanted in ((one, a, b), (other, b, a)):
-        client.send(*([wanted, "acquire", [request, None]] for request in range(2, 60)))
-        client.do(0, "blocked", 1, [[wanted, request] for request in range(2, 60)], [[held, 1]])
+    for client, held, wanted, end in ((one, a, b, 60), (other, b, a, 35)):
+        client.send(*([wanted, "acquire", [request, None]] for request in range(2, end)))
+        client.do(0, "blocked", 1, [[wanted, request] for request in range(2, end)], [[held, 1]])
         yield f"deadlock search of session {client.id}"
     one.do(0, "offer", hash_secret(bytes(16)), 1000, [a, b])
     yield "offer"
