@@ -44,6 +44,8 @@ with folkmoot.sync.open(sys.argv[1]) as cluster:
     for name in (machine.type_name for machine in BUILTIN_MACHINES):
         proxy = getattr(cluster, name)(name, **OPTIONS.get(name, {}))
         getattr(proxy, "describe", str)()
+    for proxy in cluster.queue("queue"), cluster.schedule("schedule", every=60):
+        proxy.worker(repr).close()
     values = cluster.map("json", codec="json")
     with values.watch() as changes, cluster.mutex("mutex"), cluster.lock("a").hold() as held:
         with cluster.transaction() as transaction:

@@ -3275,8 +3275,7 @@ class Queue(Proxy[_queue.Queue[V]], Generic[V]):
         Returns:
             The worker. Enter it as a context manager, or call its `start()`.
         """
-        slots = _queue.Queue._slots()  # noqa: SLF001 - as `worker` does itself
-        return Worker(self, function, (concurrency, ttl, grace), slots, Task)
+        return Worker(self, function, (concurrency, ttl, grace))
 
     def obtain(
         self,

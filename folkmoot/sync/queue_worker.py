@@ -15,6 +15,7 @@ from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ClosedError, UsageError
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.grants.guarded_grant import WrongFunction
+from folkmoot.primitives.messaging.job_loop import QueueSlot
 from folkmoot.primitives.messaging.worker import is_undecodable, warn_unstarted
 from folkmoot.primitives.messaging.worker_pool import Function, Limits, NewSlot, Pool
 from folkmoot.primitives.watching.callbacks import check_callback
@@ -64,8 +65,8 @@ class Worker(Background[Pool]):
         proxy: Proxy[Any],
         function: Callable[[Any], object],
         limits: tuple[int, Duration | None, Duration | None],
-        new_slot: NewSlot,
-        kind: type[Grant],
+        new_slot: NewSlot = QueueSlot,
+        kind: type[Grant] = Task,
     ) -> None:
         check_callback(function)
         if inspect.iscoroutinefunction(function):

@@ -131,8 +131,7 @@ BY_HAND = {
         self._run(lambda: self._async.run(job, ends_on_error=ends_on_error))
     """,
     "Queue.worker": """
-        slots = _queue.Queue._slots()  # noqa: SLF001 - as `worker` does itself
-        return Worker(self, function, (concurrency, ttl, grace), slots, Task)
+        return Worker(self, function, (concurrency, ttl, grace))
     """,
     "Topic.on_message": """
         messages = self.subscribe(since=since, buffer=buffer, follow=follow)

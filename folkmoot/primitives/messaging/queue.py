@@ -35,6 +35,7 @@ from folkmoot.primitives.grants.guarded_grant import (
 )
 from folkmoot.primitives.grants.lease import Lease, lease_request
 from folkmoot.primitives.grants.lease_claim import obtain_claim
+from folkmoot.primitives.messaging.job_loop import QueueSlot, RunLoop
 from folkmoot.primitives.messaging.queue_machine import (
     NEXT_MAX,
     PAGE_BYTES_MAX,
@@ -49,7 +50,7 @@ from folkmoot.primitives.messaging.task import Task as Task
 from folkmoot.primitives.messaging.task import delay_seconds
 from folkmoot.primitives.messaging.task import failure as failure
 from folkmoot.primitives.messaging.worker import Worker
-from folkmoot.primitives.messaging.worker_pool import Limits, NewSlot
+from folkmoot.primitives.messaging.worker_pool import Limits
 from folkmoot.primitives.values.encoding import Codec, CodecName, Values
 
 if TYPE_CHECKING:
@@ -268,8 +269,6 @@ class Queue(QueueOperator[V], Generic[V]):
             function: Called with each `Task`. An exception fails the job.
             ends_on_error: Propagate the function's exceptions instead of logging them.
         """
-        from folkmoot.primitives.messaging.job_loop import RunLoop
-
         check_function(function)
         await RunLoop(self, function, ends_on_error=ends_on_error).run()
 
@@ -305,13 +304,7 @@ class Queue(QueueOperator[V], Generic[V]):
         Returns:
             The worker. Enter it as a context manager, or call its `start()`.
         """
-        return Worker(self, function, Limits.of(concurrency, ttl, grace), self._slots())
-
-    @staticmethod
-    def _slots() -> NewSlot:
-        from folkmoot.primitives.messaging.queue_slot import QueueSlot
-
-        return QueueSlot
+        return Worker(self, function, Limits.of(concurrency, ttl, grace), QueueSlot)
 
     async def obtain(
         self,

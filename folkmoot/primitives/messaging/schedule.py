@@ -4,8 +4,10 @@ WHAT IT PROMISES. An occurrence fires at most once, whatever their clocks say: i
 the log, with a fencing token. The job is guarded as under a lock. If its process dies it is not run
 again for that occurrence: what must be done puts an item into a queue, or asks what is left to do.
 
-The machine behind it is in `schedule_machine.py`, and `schedule_slot.py` runs it for a worker.
+The machine behind it is in `schedule_machine.py`, and `worker_pool.py` supervises its worker.
 """
+
+# ruff: noqa: SLF001 - the slot is a part of `Schedule`
 
 from __future__ import annotations
 
@@ -20,7 +22,7 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.client.background import Periodic
-from folkmoot.core.client.deadline import NO_DEADLINE, Retry
+from folkmoot.core.client.deadline import LEAVE_S, NO_DEADLINE, Retry
 from folkmoot.core.diagnostics.reminder import Reminder
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import (
@@ -45,8 +47,9 @@ from folkmoot.primitives.grants.guarded_grant import (
     claim_of,
 )
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
+from folkmoot.primitives.messaging.task import is_wrong_function
 from folkmoot.primitives.messaging.worker import Worker
-from folkmoot.primitives.messaging.worker_pool import Limits, NewSlot
+from folkmoot.primitives.messaging.worker_pool import Function, Limits, NewSlot, Pool, Slot
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import ResourceHandle
@@ -226,8 +229,6 @@ class Schedule(Held):
         await self._write(ScheduleMachine.forget, **options)
 
     def _slots(self, catch_up: bool, overlap: bool) -> NewSlot:
-        from folkmoot.primitives.messaging.schedule_slot import ScheduleSlot
-
         self._when()  # raises to the caller of `worker()`
         return partial(ScheduleSlot, catch_up=catch_up, overlap=overlap)
 
@@ -386,3 +387,74 @@ class Schedule(Held):
                 )
             raise
         return Firing(claim, due)
+
+
+class ScheduleSlot(Slot[Firing]):
+    """The loop of `Schedule.worker()`: the steps of `run()`, which a pool can stop.
+
+    An occurrence whose start is recorded can run nowhere else. A stop therefore does not interrupt
+    that command, and the job then runs in the grace period.
+    """
+
+    _overlap = "It was abandoned and may overlap the next occurrence"
+
+    def __init__(self, pool: Pool, function: Function, *, catch_up: bool, overlap: bool) -> None:
+        super().__init__(pool, function)
+        self._schedule: Schedule = pool.proxy
+        self._catches_up, self._waits = catch_up, overlap
+        self._is_recording = False
+
+    async def run(self) -> None:
+        """Run occurrences until the pool closes or abandons this slot."""
+        schedule, retry, overlap = self._schedule, self._pool.retry, self._waits
+        due = None
+        while self.continues():
+            firing = None
+            try:
+                with self.waiting():
+                    if self._pool.is_paused:
+                        await anyio.sleep_forever()
+                    if due is None:
+                        due = await schedule._first_due(retry, catch_up=self._catches_up)
+                    due, firing = await schedule._contend(due, self._fire, retry, overlap=overlap)
+            except FolkmootError as error:
+                await self.back_off(error)
+            if due is not None and firing is not None:
+                await schedule._work(
+                    self.perform, firing, overlap=overlap, is_fatal=is_wrong_function
+                )
+                due = schedule._due_after(due, overlap=overlap)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a job runs, or its start is being recorded."""
+        return self._is_recording or super().is_busy
+
+    @property
+    def deadline(self) -> float:
+        """Also limits the wait for the record, because the cluster may be unreachable."""
+        return self._pool.grace_ends_at + LEAVE_S if self._is_recording else super().deadline
+
+    def run_out(self, now: float) -> None:
+        """Stop waiting for the record, or else stop or abandon the job."""
+        if self._is_recording:
+            self._is_recording = False
+            self.stop_waiting()
+        else:
+            super().run_out(now)
+
+    async def _fire(self, due: float, *, waits: bool) -> Firing:
+        claim = await self._schedule._request(due, waits=waits)
+        if not self.takes_jobs():  # leave the occurrence to another process
+            claim.release_nowait()
+            await anyio.sleep_forever()
+        self._is_recording = True
+        try:
+            return await self._schedule._begin(claim, due)
+        finally:
+            self._is_recording = False
+            if not self.takes_jobs():  # the stop was put off, and must end any further wait
+                self.stop_waiting()
+
+    def _name(self, firing: Firing) -> str:
+        return self._schedule._job_title(firing.due)

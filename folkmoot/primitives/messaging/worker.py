@@ -14,6 +14,7 @@ from folkmoot.core.errors import UsageError
 from folkmoot.core.runtime import real_time
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.grants.guarded_grant import Grant, WrongFunction, call_with
+from folkmoot.primitives.messaging.job_loop import QueueSlot
 from folkmoot.primitives.messaging.task import Task
 from folkmoot.primitives.messaging.worker_pool import Function, Limits, NewSlot, Pool
 from folkmoot.primitives.watching.callbacks import check_callback
@@ -58,7 +59,9 @@ class Worker:
     event loop raises it if no such call is in progress.
     """
 
-    def __init__(self, queue: Any, function: Function, limits: Limits, new_slot: NewSlot) -> None:
+    def __init__(
+        self, queue: Any, function: Function, limits: Limits, new_slot: NewSlot = QueueSlot
+    ) -> None:
         check_callback(function)
         if not _is_async(function):
             raise UsageError(

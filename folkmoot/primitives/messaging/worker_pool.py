@@ -1,7 +1,7 @@
 """The supervisor behind `Queue.worker()` and `Schedule.worker()`, in both APIs.
 
 A pool has one slot for each concurrent job. A slot runs in its own task or thread, and gets its
-jobs from a queue (`queue_slot.py`) or a schedule (`schedule_slot.py`):
+jobs from a queue (`job_loop.py`) or a schedule (`schedule.py`):
 
     IDLE -> RUNNING -> STOPPING -> ABANDONED
             a job      after `ttl`, `grace`     the job did not return within CLEANUP_TIMEOUT_S:
