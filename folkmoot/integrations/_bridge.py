@@ -151,7 +151,9 @@ def _timed_out(session: Session, timeout_s: float | None, *, has_begun: bool) ->
     advice = "Run `folkmoot status`, or raise the timeout"
     if has_begun:
         return OutcomeUnknown(f"{text}; it may have been applied. {advice}")
-    return OperationTimeout(f"{text}; nothing was sent. {advice}")
+    # Applications handle an outage by catching OutcomeUnknown, whether or not the call was sent.
+    kind = OutcomeUnknown if session.is_started else OperationTimeout
+    return kind(f"{text}; nothing was sent. {advice}")
 
 
 class _Call(Generic[R]):

@@ -49,7 +49,7 @@ async def test_an_outage(tmp_path, monkeypatch):
             client._unserved_since -= HOUR
         receiving = asyncio.gather(layer.receive(channel), layer.receive("named"))
         for call in *calls, partial(layer.group_discard, "left", channel):
-            with pytest.raises(folkmoot.OperationTimeout, match="nothing was sent"):
+            with pytest.raises(folkmoot.OutcomeUnknown, match="nothing was sent"):
                 await asyncio.wait_for(call(), 20)
         assert (blocking.check(), await storage.check()) == (False, False)
 
