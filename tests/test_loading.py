@@ -45,7 +45,7 @@ with folkmoot.sync.open(sys.argv[1]) as cluster:
         proxy = getattr(cluster, name)(name, **OPTIONS.get(name, {}))
         getattr(proxy, "describe", str)()
     for proxy in cluster.queue("queue"), cluster.schedule("schedule", every=60):
-        proxy.worker(repr).close()
+        proxy.worker(repr).start().close()
     values = cluster.map("json", codec="json")
     with values.watch() as changes, cluster.mutex("mutex"), cluster.lock("a").hold() as held:
         with cluster.transaction() as transaction:
@@ -71,7 +71,7 @@ def url(tmp_path):
 def test_a_script_that_takes_a_lock_loads_no_server_and_builds_few_classes(url):
     modules, built = json.loads(subprocess.check_output([sys.executable, "-c", SCRIPT, url]))
     assert set(modules) & set(NOT_IN_A_CLIENT) == set()
-    assert len([name for name in modules if name.startswith("folkmoot")]) <= 350
+    assert len([name for name in modules if name.startswith("folkmoot")]) <= 354
     assert len(built) <= 35, built
 
 

@@ -20,7 +20,7 @@ from folkmoot.core.errors import FolkmootError, UsageError
 from folkmoot.core.runtime import native
 from folkmoot.core.runtime.reloader import is_reloader_parent
 from folkmoot.primitives.watching.callbacks import Loop
-from folkmoot.sync import thread
+from folkmoot.sync import grace, thread, uvicorn_check
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.host_detection import detect_host
 from folkmoot.sync.lost import Lost
@@ -119,8 +119,6 @@ class Background(Generic[L]):
 
     def _prepare_exit(self, loop: L) -> Callable[[], Awaitable[None]] | None:
         """Arrange a worker's grace at exit. Return any check that the host allows such an exit."""
-        from folkmoot.sync import grace, uvicorn_check  # only background work needs them
-
         if self._policy is WORKER:
             grace.prepare()
         if self._policy in (WORKER, CAMPAIGN) and uvicorn_check.applies_to_caller():
