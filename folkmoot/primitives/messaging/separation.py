@@ -103,7 +103,9 @@ class Seat:
         self.patience_s = PATIENCE_S
         self._resource, self._client = resource, resource.client
         self._obtain, self._confirm = obtain, confirm
-        self._group = _GROUPS.setdefault(None if ON_BEHALF_OF.get() else ref(self._client), _Group())
+        self._group = _GROUPS.setdefault(
+            None if ON_BEHALF_OF.get() else ref(self._client), _Group()
+        )
         self._receiving: anyio.CancelScope | None = None
         self._suspect = 0
         """The ID of the job for which it has asked for a turn."""
