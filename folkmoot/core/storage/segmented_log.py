@@ -204,7 +204,7 @@ class SegmentedLog:
             new.stage(batch, batch.first_index - 1)
         draft = MemoryFiles({new.name: new.header})
         new.flush(draft)
-        if new.firsts:
+        if old.marked:
             new.mark(draft)
         replace_file(files, new.name, draft.read(new.name), RENEWED_NAME, new.capacity)
         self._use([*self.segments[:-1], new])
