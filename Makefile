@@ -32,11 +32,11 @@ QUICK := -n 2 -r fE --suite quick --hypothesis-profile seeded
 # Tests of real processes often wait for timeouts: a third worker keeps two cores busy. Each test
 # then gets less than a core, so it has longer before it counts as hung.
 LONG := -n 3 --timeout 120 --durations 25 --suite long
-# Only the packages that need one particular system are left out (see tests/platforms/lint.py).
+# Only the packages that need one particular system are left out (see tools/platforms/lint.py).
 MYPY_ON = mypy --platform $1 --cache-dir .mypy_cache/$1 --follow-imports silent \
 	--exclude sync/direct/ $(if $(filter win32,$1),--exclude cli/jobs/)
 REQUIREMENTS := pyproject.toml constraints.txt
-INSTALL := $(BIN)/python -m tests.install
+INSTALL := $(BIN)/python -m tools.install
 RESOLVE := $(BIN)/uv pip compile --quiet --no-header --no-annotate
 
 # Many container images set this. Each process that a test starts would compile the package anew.
@@ -69,18 +69,18 @@ test-lowest: $(LOWEST)/.stamp ## run the quick suite with the lowest supported d
 .PHONY: test-windows test-macos test-portable
 test-windows: ## run the quick tests that apply to Windows, under Wine
 test-macos: ## run the quick tests that apply to macOS, in an emulation
-test-portable: ## run tests/shared with the sockets and process proofs of Windows
+test-portable: ## run tests/e2e/shared with the sockets and process proofs of Windows
 test-windows test-macos test-portable: $(STAMP)
-	$(BIN)/python -m tests.platforms $(@:test-%=%) $(ARGS)
+	$(BIN)/python -m tools.platforms $(@:test-%=%) $(ARGS)
 
 .PHONY: test-deploy
 test-deploy: $(STAMP) ## follow the manual under real Docker, systemd and Kubernetes; needs root
-	$(BIN)/python -m tests.deploy $(ARGS)
+	$(BIN)/python -m tests.testbeds.deploy $(ARGS)
 
 verify: $(STAMP) ## lint, format check, type check, import rules, dependency audit
 	@failed=; for check in "ruff check ." "ruff format --check ." "mypy --platform linux" \
-	    "$(call MYPY_ON,darwin)" "$(call MYPY_ON,win32)" "python -m tests.platforms.lint" \
-	    "lint-imports --no-cache" "python -m tests.audit"; do \
+	    "$(call MYPY_ON,darwin)" "$(call MYPY_ON,win32)" "python -m tools.platforms.lint" \
+	    "lint-imports --no-cache" "python -m tools.audit"; do \
 	  echo "$(BIN)/$$check"; $(BIN)/$$check || failed="$$failed; $$check"; done; \
 	  test -z "$$failed" || { echo "Failed: $${failed#; }"; exit 1; }
 
@@ -91,14 +91,14 @@ fix: $(STAMP) ## repair what ruff can, and format
 
 bench: $(STAMP) ## measure, beside the peers that are installed; then as the state grows
 	$(BIN)/python -m benchmarks $(ARGS)
-	$(BIN)/python -m benchmarks.everyday
-	$(BIN)/python -m benchmarks.sizes $(if $(SIZES),--sizes $(SIZES))
-	$(BIN)/python -m benchmarks.compaction $(COMPACTION)
-	$(BIN)/python -m benchmarks.capacity
+	$(BIN)/python -m benchmarks.one_host.everyday
+	$(BIN)/python -m benchmarks.scale.sizes $(if $(SIZES),--sizes $(SIZES))
+	$(BIN)/python -m benchmarks.scale.compaction $(COMPACTION)
+	$(BIN)/python -m benchmarks.scale.capacity
 
 .PHONY: faults faults-all
 faults: $(STAMP) ## real processes under real faults: FAULT=power-cut, PRIMITIVE=lock, ROUNDS=n
-	$(BIN)/python -m tests.faults.cells $(if $(FAULT),--fault $(FAULT)) $(if $(SEED),--seed $(SEED)) \
+	$(BIN)/python -m tests.testbeds.cells $(if $(FAULT),--fault $(FAULT)) $(if $(SEED),--seed $(SEED)) \
 		$(if $(PRIMITIVE),--primitive $(PRIMITIVE)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)
 
 faults-all: FAULT = each
@@ -106,41 +106,41 @@ faults-all: PRIMITIVE = each
 faults-all: faults ## a cell for each primitive under each fault: some hours
 
 load: $(STAMP) ## overload, a TLS failover, a stalled watcher, a million events
-	$(BIN)/python -m benchmarks.load $(ARGS)
+	$(BIN)/python -m benchmarks.cluster.load $(ARGS)
 
 evidence: $(STAMP) ## run all long checks (hours), or ARGS="load faults", and write docs/internals/evidence.md
-	$(BIN)/python -m tests.evidence $(ARGS)
+	$(BIN)/python -m tools.evidence $(ARGS)
 
 soak: $(STAMP) ## an hour under load with a fault each half minute: does anything grow?
-	$(BIN)/python -m benchmarks.soak $(ARGS)
+	$(BIN)/python -m benchmarks.cluster.soak $(ARGS)
 
 sim: $(STAMP) ## simulate clusters: SEEDS=m or SECONDS=s runs many, SEED=n one, HTML=file draws it
-	$(BIN)/python -m tests.sim $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) \
+	$(BIN)/python -m tests.search.sim $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) \
 		$(if $(FIRST),--first $(FIRST)) $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(if $(JOBS),--jobs $(JOBS)) $(if $(WITH),--with $(WITH)) $(if $(BUG),--bug $(BUG)) \
 		$(if $(OPTIONS),--options '$(OPTIONS)') $(if $(HTML),--html '$(HTML)') $(ARGS)
 
 programs: $(STAMP) ## random programs over the proxies: SEEDS=m or SECONDS=s runs many, SEED=n one
-	$(BIN)/python -m tests.programs $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) \
+	$(BIN)/python -m tests.search.programs $(if $(SEED),--seed $(SEED)) $(if $(SEEDS),--seeds $(SEEDS)) \
 		$(if $(FIRST),--first $(FIRST)) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(STEP),--step $(STEP)) \
 		$(if $(BLOCKING),--blocking)
 
 fuzz: $(STAMP) ## say anything to servers: SECONDS=3600 goes on for so long, SEED=n replays one
-	$(BIN)/python -m tests.fuzz $(if $(SEED),--seed $(SEED)) $(if $(SECONDS),--seconds $(SECONDS)) \
+	$(BIN)/python -m tests.search.fuzz $(if $(SEED),--seed $(SEED)) $(if $(SECONDS),--seconds $(SECONDS)) \
 		$(if $(WITH),--with $(WITH))
 
 bugs: $(STAMP) ## how many planted bugs the simulator finds: SECONDS=n searches for so long
-	$(BIN)/python -m tests.planted $(if $(SECONDS),--seconds $(SECONDS))
+	$(BIN)/python -m tests.search.planted $(if $(SECONDS),--seconds $(SECONDS))
 
 seeds: $(STAMP) ## replace the stored seeds that no longer show their planted bug: BUG=name for one
-	$(BIN)/python -m tests.sim.hunt $(BUG)
+	$(BIN)/python -m tests.search.sim.hunt $(BUG)
 
 inputs: $(STAMP) ## fuzz all decoders, guided by coverage: SECONDS=3600 in all, ARGS=cron only this
 	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(INSTALL) -e '.[fuzz]'
-	$(BIN)/python -m tests.inputs $(if $(SECONDS),--seconds $(SECONDS)) $(ARGS)
+	$(BIN)/python -m tests.search.inputs $(if $(SECONDS),--seconds $(SECONDS)) $(ARGS)
 
 mutants: $(STAMP) ## do the tests notice small mistakes? SECONDS=600 at most, ARGS=consensus only this
-	THOROUGH=1 $(BIN)/python -m tests.mutants $(if $(SECONDS),--seconds $(SECONDS)) $(ARGS)
+	THOROUGH=1 $(BIN)/python -m tests.search.mutants $(if $(SECONDS),--seconds $(SECONDS)) $(ARGS)
 
 docs: $(SITE) ## build the documentation as a website, in site/
 	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
@@ -150,7 +150,7 @@ notes: $(STAMP) ## show what the next release will say (see changes/README.md)
 	@$(BIN)/towncrier build --draft --version next
 
 dist-check: $(STAMP) ## try the wheel, the sdist and a git URL on each Python; PYTHONS="path ..." adds some
-	$(BIN)/python -m tests.dist
+	$(BIN)/python -m tools.dist
 
 setup: $(STAMP) ## make or refresh the virtual environment
 
@@ -203,11 +203,11 @@ $(TSC): clients/typescript/package.json
 	  echo "npm could not install TypeScript: the TypeScript library's tests will be skipped."
 
 # uv keeps the versions that it finds in its output file, unless they conflict with the lower bounds.
-$(LOWEST)/.stamp: $(REQUIREMENTS) tests/lowest_versions.py | $(TEST)
+$(LOWEST)/.stamp: $(REQUIREMENTS) tools/lowest_versions.py | $(TEST)
 	@echo "Installing the lowest supported versions into $(LOWEST) ..."
 	@$(BIN)/python -m venv --clear --without-pip $(LOWEST)
 	@cp constraints.txt $(LOWEST)/requirements.txt
-	$(BIN)/python -m tests.lowest_versions > $(LOWEST)/bounds.txt
+	$(BIN)/python -m tools.lowest_versions > $(LOWEST)/bounds.txt
 	$(RESOLVE) -p $(LOWEST) --group test $(LOWEST)/bounds.txt -o $(LOWEST)/requirements.txt
 	$(BIN)/uv pip install --quiet -p $(LOWEST) -r $(LOWEST)/requirements.txt -e .
 	@touch $@

@@ -18,11 +18,19 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from benchmarks import connections, operations, publish, report
-from benchmarks.processes import host_settings
-from benchmarks.report import Results
-from benchmarks.systems import SYSTEMS, Folkmoot, FolkmootSingle, System, ZooKeeper, client_run
-from benchmarks.workloads import WARM_UP_S
+from benchmarks.cluster import connections, operations
+from benchmarks.harness import publish, report
+from benchmarks.harness.processes import host_settings
+from benchmarks.harness.report import Results
+from benchmarks.harness.systems import (
+    SYSTEMS,
+    Folkmoot,
+    FolkmootSingle,
+    System,
+    ZooKeeper,
+    client_run,
+)
+from benchmarks.harness.workloads import WARM_UP_S
 from folkmoot.system.descriptors import raise_limit
 
 TRIALS = {

@@ -12,9 +12,9 @@ from hypothesis import settings
 
 from folkmoot.cli.local import ports
 from folkmoot.system.interrupts import available_signals
-from tests.thorough import scaled
+from tests.support.sampling import scaled
 
-pytest_plugins = ["tests.suites", "tests.samples", "tests.platforms.selection"]
+pytest_plugins = ["tests.support.selection", "tests.support.samples", "tools.platforms.selection"]
 
 # `folkmoot.open()` and the command line obey these: no test may touch the cluster of its user.
 for name in [name for name in os.environ if name.startswith("FOLKMOOT_")]:

@@ -1,4 +1,4 @@
-"""`python -m tests.audit`: known vulnerabilities of the runtime dependencies, as installed.
+"""`python -m tools.audit`: known vulnerabilities of the runtime dependencies, as installed.
 
 It runs pip-audit. That alone would fail without a network, and report success behind a mirror that
 knows nothing of vulnerabilities; here both are a skip that says so.

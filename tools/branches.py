@@ -1,6 +1,6 @@
-"""`python -m tests.branches`: how many branches of the core its unit tests take.
+"""`python -m tools.branches`: how many branches of the core its unit tests take.
 
-Only tests/core runs: not the simulator, the fuzzers, or anything with real processes.
+Only tests/unit/core runs: not the simulator, the fuzzers, or anything with real processes.
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-from tests import thorough
+from tests.support import sampling as thorough
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[1]
 BUILD = ROOT / "build" / "branches"
 ROOMS = ("raft", "state", "session", "storage", "replica")
 SHARE_MIN = 0.95
@@ -25,7 +25,7 @@ def measure() -> bool:
     BUILD.mkdir(parents=True, exist_ok=True)
     coverage, data = [sys.executable, "-m", "coverage"], f"--data-file={BUILD / 'data'}"
     source = "--source=" + ",".join(f"folkmoot/core/{room}" for room in ROOMS)
-    tests = ["-m", "pytest", "-q", "--timeout=300", "tests/core"]  # tracing slows them down
+    tests = ["-m", "pytest", "-q", "--timeout=300", "tests/unit/core"]  # tracing slows them down
     command = [*coverage, "run", data, source, *tests]
     environment = os.environ | {thorough.VARIABLE: "0"}  # only the seeds that CI runs count
     done = subprocess.run(command, cwd=ROOT, env=environment, stdout=sys.stderr)

@@ -1,4 +1,4 @@
-"""Render the Helm chart. `python -m tests.e2e.deploy.chart` rewrites the generated files.
+"""Render the Helm chart. `python -m tools.chart` rewrites the generated files.
 
 The chart takes its version, settings and alerts from the project. The kustomize manifests are
 the chart's default output, without the hooks.
@@ -14,14 +14,14 @@ import yaml  # noqa: TID251 - Kubernetes manifests
 
 from folkmoot.core.version import __version__
 from folkmoot.settings.config_sources import SETTINGS
-from tests.e2e.deploy.files import DEPLOY, NAMESPACE, objects
-from tests.e2e.deploy.setting_schema import DEFINITIONS, schema_of
+from tools.chart_schema import DEFINITIONS, schema_of
+from tools.deploy_files import DEPLOY, NAMESPACE, objects
 
 CHART = DEPLOY / "helm/folkmoot"
 PRODUCTION = DEPLOY / "helm/examples/production.yaml"
 SIDECAR = DEPLOY / "helm/examples/gateway-sidecar.yaml"
 RESCUE = DEPLOY / "helm/examples/rescue.yaml"
-HEADER = "# Generated from deploy/{} by `python -m tests.e2e.deploy.chart`.\n"
+HEADER = "# Generated from deploy/{} by `python -m tools.chart`.\n"
 RESERVED = re.compile(
     r"node_id|members|data_dir|storage\.keyring|.*(_address|listen)|(join|tls|client)\..*"
 )

@@ -7,7 +7,7 @@ from typing import Any
 
 import yaml  # noqa: TID251 - the files of Compose and Kubernetes
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[1]
 DEPLOY = ROOT / "deploy"
 NAMESPACE = "shop"
 

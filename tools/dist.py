@@ -1,11 +1,11 @@
-"""`python -m tests.dist [3.X ...]`: install the wheel, the sdist and a git URL, and use each.
+"""`python -m tools.dist [3.X ...]`: install the wheel, the sdist and a git URL, and use each.
 
 Each is installed into an empty environment of each Python, and run outside the source tree. The
 Pythons are the given versions or those of the classifiers, as `python3.X` on PATH, and those that
 the variable PYTHONS names. The git URL installs the last commit, without uncommitted changes.
 It needs a package index, for the dependencies. What was built stays in dist/.
 
-`python -m tests.dist --quick` runs only the README's example from a wheel, on this Python and on
+`python -m tools.dist --quick` runs only the README's example from a wheel, on this Python and on
 conda-forge's, which are built for an older C library. Those are skipped without micromamba.
 """
 
@@ -30,7 +30,7 @@ from typing import Any
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.version import __version__
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[1]
 DIST = ROOT / "dist"
 ENVIRONMENT = {
     name: value

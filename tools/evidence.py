@@ -1,4 +1,4 @@
-"""`python -m tests.evidence [NAME ...]`: run the long checks, and update their two pages.
+"""`python -m tools.evidence [NAME ...]`: run the long checks, and update their two pages.
 
 docs/internals/results.md says what to run. Each result stands between `<!-- NAME: COMMAND -->` and
 `<!-- end -->`, and is replaced by the tables that the command prints, whether it passes or fails.
@@ -19,9 +19,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from folkmoot import __version__
-from tests import thorough
+from tests.support import sampling as thorough
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs" / "internals" / "results.md"
 SUMMARY = ROOT / "docs" / "internals" / "evidence.md"
 BLOCK = re.compile(
@@ -176,7 +176,7 @@ def _blocks(page: Path) -> dict[str, re.Match[str]]:
 
 def main() -> int:
     known = list(_blocks(PAGE))
-    parser = argparse.ArgumentParser(prog="python -m tests.evidence", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tools.evidence", description=__doc__)
     parser.add_argument("names", nargs="*", default=known, help=f"of {', '.join(known)}")
     names = parser.parse_args().names
     if unknown := set(names) - set(known):

@@ -1,5 +1,6 @@
-"""Writes `folkmoot/sync/generated.py` from the asynchronous classes: `pytest --rewrite tests/sync`.
+"""Writes `folkmoot/sync/generated.py` from the asynchronous classes.
 
+Run it with `pytest --rewrite tests/unit/sync`.
 Each public method gets the signature and the docstring of its counterpart, and a body that calls it
 in the event loop's thread. What a method returns decides how:
 
@@ -26,7 +27,7 @@ from pathlib import Path
 
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
 
-ROOT = Path(__file__).parent.parent.parent
+ROOT = Path(__file__).parents[1]
 TARGET = ROOT / "folkmoot" / "sync" / "generated.py"
 
 CLASSES = {
@@ -287,7 +288,7 @@ class Writer:
         lines = [
             '"""The classes of `folkmoot.sync`, GENERATED from the asynchronous ones: do not edit.',
             "",
-            "`pytest --rewrite tests/sync` writes it; tests/sync/generator.py says how.",
+            "`pytest --rewrite tests/unit/sync` writes it; tools/generate_sync.py says how.",
             '"""',
             "",
             "# ruff: noqa: A002 - argument names are checked in the asynchronous classes",

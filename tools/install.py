@@ -1,4 +1,4 @@
-"""`python -m tests.install ARGUMENTS`: `pip install`, at the versions in constraints.txt.
+"""`python -m tools.install ARGUMENTS`: `pip install`, at the versions in constraints.txt.
 
 The Makefile runs this in new environments, so it needs only the standard library. It prefers uv,
 which takes seconds where pip takes minutes. pip is used if it is configured for another index,

@@ -37,8 +37,8 @@ jobs:
       - if: runner.os != 'Linux'
         shell: bash
         run: |
-          python -m pip install -c constraints.txt '.[gateway,formats]' -r tests/platforms/requirements.txt
-          python -m tests.platforms native
+          python -m pip install -c constraints.txt '.[gateway,formats]' -r tools/platforms/requirements.txt
+          python -m tools.platforms native
 
   clients:
     runs-on: ubuntu-latest
@@ -59,4 +59,4 @@ jobs:
         with:
           python-version: "3.11"
       - run: sudo apt-get update && sudo apt-get install --yes nginx
-      - run: make test-long PYTHON=python ARGS="tests/clients tests/gateway/test_nginx.py"
+      - run: make test-long PYTHON=python ARGS="tests/e2e/clients tests/e2e/gateway/test_nginx.py"

@@ -1,9 +1,9 @@
 """The many-connections workloads: one client process, one request in flight per connection.
 
 Like separate worker processes, the connections cannot batch their requests. Folkmoot's client is
-`python -m benchmarks.connections ADDRESS OPERATION CONNECTIONS`, and etcd's is in etcd_client/.
-For each line of input, both run for that many seconds and print "done". At the end of input they
-close their sessions and print the latencies of the last run as JSON.
+`python -m benchmarks.cluster.connections ADDRESS OPERATION CONNECTIONS`, and etcd's is in
+etcd_client/. For each line of input, both run for that many seconds and print "done". At the end of
+input they close their sessions and print the latencies of the last run as JSON.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ import anyio
 from anyio.abc import TaskStatus
 
 import folkmoot
-from benchmarks.processes import client_process, cpu_s
-from benchmarks.systems import CLIENT_TIMEOUT_S, System
-from benchmarks.workloads import VALUE, WARM_UP_S, summary
+from benchmarks.harness.processes import client_process, cpu_s
+from benchmarks.harness.systems import CLIENT_TIMEOUT_S, System
+from benchmarks.harness.workloads import VALUE, WARM_UP_S, summary
 
 WORKLOADS = {
     "C64w": ("write", 64),

@@ -1,5 +1,6 @@
-"""`python -m benchmarks.encryption`: what TLS, access rules and encryption at rest cost writes.
+"""What TLS, access rules and encryption at rest cost writes.
 
+Run it with `python -m benchmarks.cluster.encryption`.
 Three clusters of three servers each, with fsync on. They take short turns, as absolute figures move
 with the machine, and each ratio is the median over the rounds.
 """
@@ -17,8 +18,8 @@ from unittest import mock
 import anyio
 
 import folkmoot
-from benchmarks.transactions import WRITERS
-from benchmarks.workloads import VALUE, drive, key_of
+from benchmarks.features.transactions import WRITERS
+from benchmarks.harness.workloads import VALUE, drive, key_of
 from folkmoot.cli.local.processes import TLS_VARIABLE, LocalCluster, local_cluster
 
 COMPARED = (("TLS", "plain"), ("TLS and rules", "TLS"), ("at rest", "plain"))

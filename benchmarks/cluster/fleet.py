@@ -18,9 +18,9 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from benchmarks.processes import client_process, cpu_s, rss_mib
-from benchmarks.report import NAMES, figure, line
-from benchmarks.systems import CLIENT_TIMEOUT_S, NODES, Etcd, Folkmoot, System
+from benchmarks.harness.processes import client_process, cpu_s, rss_mib
+from benchmarks.harness.report import NAMES, figure, line
+from benchmarks.harness.systems import CLIENT_TIMEOUT_S, NODES, Etcd, Folkmoot, System
 from folkmoot.system.descriptors import raise_limit
 
 WORKERS_PER_PROCESS = {"folkmoot": 10_000, "etcd": 5_000}
@@ -85,7 +85,7 @@ def measure(system: System, workers: int, timeout_s: int, observe_s: float) -> d
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.fleet", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.cluster.fleet", description=__doc__)
     add = parser.add_argument
     add("--workers", type=int, nargs="+", default=[10_000], help="one trial for each size")
     add("--timeout", type=int, default=15, help="session timeout, in seconds")

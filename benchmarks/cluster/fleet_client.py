@@ -1,7 +1,7 @@
-"""Folkmoot's side of `benchmarks/fleet.py`: idle workers that hold one lock each.
+"""Folkmoot's side of `benchmarks/cluster/fleet.py`: idle workers that hold one lock each.
 
-Usage: `python -m benchmarks.fleet_client ADDRESSES hold COUNT TIMEOUT_S FIRST_NUMBER`. It prints a
-report as JSON once all locks are held, and another for each line of input. etcd's side, in
+Usage: `python -m benchmarks.cluster.fleet_client ADDRESSES hold COUNT TIMEOUT_S FIRST_NUMBER`. It
+prints a report as JSON once all locks are held, and another for each line of input. etcd's side, in
 etcd_client/, follows the same protocol.
 """
 
@@ -14,7 +14,7 @@ import time
 from collections import Counter
 from functools import partial
 
-from benchmarks.herd import Call, Herd
+from benchmarks.harness.herd import Call, Herd
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.session.pipeline import Command
 

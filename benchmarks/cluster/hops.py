@@ -1,4 +1,4 @@
-"""`python -m benchmarks.hops`: where the time of one sequential write goes, hop by hop.
+"""`python -m benchmarks.cluster.hops`: where the time of one sequential write goes, hop by hop.
 
 Three server processes and one client, which writes one value after the other. Each process notes
 when it receives, sends and syncs; they share the machine's clock, so the notes fit together. Prints
@@ -22,7 +22,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from benchmarks.systems import Folkmoot
+from benchmarks.harness.systems import Folkmoot
 
 NOTES_TO = "BENCH_HOPS_TO"
 """Names the directory into which a server process writes its notes."""
@@ -76,7 +76,7 @@ class NotingServers(Folkmoot):
 
     def command(self, number: int) -> list[str]:
         python, dash_m, _, *arguments = super().command(number)
-        return [python, dash_m, "benchmarks.hops", *arguments]
+        return [python, dash_m, "benchmarks.cluster.hops", *arguments]
 
 
 def serve() -> None:
@@ -160,7 +160,7 @@ def draw(hops: list[float]) -> str:
 
 def main() -> None:
     """Measure, print, draw."""
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.hops", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.cluster.hops", description=__doc__)
     parser.add_argument("--seconds", type=float, default=4.0)
     parser.add_argument("--svg", type=Path, help="draw the hops into this file")
     arguments = parser.parse_args()

@@ -1,4 +1,4 @@
-"""`python -m benchmarks.load`: too much work, too many clients, and clients that misbehave.
+"""`python -m benchmarks.cluster.load`: too much work, too many clients, and clients that misbehave.
 
 Each trial has three new servers with fsync and default settings. Exits with 1 if a goal is missed.
 """
@@ -21,12 +21,12 @@ from typing import Any, NamedTuple
 import psutil
 
 import folkmoot
-from benchmarks.fleet_client import hold_locks
-from benchmarks.herd import Herd
-from benchmarks.herd_writers import Writers
-from benchmarks.processes import rss_mib
-from benchmarks.vitals import ClientVitals, HerdVitals, server_figures
-from benchmarks.workloads import VALUE
+from benchmarks.cluster.fleet_client import hold_locks
+from benchmarks.harness.herd import Herd
+from benchmarks.harness.herd_writers import Writers
+from benchmarks.harness.processes import rss_mib
+from benchmarks.harness.vitals import ClientVitals, HerdVitals, server_figures
+from benchmarks.harness.workloads import VALUE
 from folkmoot.api.url import addresses_of
 from folkmoot.cli.common.members import ask, look
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
@@ -286,7 +286,7 @@ def busy_loops(count: int) -> Iterator[None]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.load", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.cluster.load", description=__doc__)
     parser.add_argument("--only", nargs="+", choices=TRIALS, default=TRIALS)
     parser.add_argument("--scale", type=float, default=1.0, help="of counts and times")
     parser.add_argument("--busy-loops", type=int, default=0, help="competing processes to run")

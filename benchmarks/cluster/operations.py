@@ -9,8 +9,8 @@ import asyncio
 import time
 from typing import Any
 
-from benchmarks.client import ADAPTERS
-from benchmarks.systems import NODES, System, client_run
+from benchmarks.harness.client import ADAPTERS
+from benchmarks.harness.systems import NODES, System, client_run
 
 
 async def _until_write(system: System, addresses: list[str], limit_s: float) -> float:

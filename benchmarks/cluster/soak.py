@@ -1,4 +1,4 @@
-"""`python -m benchmarks.soak`: an hour under load, with a fault each half minute.
+"""`python -m benchmarks.cluster.soak`: an hour under load, with a fault each half minute.
 
 Three servers with TLS and default settings. Server 1 is paused like the others but never ended: a
 restart would hide a leak. The load is paced, so that each part of the run has the same work to do.
@@ -26,8 +26,8 @@ import anyio
 import psutil
 
 import folkmoot
-from benchmarks.report import print_counts
-from benchmarks.workloads import KEYS, VALUE, percentile
+from benchmarks.harness.report import print_counts
+from benchmarks.harness.workloads import KEYS, VALUE, percentile
 from folkmoot.cli.common.members import ask
 from folkmoot.cli.local.processes import TLS_VARIABLE, LocalCluster, local_cluster
 from folkmoot.core.state.journal import ENDED_MAX
@@ -368,7 +368,7 @@ def grown(samples: list[Sample], slowdown: Sample) -> list[str]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.soak", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.cluster.soak", description=__doc__)
     parser.add_argument("--minutes", type=float, default=60)
     parser.add_argument("--interval", type=float, default=30, help="seconds between two faults")
     parser.add_argument("--data", help="a new directory that keeps the servers' logs and data")

@@ -1,6 +1,6 @@
 """The HTTP gateway beside etcd's JSON gateway, and its memory with 1,000 open streams.
 
-    python -m benchmarks.gateway [--seconds 5] [--rounds 3]
+    python -m benchmarks.features.gateway [--seconds 5] [--rounds 3]
 
 Each system has three servers that sync to disk. One load generator drives both in turn, over 64
 connections with a key each and 100-byte values. etcd is called on its leader. Needs etcd and Go.
@@ -21,8 +21,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import folkmoot.sync
-from benchmarks.processes import busy_percent, processor_name, rss_mib
-from benchmarks.systems import NODES, Etcd, Folkmoot, missing_go, wait_for
+from benchmarks.harness.processes import busy_percent, processor_name, rss_mib
+from benchmarks.harness.systems import NODES, Etcd, Folkmoot, missing_go, wait_for
 from folkmoot.system.descriptors import raise_limit
 from folkmoot.transport.address import parse_address
 

@@ -1,5 +1,6 @@
-"""Measure map history on three servers, beside etcd if installed: `python -m benchmarks.history`.
+"""Measure map history on three servers, beside etcd if installed.
 
+Run it with `python -m benchmarks.features.history`.
 Each figure is the median of alternating rounds. Values have 100 bytes.
 """
 
@@ -16,9 +17,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from benchmarks import workloads
-from benchmarks.client import EtcdAdapter, FolkmootAdapter
-from benchmarks.systems import Etcd, Folkmoot, System
+from benchmarks.harness import workloads
+from benchmarks.harness.client import EtcdAdapter, FolkmootAdapter
+from benchmarks.harness.systems import Etcd, Folkmoot, System
 
 CHANGES = 100_000
 KEYS = 10_000

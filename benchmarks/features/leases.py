@@ -1,4 +1,4 @@
-"""`python -m benchmarks.leases [PART ...]`: what leases cost, as ratios within one run.
+"""`python -m benchmarks.features.leases [PART ...]`: what leases cost, as ratios within one run.
 
 renewal  a renewal beside a map write, for a lease that owns nothing and one that owns much
 idle     CPU and memory of many idle leases, and their simultaneous expiry
@@ -23,8 +23,8 @@ from pathlib import Path
 import anyio
 
 import folkmoot
-from benchmarks.processes import rss_mib
-from benchmarks.workloads import VALUE
+from benchmarks.harness.processes import rss_mib
+from benchmarks.harness.workloads import VALUE
 from folkmoot.cli.common.members import look
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
 

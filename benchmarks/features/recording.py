@@ -1,4 +1,4 @@
-"""`python -m benchmarks.recording`: what it costs to record a history, and to check it.
+"""`python -m benchmarks.features.recording`: what it costs to record a history, and to check it.
 
 Two clients of the same three servers take turns; one of them records.
 """
@@ -12,7 +12,7 @@ import time
 from typing import Any
 
 import folkmoot
-from benchmarks.workloads import VALUE, drive, key_of
+from benchmarks.harness.workloads import VALUE, drive, key_of
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.history.checking import check
 from folkmoot.history.reading import read

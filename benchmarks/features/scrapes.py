@@ -1,4 +1,4 @@
-"""`python -m benchmarks.scrapes`: what it costs a server to be asked for its metrics.
+"""`python -m benchmarks.features.scrapes`: what it costs a server to be asked for its metrics.
 
 Throughput varies by more than that from one second to the next. So this measures the processor time
 of a scrape, in which the server's one loop does nothing else.

@@ -1,5 +1,6 @@
-"""`python -m benchmarks.transactions`: a transaction over three maps beside a single write.
+"""A transaction over three maps beside a single write.
 
+Run it with `python -m benchmarks.features.transactions`.
 Three servers with fsync on, in processes of their own. Both take turns, as absolute figures move
 with the machine; the last line of each workload has the ratio of the medians. The third in turn is
 the most that a transaction could reach: its three writes under way at once, and no transaction.
@@ -13,7 +14,7 @@ import statistics
 import anyio
 
 import folkmoot
-from benchmarks.workloads import VALUE, drive, key_of
+from benchmarks.harness.workloads import VALUE, drive, key_of
 from folkmoot.cli.local.processes import local_cluster
 
 WRITERS = {"W1": 1, "W2": 64}

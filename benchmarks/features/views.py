@@ -1,4 +1,4 @@
-"""Compare reads of a local view with reads of a dict: `python -m benchmarks.views`."""
+"""Compare reads of a local view with reads of a dict: `python -m benchmarks.features.views`."""
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from statistics import median
 
-from benchmarks.report import WORKLOADS, Results
+from benchmarks.harness.report import WORKLOADS, Results
 
 WIDTH, LEFT, PLOT, ROW = 760, 250, 320, 26
 # The background is opaque because a page's theme can differ from the browser's.

@@ -12,8 +12,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from benchmarks import workloads
-from benchmarks.workloads import Adapter
+from benchmarks.harness import workloads
+from benchmarks.harness.workloads import Adapter
 
 
 class FolkmootAdapter:

@@ -1,4 +1,4 @@
-"""Write load from a herd, for the overload trials of `benchmarks/load.py`."""
+"""Write load from a herd, for the overload trials of `benchmarks/cluster/load.py`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
-from benchmarks.herd import Call, Herd
+from benchmarks.harness.herd import Call, Herd
 from folkmoot.core.session.pipeline import Command
 
 VALUES = {f"k{number}": b"v" * 20 for number in range(200)}

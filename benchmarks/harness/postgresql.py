@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from benchmarks.systems import wait_for
+from benchmarks.harness.systems import wait_for
 
 
 def program(name: str) -> str | None:

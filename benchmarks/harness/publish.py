@@ -13,11 +13,11 @@ from functools import reduce
 from pathlib import Path
 from statistics import median
 
-from benchmarks import chart, report
-from benchmarks.report import Results
-from benchmarks.systems import Etcd, missing_go
+from benchmarks.harness import chart, report
+from benchmarks.harness.report import Results
+from benchmarks.harness.systems import Etcd, missing_go
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 PUBLISHED = report.RESULTS / "published.json"
 PUBLISHED_EVERYDAY = report.RESULTS / "everyday.json"
 PUBLISHED_SLOW_SYNC = report.RESULTS / "slow-sync.json"
@@ -180,7 +180,7 @@ def write(results: Results) -> None:
         sys.exit(
             "Not published, because rows failed or are missing. Run `python -m benchmarks "
             f"--systems folkmoot etcd --only {' '.join(incomplete)}`, "
-            "then `python -m benchmarks.publish FIRST.json SECOND.json`."
+            "then `python -m benchmarks.harness.publish FIRST.json SECOND.json`."
         )
     _write_docs(results, Results.load(PUBLISHED_EVERYDAY))
     results.save(PUBLISHED)
@@ -199,7 +199,9 @@ def _write_docs(results: Results, everyday: Results) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.publish", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks.harness.publish", description=__doc__
+    )
     parser.add_argument("files", nargs="*", type=Path, default=[PUBLISHED])
     try:
         results, *later = map(Results.load, parser.parse_args().files)

@@ -9,7 +9,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-RESULTS = Path(__file__).parent / "results"
+RESULTS = Path(__file__).parents[1] / "results"
 WORKLOADS = {
     "C64w": "64 connections: write",
     "C64r": "64 connections: read",
@@ -48,7 +48,7 @@ EVERYDAY = {
     "mutex-postgresql": ("Acquire and release a mutex", "postgresql"),
     "example-tls": ("Lock, write and release, over TLS on three servers", "etcd"),
 }
-"""The title and the peer of each row of `benchmarks.everyday`."""
+"""The title and the peer of each row of `benchmarks.one_host.everyday`."""
 TRIALS = {
     "memory": "Server memory and idle CPU",
     "failover": "Startup and failover",
@@ -126,7 +126,7 @@ def figure(value: float, digits: int = 3) -> str:
 
 
 def print_counts(title: str, counts: dict[str, int]) -> None:
-    """Print what a long check covered, as a table that `tests.evidence` can read."""
+    """Print what a long check covered, as a table that `tools.evidence` can read."""
     rows = (line(name, f"{count:,}") for name, count in counts.items())
     print(line(title, "count"), "|---|--:|", *rows, "", sep="\n", flush=True)
 

@@ -8,9 +8,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import folkmoot.sync
-from benchmarks.client import _field, _first_bytes, _varint
-from benchmarks.processes import HOST
-from benchmarks.systems import NODES, Etcd, Folkmoot, System, wait_for
+from benchmarks.harness.client import _field, _first_bytes, _varint
+from benchmarks.harness.processes import HOST
+from benchmarks.harness.systems import NODES, Etcd, Folkmoot, System, wait_for
 from folkmoot.settings import certificates
 
 Call = Callable[[], object]

@@ -21,8 +21,15 @@ from pathlib import Path
 from typing import Any
 
 import folkmoot
-from benchmarks.processes import HOST, Processes, client_process, cpu_s, free_ports, supervised
-from benchmarks.workloads import KEYS
+from benchmarks.harness.processes import (
+    HOST,
+    Processes,
+    client_process,
+    cpu_s,
+    free_ports,
+    supervised,
+)
+from benchmarks.harness.workloads import KEYS
 
 NODES = 3
 CLIENT_TIMEOUT_S = 60.0
@@ -150,11 +157,11 @@ class Folkmoot(System):
         return ""
 
     def connections_client(self, leader: int) -> list[str]:
-        return [sys.executable, "-m", "benchmarks.connections", self.server_address(leader)]
+        return [sys.executable, "-m", "benchmarks.cluster.connections", self.server_address(leader)]
 
     def fleet_client(self) -> list[str]:
         addresses = self.address().removeprefix("folkmoot://")
-        return [sys.executable, "-m", "benchmarks.fleet_client", addresses]
+        return [sys.executable, "-m", "benchmarks.cluster.fleet_client", addresses]
 
 
 class FolkmootSingle(System):
@@ -252,7 +259,7 @@ class Etcd(System):
         try:
             subprocess.run(supervised(command), cwd=source, check=True, timeout=300)
         except subprocess.SubprocessError:
-            return "`go build` failed in benchmarks/etcd_client; it needs Go 1.22 and its modules"
+            return "`go build` failed in harness/etcd_client; it needs Go 1.22 and its modules"
         return ""
 
     def connections_client(self, leader: int) -> list[str]:
@@ -347,7 +354,7 @@ def client_run(
 ) -> dict[str, Any]:
     """Run a workload in one or more client processes at once and add up what they report."""
     command = [
-        sys.executable, "-m", "benchmarks.client",
+        sys.executable, "-m", "benchmarks.harness.client",
         "--system", system, "--address", address, "--workload", workload, "--seconds", str(seconds),
         "--keys", str(keys), "--go-at", str(time.monotonic() + (1.5 if processes > 1 else 0.0)),
     ]  # fmt: skip

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import folkmoot
-from benchmarks.herd import Herd
+from benchmarks.harness.herd import Herd
 from folkmoot.core.diagnostics import loggers
 
 SAMPLE_S = 0.1

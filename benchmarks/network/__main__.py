@@ -16,13 +16,13 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from benchmarks import systems
+from benchmarks.harness import systems
+from benchmarks.harness.processes import client_process
+from benchmarks.harness.report import NAMES, line
 from benchmarks.network.faults import FAULTS
 from benchmarks.network.hosts import ISOLATED, missing, run
 from benchmarks.network.systems import SYSTEMS, Cluster
 from benchmarks.network.worker import TIMEOUT_S
-from benchmarks.processes import client_process
-from benchmarks.report import NAMES, line
 from folkmoot.system.descriptors import raise_limit
 
 CLIENT_HOSTS = 101, 102

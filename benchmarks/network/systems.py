@@ -10,10 +10,10 @@ from contextlib import closing, suppress
 from http.client import HTTPSConnection
 from pathlib import Path
 
+from benchmarks.harness.processes import Processes
+from benchmarks.harness.systems import wait_for
 from benchmarks.network.hosts import HUB, Network, ip, run
 from benchmarks.network.services import Proxies, serve_dns
-from benchmarks.processes import Processes
-from benchmarks.systems import wait_for
 from folkmoot.settings.certificates import issue, make_authority
 
 MEMBERS = 1, 2, 3

@@ -30,13 +30,14 @@ from pathlib import Path
 from typing import Any
 
 import folkmoot.sync
-from benchmarks import postgresql, publish, report, secure, slow_sync, workers
-from benchmarks.processes import host_settings
-from benchmarks.report import Results
-from benchmarks.secure import Call
-from benchmarks.systems import Etcd, wait_for
-from benchmarks.used_store import copy_used_store
-from benchmarks.workers import VALUE, hold
+from benchmarks.harness import postgresql, publish, report, secure, slow_sync
+from benchmarks.harness.processes import host_settings
+from benchmarks.harness.report import Results
+from benchmarks.harness.secure import Call
+from benchmarks.harness.systems import Etcd, wait_for
+from benchmarks.one_host import workers
+from benchmarks.one_host.used_store import copy_used_store
+from benchmarks.one_host.workers import VALUE, hold
 
 RECORD = {"name": "x" * 40, "limit": 10, "tags": ["a", "b"]}
 WORKERS = 8
@@ -259,7 +260,9 @@ def run(rows: list[str], seconds: float, repeats: int, *, slow: bool) -> Results
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.everyday", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks.one_host.everyday", description=__doc__
+    )
     add, all_rows = parser.add_argument, list(report.EVERYDAY)
     add("--peers", nargs="+", choices=list(PEERS), default=list(PEERS), help="default: all")
     add("--only", nargs="+", choices=all_rows, default=all_rows, metavar="ROW", help="%(choices)s")

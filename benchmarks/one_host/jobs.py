@@ -18,9 +18,9 @@ from statistics import median
 from typing import Any
 
 import folkmoot.sync
-from benchmarks.everyday import missing, version
-from benchmarks.systems import wait_for
-from benchmarks.workers import redis_server
+from benchmarks.harness.systems import wait_for
+from benchmarks.one_host.everyday import missing, version
+from benchmarks.one_host.workers import redis_server
 
 Turn = Callable[[int], None]
 """Adds so many jobs, and runs them."""
@@ -83,7 +83,7 @@ def compare(turns: dict[str, Turn], count: int, repeats: int) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.jobs", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.one_host.jobs", description=__doc__)
     parser.add_argument("--jobs", type=int, default=300, help="jobs in a turn (default: 300)")
     parser.add_argument("--repeats", type=int, default=9, help="number of rounds (default: 9)")
     arguments = parser.parse_args()

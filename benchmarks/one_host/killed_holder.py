@@ -1,6 +1,6 @@
 """The time from killing a mutex's holder on `shared://` to the grant of the next waiter.
 
-python -m benchmarks.killed_holder [--rounds 30]
+python -m benchmarks.one_host.killed_holder [--rounds 30]
 
 Also reports the cost of an uncontended acquisition and release. TMPDIR selects the disk.
 """

@@ -1,6 +1,6 @@
 """Eight worker processes on a shared directory, on SQLite and on Redis, all syncing every write.
 
-python -m benchmarks.shared [--seconds 2] [--rounds 3]
+python -m benchmarks.one_host.shared [--seconds 2] [--rounds 3]
 
 Each worker makes one call at a time. Systems alternate within each round, and figures are medians
 of the rounds. Redis is skipped unless `redis-server` is on PATH. TMPDIR selects the disk.
@@ -30,8 +30,8 @@ from statistics import median
 from typing import Any
 
 import folkmoot.sync
-from benchmarks.processes import free_ports
-from benchmarks.used_store import copy_used_store
+from benchmarks.harness.processes import free_ports
+from benchmarks.one_host.used_store import copy_used_store
 
 WORKERS, KEYS, VALUE_BYTES, HOLD_S = 8, 1000, 100, 0.001
 Operations = tuple[Callable[[str, bytes], object], Callable[[], Any]]

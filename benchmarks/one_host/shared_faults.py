@@ -1,6 +1,6 @@
 """Kill and pause the workers and the server of a shared directory, then check the history.
 
-python -m benchmarks.shared_faults [--seconds 600] [--seed 1]
+python -m benchmarks.one_host.shared_faults [--seconds 600] [--seed 1]
 
 A failed run keeps its directory and history.
 """
@@ -25,7 +25,7 @@ from pathlib import Path
 import anyio
 
 import folkmoot.sync
-from benchmarks.report import print_counts
+from benchmarks.harness.report import print_counts
 from folkmoot.core.errors import PASSING
 from folkmoot.shared.control import query
 from folkmoot.shared.layout import Layout

@@ -1,5 +1,6 @@
-"""`python -m benchmarks.threads`: what a call of `folkmoot.sync` costs over the asynchronous one.
+"""What a call of `folkmoot.sync` costs over the asynchronous one.
 
+Run it with `python -m benchmarks.one_host.threads`.
 Both add to the same counter in turns, so that whatever else the machine does hits both alike. The
 third in turn is the least that any design with an event loop in another thread can cost on this
 machine: the same operation, handed over and back by two bare locks.
@@ -28,7 +29,9 @@ def median_of(call: Callable[[], object]) -> float:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.threads", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks.one_host.threads", description=__doc__
+    )
     parser.add_argument("--url", default="memory://", help="the cluster (default: memory://)")
     parser.add_argument("--rounds", type=int, default=30, help="of 300 calls each (default: 30)")
     options = parser.parse_args()

@@ -21,9 +21,9 @@ from pathlib import Path
 from statistics import median
 
 import folkmoot.sync
-from benchmarks.everyday import rate
-from benchmarks.processes import HOST, Processes, free_ports
-from benchmarks.systems import wait_for
+from benchmarks.harness.processes import HOST, Processes, free_ports
+from benchmarks.harness.systems import wait_for
+from benchmarks.one_host.everyday import rate
 
 RECEIVERS, MEMBERS_EACH, CALLERS = 2, 10, 8
 
@@ -124,7 +124,9 @@ def request(port):
 def start_site(processes, url, strategy):
     (port,) = free_ports(1)
     command = [sys.executable, "-m", "gunicorn", "--preload", "-w4", f"-b{HOST}:{port}"]
-    processes.start(port, [*command, f"benchmarks.web_backends:flask_app({url!r}, {strategy!r})"])
+    processes.start(
+        port, [*command, f"benchmarks.one_host.web_backends:flask_app({url!r}, {strategy!r})"]
+    )
     wait_for(partial(request, port), "gunicorn")
 
     def turn(seconds):

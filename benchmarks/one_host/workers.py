@@ -1,6 +1,6 @@
 """Worker processes that make one blocking call at a time: Folkmoot on `shared://`, and Redis.
 
-python -m benchmarks.workers [--workers 8] [--threads 1] [--seconds 0.25] [--rounds 15]
+python -m benchmarks.one_host.workers [--workers 8] [--threads 1] [--seconds 0.25] [--rounds 15]
 
 Each worker has its own key and lock. `async` is Folkmoot's async API with one task in place of each
 thread. Redis has a Unix socket and `appendfsync always`, and is skipped unless `redis-server` is on
@@ -160,7 +160,9 @@ def report(workload: str, turns: dict[str, list[tuple[float, float]]]) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.workers", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks.one_host.workers", description=__doc__
+    )
     parser.add_argument("--workers", type=int, default=8, help="processes (default: 8)")
     parser.add_argument("--threads", type=int, default=1, help="in each process (default: 1)")
     parser.add_argument("--seconds", type=float, default=0.25, help="of a turn (default: 0.25)")

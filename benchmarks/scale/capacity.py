@@ -1,5 +1,6 @@
-"""`python -m benchmarks.capacity`: what each thing costs a leader, in memory and processor time.
+"""What each thing costs a leader, in memory and processor time.
 
+Run it with `python -m benchmarks.scale.capacity`.
 Each row has three new servers with fsync. Processor time is the leader's own, so it holds although
 clients and followers share its cores here. The cache of the log is made small: it has a bound of
 its own, and would be counted as the cost of whatever is written first. `python -m benchmarks`
@@ -18,8 +19,8 @@ from functools import partial
 from typing import NamedTuple
 
 import folkmoot
-from benchmarks.processes import cpu_s, rss_mib
-from benchmarks.workloads import VALUE
+from benchmarks.harness.processes import cpu_s, rss_mib
+from benchmarks.harness.workloads import VALUE
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.system.descriptors import raise_limit
 
@@ -131,7 +132,9 @@ def _round(value: float) -> str:
 
 
 if __name__ == "__main__":
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.capacity", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks.scale.capacity", description=__doc__
+    )
     parser.add_argument("--scale", type=float, default=1.0, help="of the counts")
     os.environ["FOLKMOOT_RAFT_CACHE_BYTES"] = str(1 << 20)
     raise_limit()

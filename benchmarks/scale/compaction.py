@@ -1,5 +1,6 @@
-"""`python -m benchmarks.compaction`: what a million live keys cost: disk, pauses, restart, joining.
+"""What a million live keys cost: disk, pauses, restart, joining.
 
+Run it with `python -m benchmarks.scale.compaction`.
 Three server processes with fsync on, one client process with 64 writers, all on this machine.
 
     fill      KEYS keys with values of 100 bytes
@@ -31,9 +32,9 @@ from typing import Any
 
 import attrs
 
-from benchmarks.compaction_servers import SAMPLE_S, Servers, Watch
-from benchmarks.report import RESULTS
-from benchmarks.systems import NODES, wait_for
+from benchmarks.harness.report import RESULTS
+from benchmarks.harness.systems import NODES, wait_for
+from benchmarks.scale.compaction_servers import SAMPLE_S, Servers, Watch
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.replica.routing import TURN_BOUNDS_MS
 
@@ -48,7 +49,7 @@ def writer(
 ) -> subprocess.Popen[str]:
     """Start the client process; it prints one line of JSON at its end."""
     command = [
-        sys.executable, "-m", "benchmarks.compaction", "--writer", address,
+        sys.executable, "-m", "benchmarks.scale.compaction", "--writer", address,
         "--first", str(first), "--keys", str(keys), "--seconds", str(seconds),
         *(["--ordered"] if ordered else []),
     ]  # fmt: skip
@@ -264,7 +265,9 @@ def measure_whole_snapshot(keys: int) -> dict[str, Any]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.compaction", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m benchmarks.scale.compaction", description=__doc__
+    )
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--seconds", type=float, default=300.0, help="of the churn")
     parser.add_argument("--control-seconds", type=float, default=30.0)

@@ -1,4 +1,4 @@
-"""The servers of benchmarks/compaction.py: started, restarted, looked at and transferred."""
+"""The servers of benchmarks/scale/compaction.py: started, restarted, looked at and transferred."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import threading
 import time
 from typing import Any
 
-from benchmarks.processes import free_ports
-from benchmarks.systems import NODES, Folkmoot
+from benchmarks.harness.processes import free_ports
+from benchmarks.harness.systems import NODES, Folkmoot
 
 SAMPLE_S = 0.5
 

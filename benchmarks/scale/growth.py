@@ -1,8 +1,9 @@
-"""`python -m benchmarks.growth`: whether an operation costs more in a store that has grown.
+"""`python -m benchmarks.scale.growth`: whether an operation costs more in a store that has grown.
 
 Each cell is the CPU time of an operation with 10N of something, divided by its time with N. The
-client and the server run in this process, in virtual time and without a disk. tests/test_counts.py
-checks the same table by counting executed lines. Timing also finds scans in built-in functions.
+client and the server run in this process, in virtual time and without a disk.
+tests/contracts/test_counts.py checks the same table by counting executed lines. Timing also finds
+scans in built-in functions.
 """
 
 from __future__ import annotations
@@ -305,7 +306,7 @@ async def print_quota_cost(resources: int) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.growth", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.scale.growth", description=__doc__)
     parser.add_argument("--kinds", nargs="*", choices=KINDS, default=[*KINDS])
     parser.add_argument("--resources", type=int, default=100_000, help="for the cost of a quota")
     arguments = parser.parse_args()

@@ -1,5 +1,6 @@
-"""`python -m benchmarks.pauses KIND SIZE`: the longest turn in the life of one large collection.
+"""The longest turn in the life of one large collection.
 
+Run it with `python -m benchmarks.scale.pauses KIND SIZE`.
 It runs the replicated state alone, with a server's memory upkeep, and reports CPU time. A turn
 applies 500 items or serializes one slice of a snapshot.
 """
@@ -10,7 +11,7 @@ import argparse
 import time
 from collections.abc import Callable, Iterable, Iterator
 
-from benchmarks.sizes import Operation, State
+from benchmarks.scale.sizes import Operation, State
 from folkmoot.core.server import garbage_collector
 from folkmoot.core.server.memory_upkeep import MemoryUpkeep
 from folkmoot.core.snapshot.compaction_policy import SLICE_BYTES

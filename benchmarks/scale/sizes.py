@@ -1,10 +1,11 @@
-"""`python -m benchmarks.sizes`: what one operation costs as the state grows.
+"""`python -m benchmarks.scale.sizes`: what one operation costs as the state grows.
 
 The replicated state alone, in this process: no network, disk or other process has a part in it. So
 a row says how the work itself grows with what a map, a lock, a session or a cluster has. Each
 figure is the least CPU time of many bursts. `--sizes 1000 1000000` takes other sizes.
 
-The same rows, with the calls of functions in place of the time, are held by tests/test_counts.py.
+The same rows, with the calls of functions in place of the time, are held by
+tests/contracts/test_counts.py.
 """
 
 from __future__ import annotations
@@ -183,7 +184,7 @@ def cost_us(made: Made) -> float:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="python -m benchmarks.sizes", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.scale.sizes", description=__doc__)
     parser.add_argument("--sizes", nargs="+", type=int, default=SIZES, metavar="N")
     sizes = sorted(parser.parse_args().sizes)
     print(f"us of CPU for one operation at {', '.join(f'{size:,}' for size in sizes)}; x: the last")

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/folkmoot by `python -m tests.e2e.deploy.chart`.
+# Generated from deploy/helm/folkmoot by `python -m tools.chart`.
 # Runs administrative commands, which need a certificate and the members' in-cluster names:
 # kubectl exec folkmoot-admin-0 -- folkmoot member ls
 apiVersion: apps/v1

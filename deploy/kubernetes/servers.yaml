@@ -1,4 +1,4 @@
-# Generated from deploy/helm/folkmoot by `python -m tests.e2e.deploy.chart`.
+# Generated from deploy/helm/folkmoot by `python -m tools.chart`.
 # The address that clients connect to first.
 apiVersion: v1
 kind: Service

@@ -67,8 +67,8 @@ BUILTIN_MACHINES: tuple[type[Machine], ...] = (
 """What every server knows without being told; others are registered beside them.
 
 Of the type "read_write_lock", say, `primitives/locking/read_write_lock.py` has the proxy
-`ReadWriteLock`, and `Cluster.read_write_lock` returns one. `tests/test_adding.py` says what else
-belongs to it.
+`ReadWriteLock`, and `Cluster.read_write_lock` returns one. `tests/project/test_adding.py` says what
+else belongs to it.
 """
 
 

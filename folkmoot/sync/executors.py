@@ -1,7 +1,7 @@
 """The executors of `concurrent.futures` at exit: their shutdown hooks, threads and pending calls.
 
 Python has no public interface for any of these, so this module reads CPython's private names.
-`tests/e2e/test_exit.py` checks them on the interpreter that runs it.
+`tests/e2e/api/test_exit.py` checks them on the interpreter that runs it.
 """
 
 # ruff: noqa: SLF001 - see above

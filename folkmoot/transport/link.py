@@ -3,7 +3,7 @@
 A LINK is one connection after it has been made, from either side. A RECEIVER is who owns it and
 is called with what it brings. A TRANSPORT makes links, and owns the tasks behind them.
 
-What every implementation keeps, and `tests/transport/test_links.py` holds each of them to:
+What every implementation keeps, and `tests/unit/transport/test_links.py` holds each of them to:
 
 - Bulk out: whatever is sent during one turn of the event loop leaves as one write. `send` never
   blocks and never calls back.

@@ -20,13 +20,13 @@ import anyio
 import pytest
 
 import folkmoot
-from benchmarks import growth, sizes
+from benchmarks.scale import growth, sizes
 from folkmoot.core.config import NodeConfig, StorageConfig
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.node import Node
 from folkmoot.testing import simulate, virtual_time
-from tests.faults.wire import members
-from tests.thorough import scaled
+from tests.support.sampling import scaled
+from tests.support.wire import members
 
 pytestmark = pytest.mark.anyio
 

@@ -14,7 +14,8 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.shared.layout import Layout
-from tests.shared.conftest import ROOT, wait_until
+from tests import ROOT
+from tests.e2e.shared.conftest import wait_until
 
 pytestmark = [
     pytest.mark.skipif(sys.platform == "linux", reason="the long suite covers Linux"),

@@ -3,7 +3,6 @@
 import ast
 import inspect
 from contextlib import AsyncExitStack, suppress
-from pathlib import Path
 
 import pytest
 
@@ -13,10 +12,11 @@ from folkmoot.core.client.client import Client
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics import unapplied
 from folkmoot.sync import log_thread
-from tests.gateway.support import running
+from tests import ROOT
+from tests.support.gateway.harness import running
 
 pytestmark = pytest.mark.anyio
-DOCS = Path(__file__).parents[1] / "docs"
+DOCS = ROOT / "docs"
 
 # rule, manual page and words on it, program, an x that is applied, an x that is not
 # fmt: off
@@ -62,7 +62,10 @@ CASES = [
      "with suppress(folkmoot.UsageError): await c.take_over('', within=x)", 600, 601),
 ]
 # fmt: on
-ELSEWHERE = {"grace": "cli/test_unused_options.py", "tooz_option": "integrations/test_tooz.py"}
+ELSEWHERE = {
+    "grace": "unit/cli/test_unused_options.py",
+    "tooz_option": "e2e/frameworks/test_tooz.py",
+}
 
 
 @pytest.fixture

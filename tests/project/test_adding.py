@@ -19,10 +19,10 @@ from folkmoot.cli.contents.resources import describe, look_up
 from folkmoot.core.state.machine import Machine
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
 from folkmoot.primitives.base.settings_machine import ConfigurableMachine
-from tests.tables import TABLES
+from tests import ROOT
+from tests.support.tables import TABLES
 
 pytestmark = pytest.mark.anyio
-ROOT = Path(__file__).parent.parent
 PRIMITIVES = ROOT / "folkmoot" / "primitives"
 each_machine = pytest.mark.parametrize("machine", BUILTIN_MACHINES, ids=lambda one: one.type_name)
 
@@ -43,7 +43,7 @@ def names_in_proxies() -> set[str]:
 @each_machine
 def test_an_operation_is_complete(machine: type[Machine]) -> None:
     kind = machine.type_name
-    scripts = re.sub("#.*", "", text_of(ROOT / "tests" / "scripts" / kind, "*.txt"))
+    scripts = re.sub("#.*", "", text_of(ROOT / "tests/data/scripts" / kind, "*.txt"))
     parent = next((one for one in machine.__mro__[1:] if one in BUILTIN_MACHINES), Machine)
     known = {*parent.commands, *parent.queries}  # tried there
     for name in {*machine.commands, *machine.queries} - known:
@@ -54,7 +54,7 @@ def test_an_operation_is_complete(machine: type[Machine]) -> None:
             f"no proxy in folkmoot/primitives sends {kind}'s {name!r}"
         )
         assert re.search(rf"^\S+ (\? )?{name}\b", scripts, re.MULTILINE), (
-            f"no golden script in tests/scripts/{kind} has {name!r}"
+            f"no golden script in tests/data/scripts/{kind} has {name!r}"
         )
 
 
@@ -66,7 +66,7 @@ def test_a_primitive_is_complete(machine: type[Machine]) -> None:
         f"docs/primitives/{kind}.md",
     ):
         assert (ROOT / path).exists(), f"the primitive {kind!r} has no {path}"
-    assert TABLES[kind].use, f"tests/tables/{kind}.py has no `use`"
+    assert TABLES[kind].use, f"tests/support/tables/{kind}.py has no `use`"
     assert hasattr(Cluster, kind), f"Cluster has no method {kind}()"
     proxy = getattr(__import__("folkmoot"), proxy_name(kind))
     page = (ROOT / "docs" / "primitives" / f"{kind}.md").read_text(encoding="utf-8")

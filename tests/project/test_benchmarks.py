@@ -10,8 +10,10 @@ from unittest.mock import AsyncMock
 import psutil
 import pytest
 
-from benchmarks import everyday, fleet, publish, report, systems, workloads
-from benchmarks.report import Results
+from benchmarks.cluster import fleet
+from benchmarks.harness import publish, report, systems, workloads
+from benchmarks.harness.report import Results
+from benchmarks.one_host import everyday
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the benchmark needs Linux")
 
@@ -41,7 +43,7 @@ def test_fleet_counts_the_sessions_that_are_lost(tmp_path, monkeypatch):
 def test_docs_show_the_published_run():
     runs = map(Results.load, (publish.PUBLISHED, publish.PUBLISHED_EVERYDAY))
     for path, text in publish.render(*runs):
-        assert path.read_text() == text, "run `python -m benchmarks.publish`"
+        assert path.read_text() == text, "run `python -m benchmarks.harness.publish`"
 
 
 def test_a_ratio_is_described_as_faster_or_slower():
@@ -116,7 +118,8 @@ def test_everyday_measures_each_row_of_a_peer(peer):
     if reason := everyday.missing(peer):
         pytest.skip(reason)
     program = (
-        "from benchmarks import everyday, report, used_store; report.keep = id; "
+        "from benchmarks.harness import report; report.keep = id; "
+        "from benchmarks.one_host import everyday, used_store; "
         "used_store.USED_LOCKS = 10; everyday.main()"
     )
     command = [sys.executable, "-c", program, f"--peers={peer}", "--seconds=0.05", "--repeats=1"]

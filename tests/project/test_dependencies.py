@@ -8,8 +8,8 @@ import tomllib
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from tests.install import CONSTRAINTS
-from tests.lowest_versions import constraints
+from tools.install import CONSTRAINTS
+from tools.lowest_versions import constraints
 
 PYPROJECT = tomllib.loads(CONSTRAINTS.with_name("pyproject.toml").read_text("utf-8"))
 EXTRAS = PYPROJECT["project"]["optional-dependencies"]

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parent.parent
+from tests import ROOT
+
 PLANTED = {
     "cycles": ("folkmoot/core/raft/log.py", "folkmoot.core.raft.node"),
     "top": ("folkmoot/core/client/client.py", "folkmoot"),
@@ -25,7 +26,7 @@ PLANTED = {
     "budget": ("folkmoot/core/budget/disk.py", "folkmoot.transport.codec"),
     "views": ("folkmoot/views/units.py", "folkmoot.core.protocol.batch"),
     "core-init": ("folkmoot/core/__init__.py", "folkmoot.core.client.client"),
-    "tests": ("benchmarks/report.py", "tests.low_bounds"),
+    "tests": ("benchmarks/harness/report.py", "tests.support.low_bounds"),
 }
 CONFIG = configparser.ConfigParser()
 CONFIG.read(ROOT / ".importlinter")
@@ -35,7 +36,7 @@ CONTRACTS = [name.rpartition(":")[2] for name in CONFIG.sections() if ":contract
 @pytest.fixture(scope="module")
 def tree(tmp_path_factory):
     copy = tmp_path_factory.mktemp("tree")
-    for name in ("folkmoot", "benchmarks", "tests"):
+    for name in ("folkmoot", "benchmarks", "tests", "tools"):
         shutil.copytree(ROOT / name, copy / name, ignore=shutil.ignore_patterns("__pycache__"))
     shutil.copy(ROOT / ".importlinter", copy)
     return copy

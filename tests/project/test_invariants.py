@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import ast
 import re
-from pathlib import Path
 from unittest import mock
 
 import pytest
 
 from folkmoot.core.util.sorted_keys import SortedKeys
-from tests.invariants import _IS_WALKED, CHECKS, HELD_BY, LEAVES, check
-from tests.sim.options import Options
-from tests.sim.simulation import Simulation
-
-ROOT = Path(__file__).parent.parent
+from tests import ROOT
+from tests.search.sim.options import Options
+from tests.search.sim.simulation import Simulation
+from tests.support.invariants import _IS_WALKED, CHECKS, HELD_BY, LEAVES, check
 
 
 def stating() -> set[str]:
@@ -31,7 +29,7 @@ def stating() -> set[str]:
 def test_each_class_that_states_invariants_is_held_to_them() -> None:
     held = {kind.__name__ for kind in CHECKS} | HELD_BY.keys()
     assert stating() - held == set(), (
-        "add a function for these to tests/invariants.py, or name the tests that hold them"
+        "add a function for these to tests/support/invariants.py, or name the tests that hold them"
     )
     assert HELD_BY.keys() - stating() == set(), "these state no invariants any more"
 

@@ -11,13 +11,12 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from functools import lru_cache
-from pathlib import Path
 
 import pytest
 
 from folkmoot._old_paths import NEW_PATHS
+from tests import ROOT
 
-ROOT = Path(__file__).parent.parent
 PURE_PACKAGES = tuple(
     f"folkmoot.core.{name}"
     for name in ("budget", "raft", "state", "session", "snapshot", "replica")

@@ -1,6 +1,6 @@
 import pytest
 
-from tests.platforms.lint import findings
+from tools.platforms.lint import findings
 
 
 @pytest.mark.parametrize(

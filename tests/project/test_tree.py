@@ -5,9 +5,9 @@ import sys
 
 import pytest
 
-from tests.samples import each_value
-from tests.suites import COLLECTED, PATTERNS, compile_patterns, is_all_long, suite_of
-from tests.thorough import SAMPLED
+from tests.support.samples import each_value
+from tests.support.sampling import SAMPLED
+from tests.support.selection import COLLECTED, PATTERNS, compile_patterns, is_all_long, suite_of
 
 
 @pytest.mark.parametrize(
@@ -32,13 +32,13 @@ def test_rule_precedence(node_id, markers, suite):
 
 
 def test_the_quick_suite_collects_every_file_that_has_a_quick_test():
-    assert is_all_long("tests/faults")
-    assert is_all_long("tests/e2e/test_page.py")
+    assert is_all_long("tests/e2e/faults")
+    assert is_all_long("tests/e2e/admin/test_page.py")
     for path in (
         "tests",
         "tests/e2e",
-        "tests/e2e/test_failures.py",
-        "tests/transport/test_codec.py",
+        "tests/e2e/cluster/test_failures.py",
+        "tests/unit/transport/test_codec.py",
     ):
         assert not is_all_long(path)
 

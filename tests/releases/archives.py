@@ -15,7 +15,8 @@ import tarfile
 from pathlib import Path
 
 HERE = Path(__file__).parent
-ARCHIVES = sorted(path.name.removesuffix(".tar.xz") for path in HERE.glob("*.tar.xz"))
+RECORDED = HERE.parent / "data/releases"
+ARCHIVES = sorted(path.name.removesuffix(".tar.xz") for path in RECORDED.glob("*.tar.xz"))
 
 
 def recorded_as(commit):
@@ -25,7 +26,7 @@ def recorded_as(commit):
 
 def extract(release, directory):
     """Unpack a release's files, and return the content that the release read from them."""
-    with tarfile.open(HERE / f"{release}.tar.xz") as tar:
+    with tarfile.open(RECORDED / f"{release}.tar.xz") as tar:
         tar.extraction_filter = getattr(tarfile, "data_filter", None)  # since Python 3.11.4
         tar.extractall(directory)
     return json.loads((directory / "expected.json").read_text())

@@ -1,6 +1,6 @@
 """Have a release write data, for the releases after it to read (`test_old_data.py`).
 
-    PYTHONPATH=CHECKOUT_OF_THE_RELEASE python tests/upgrade/old_data.py tests/upgrade/VERSION.tar.xz
+    PYTHONPATH=OLD_CHECKOUT python tests/releases/old_data.py tests/data/releases/VERSION.tar.xz
 
 The archive has the data directories of an embedded node, of one server and of three, as a kill
 leaves them: sessions are open, and the servers have a log behind their snapshot. It has their

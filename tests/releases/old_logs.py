@@ -1,6 +1,6 @@
 """Have a release write down what random logs do, for later ones to match (`test_old_logs.py`).
 
-    python -m tests.upgrade.old_logs tests/upgrade/VERSION.logs.xz
+    python -m tests.releases.old_logs tests/data/releases/VERSION.logs.xz
 
 The logs are those of simulated runs, so many that each command of each primitive has its turn. With
 each batch goes a digest of the whole state behind it: resources, deadlines, and sessions with their
@@ -23,11 +23,11 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.codec import pack, unpack
-from tests.sim.checks import Step
-from tests.sim.checks.sessions import CountedOnce
-from tests.sim.options import Options
-from tests.sim.simulation import simulate
-from tests.sim.watched import WatchedMultiplexer
+from tests.search.sim.checks import Step
+from tests.search.sim.checks.sessions import CountedOnce
+from tests.search.sim.options import Options
+from tests.search.sim.simulation import simulate
+from tests.search.sim.watched import WatchedMultiplexer
 
 RUNS_MIN, RUNS_MAX = 24, 60
 DIGEST_BYTES = 4
@@ -65,7 +65,7 @@ def record_all() -> Iterator[OldLog]:
         yield record(seed, unused.discard)
         if seed + 1 >= RUNS_MIN and not unused:
             return
-    raise SystemExit(f"never used: {sorted(unused)}. Are they in tests/tables?")
+    raise SystemExit(f"never used: {sorted(unused)}. Are they in tests/support/tables?")
 
 
 def record(seed: int, used: Callable[[tuple[str, str]], None] = lambda _: None) -> OldLog:

@@ -1,7 +1,7 @@
 """Writes or uses pickles of clusters, proxies and mutexes, with whichever release is imported.
 
-    python tests/upgrade/pickles.py write FILE
-    python tests/upgrade/pickles.py use FILE shared:///PATH
+    python tests/releases/pickles.py write FILE
+    python tests/releases/pickles.py use FILE shared:///PATH
 
 Releases up to 0.4.0 pickle only clusters, and ef5a9e7b nothing at all.
 """

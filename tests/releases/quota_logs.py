@@ -2,7 +2,7 @@
 
 Release 0.7.0 recorded `0.7.0-quotas.logs.xz`, with its checkout on the path:
 
-    PYTHONPATH=RELEASE python -P tests/upgrade/quota_logs.py tests/upgrade/0.7.0-quotas.logs.xz
+    PYTHONPATH=OLD python -P tests/releases/quota_logs.py tests/data/releases/0.7.0-quotas.logs.xz
 """
 
 import sys
@@ -16,8 +16,8 @@ from folkmoot.core.state.apply_results import Untaken
 from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.codec import pack
-from tests.core.scratch import Log, named, session_of
-from tests.upgrade import old_logs
+from tests.releases import old_logs
+from tests.support.core.scratch import Log, named, session_of
 
 IDENTITIES = "client/ann", "client/bob"
 

@@ -2,7 +2,7 @@
 
 After raising a `type_version` or `PROGRAM_LEVEL`, or adding a machine, run:
 
-    python -m tests.upgrade.stored_state [LOGS]
+    python -m tests.releases.stored_state [LOGS]
 
 It appends a record to stored_state.json. Never edit a released record: at those versions, a
 snapshot may be sent to a server of that release. LOGS is a file of `old_logs.py` in this directory,
@@ -22,11 +22,11 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.codec import pack, unpack
-from tests.core.snapshot_twin import finish
-from tests.upgrade import old_logs
-from tests.upgrade.archives import HERE
+from tests.releases import old_logs
+from tests.releases.archives import RECORDED
+from tests.support.core.snapshot_twin import finish
 
-PATH = HERE / "stored_state.json"
+PATH = RECORDED / "stored_state.json"
 BATCHES_PER_SNAPSHOT = 5
 
 
@@ -65,7 +65,7 @@ def main(name=None):
     name, levels = name or records[-1]["logs"], current_levels()
     if any((one["logs"], one["levels"]) == (name, levels) for one in records):
         raise SystemExit(f"{name} is already recorded at versions {levels}: raise a version first")
-    found = digests(old_logs.load(HERE / name), levels)
+    found = digests(old_logs.load(RECORDED / name), levels)
     records.append({"logs": name, "levels": levels, "digests": found})
     PATH.write_text(json.dumps(records, indent=1) + "\n")
 

@@ -12,7 +12,7 @@ from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL, calls_of
 from folkmoot.core.protocol.releases import AUTOMATIC_LEVEL, RELEASES
 from folkmoot.core.state.machine import needs_level
 from folkmoot.primitives.data.counter_machine import CounterMachine
-from tests.upgrade.old_store import announce_level
+from tests.releases.old_store import announce_level
 
 pytestmark = pytest.mark.anyio
 

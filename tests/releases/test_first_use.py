@@ -11,8 +11,8 @@ from folkmoot import BadCommand, ConditionFailed, Fenced, PermissionDenied, Reso
 from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.protocol.releases import RELEASES
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.thorough import scaled
-from tests.upgrade.old_store import on_old_store
+from tests.releases.old_store import on_old_store
+from tests.support.sampling import scaled
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,8 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.cli.local.processes import local_cluster
-from tests.gateway.support import problem, process
-from tests.upgrade.test_mixed_releases import old_environment  # noqa: F401 - a fixture
+from tests.releases.test_mixed_releases import old_environment  # noqa: F401 - a fixture
+from tests.support.gateway.harness import problem, process
 
 pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.timeout(180)]
 

@@ -11,7 +11,7 @@ from anyio.streams.buffered import BufferedByteReceiveStream
 
 import folkmoot
 from folkmoot.cli.local.processes import local_cluster
-from tests.upgrade.test_mixed_releases import (  # noqa: F401 - two fixtures
+from tests.releases.test_mixed_releases import (  # noqa: F401 - two fixtures
     anyio_backend,
     old_client,
     old_environment,

@@ -24,9 +24,9 @@ from folkmoot.core.storage.keyring import NO_KEYS, Key, Keyring
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.members import finish
-from tests.upgrade.archives import ARCHIVES, extract
-from tests.upgrade.old_data import Tally
+from tests.releases.archives import ARCHIVES, extract
+from tests.releases.old_data import Tally
+from tests.support.core.members import finish
 
 pytestmark = pytest.mark.anyio
 

@@ -15,16 +15,16 @@ from anyio.streams.buffered import BufferedByteReceiveStream
 import folkmoot
 from folkmoot.cli.common.members import ask_member, look
 from folkmoot.cli.local.processes import local_cluster
-from tests.thorough import scaled
-from tests.upgrade import old_data
-from tests.upgrade.archives import HERE, extract, recorded_as
+from tests import ROOT
+from tests.releases import old_data
+from tests.releases.archives import HERE, extract, recorded_as
+from tests.support.sampling import scaled
 
 pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.anyio, pytest.mark.timeout(180)]
 
 RELEASES = ["b5d269ed", "581bcc88", "77bfce76", "af726ab3"]
 OLDEST_AND_NEWEST = [RELEASES[0], RELEASES[-1]]
 BEFORE_0_4 = {"b5d269ed"}
-ROOT = HERE.parents[1]
 
 
 @pytest.fixture(scope="module")
@@ -103,7 +103,7 @@ async def add_ttl(server):
 
 
 async def test_old_client_uses_every_primitive(release, old_environment, tmp_path):
-    with local_cluster(nodes=1, port=0, machines=["tests.upgrade.old_data:Tally"]) as servers:
+    with local_cluster(nodes=1, port=0, machines=["tests.releases.old_data:Tally"]) as servers:
         servers.start()
         await servers.wait_ready(30)
         command = old_client("primitives", servers.url)

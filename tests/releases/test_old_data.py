@@ -14,14 +14,14 @@ import pytest
 
 import folkmoot
 from folkmoot.cli.local.processes import LocalCluster, LocalServer, plan
-from tests.thorough import scaled
-from tests.upgrade import old_data
-from tests.upgrade.archives import ARCHIVES, extract
-from tests.upgrade.old_data import PARTS, Tally, configure, read, read_grants, write
+from tests.releases import old_data
+from tests.releases.archives import ARCHIVES, extract
+from tests.releases.old_data import PARTS, Tally, configure, read, read_grants, write
+from tests.support.sampling import scaled
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 
-MACHINE = "tests.upgrade.old_data:Tally"
+MACHINE = "tests.releases.old_data:Tally"
 ENCRYPTED = [one for one in ARCHIVES if one not in ("b0092ac6", "ef5a9e7b", "0.1.0")]
 SAMPLE = ["0.2.0", "0.5.0", "0.7.0"]
 each_encrypted_archive = pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.base.grant_queue import GrantQueue
 from folkmoot.primitives.locking.lock_machine import LockMachine
-from tests.core.scratch import Log, named
+from tests.support.core.scratch import Log, named
 
 
 @pytest.fixture(params=["0.1.0", "0.1.0, restored", "upgraded", "upgraded, restored"])

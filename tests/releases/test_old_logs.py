@@ -9,14 +9,13 @@ import pytest
 import folkmoot
 from folkmoot.core.protocol.batch import Kind
 from folkmoot.core.state.multiplexer import Multiplexer
-from tests.upgrade import old_logs
+from tests.releases import old_logs
+from tests.releases.archives import RECORDED
 
 pytestmark = pytest.mark.sim
 
-HERE = Path(__file__).parent
 
-
-@pytest.mark.parametrize("path", sorted(HERE.glob("*.logs.xz")), ids=lambda path: path.name)
+@pytest.mark.parametrize("path", sorted(RECORDED.glob("*.logs.xz")), ids=lambda path: path.name)
 def test_old_logs_do_what_they_did(path: Path) -> None:
     for number, log in enumerate(old_logs.load(path)):
         batch = log.first_difference()
@@ -31,7 +30,7 @@ def test_old_logs_do_what_they_did(path: Path) -> None:
 @pytest.mark.parametrize("ending", ["logs.xz", "tar.xz"])
 def test_a_release_has_left_its_files(ending: str) -> None:
     version = folkmoot.__version__
-    assert "dev" in version or (HERE / f"{version}.{ending}").exists(), "see CONTRIBUTING.md"
+    assert "dev" in version or (RECORDED / f"{version}.{ending}").exists(), "see CONTRIBUTING.md"
 
 
 def test_a_change_of_sessions_is_noticed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

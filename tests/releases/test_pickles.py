@@ -13,15 +13,15 @@ import pytest
 import folkmoot
 from folkmoot.core import config
 from folkmoot.primitives.base.proxy import Proxy
-from tests.thorough import scaled
-from tests.upgrade import pickles
-from tests.upgrade.archives import HERE, recorded_as
-from tests.upgrade.test_mixed_releases import old_environment  # noqa: F401 - a fixture
+from tests.releases import pickles
+from tests.releases.archives import RECORDED, recorded_as
+from tests.releases.test_mixed_releases import old_environment  # noqa: F401 - a fixture
+from tests.support.sampling import scaled
 
 PREVIOUS = ["8f0109d0", "77bfce76", "af726ab3"]
 """The releases that a deploy can return to, and that must load today's pickles."""
 OLDEST_AND_NEWEST = [PREVIOUS[0], PREVIOUS[-1]]
-SAMPLES = sorted(path.name for path in HERE.glob("*.pickles.xz"))
+SAMPLES = sorted(path.name for path in RECORDED.glob("*.pickles.xz"))
 SETTINGS = [kind for name, kind in vars(config).items() if name.endswith("Config")]
 
 
@@ -44,7 +44,7 @@ def check_usable(path, directory, environment=None):
 @pytest.mark.slow
 @pytest.mark.parametrize("name", SAMPLES)
 def test_pickles_of_every_release_work(name, tmp_path):
-    check_usable(HERE / name, tmp_path)
+    check_usable(RECORDED / name, tmp_path)
 
 
 @pytest.mark.slow
@@ -55,7 +55,7 @@ def test_todays_pickles_work_in_the_previous_release(old_environment, tmp_path):
 
 
 def test_pickles_name_only_what_the_previous_release_can_import(release):
-    previous = pickles.read(HERE / f"{recorded_as(release)}.pickles.xz")
+    previous = pickles.read(RECORDED / f"{recorded_as(release)}.pickles.xz")
     known = set().union(*map(imported_names, previous.values()))
     for name, data in pickles.samples().items():
         assert imported_names(data) <= known, (

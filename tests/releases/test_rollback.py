@@ -22,19 +22,19 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.shared.control import query
 from folkmoot.shared.layout import Layout
-from tests.thorough import scaled
-from tests.upgrade.archives import HERE
-from tests.upgrade.old_store import announce_level
-from tests.upgrade.test_leases_after_upgrade import restart
-from tests.upgrade.test_mixed_releases import (  # noqa: F401 - two fixtures
-    ROOT,
-    anyio_backend,
+from tests import ROOT
+from tests.releases.archives import HERE
+from tests.releases.old_store import announce_level
+from tests.releases.test_leases_after_upgrade import restart
+from tests.releases.test_mixed_releases import (
+    anyio_backend,  # noqa: F401 - two fixtures
     old_client,
-    old_environment,
+    old_environment,  # noqa: F401 - two fixtures
     running,
     transfer,
     wait_caught_up,
 )
+from tests.support.sampling import scaled
 
 pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.anyio, pytest.mark.timeout(300)]
 

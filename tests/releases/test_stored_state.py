@@ -7,15 +7,15 @@ import pytest
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
-from tests.upgrade import old_logs
-from tests.upgrade.archives import HERE
-from tests.upgrade.stored_state import PATH, current_levels, digests
+from tests.releases import old_logs
+from tests.releases.archives import RECORDED
+from tests.releases.stored_state import PATH, current_levels, digests
 
 RECORDS = json.loads(PATH.read_text())
 
 
 def changed_types(record):
-    found = digests(old_logs.load(HERE / record["logs"]), record["levels"])
+    found = digests(old_logs.load(RECORDED / record["logs"]), record["levels"])
     return [name for name, digest in record["digests"].items() if found.get(name) != digest]
 
 
@@ -29,7 +29,7 @@ def test_stored_state_is_unchanged_at_recorded_versions(record):
 
 
 def test_current_version_of_every_machine_is_recorded():
-    advice = "run `python -m tests.upgrade.stored_state`"
+    advice = "run `python -m tests.releases.stored_state`"
     assert RECORDS[-1]["levels"] == current_levels(), advice
     assert {one.type_name for one in BUILTIN_MACHINES} <= RECORDS[-1]["digests"].keys(), advice
 

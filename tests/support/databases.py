@@ -13,7 +13,7 @@ from sqlalchemy import NullPool, create_engine, make_url
 from sqlalchemy.exc import OperationalError
 
 from folkmoot.cli.local.processes import free_ports
-from tests.polling import wait_until
+from tests.support.polling import wait_until
 
 
 class Database:

@@ -3,12 +3,13 @@
 No random run has 10,000 waiters or 1,000 owned keys, so it would never come to the code that takes
 over there. Each run lowers some of these bounds, by its seed. To try one that you have added:
 
-    pytest tests/primitives/test_histories.py tests/core/state/test_retention.py -k bounds
+    pytest tests/unit/primitives/test_histories.py tests/unit/core/state/test_retention.py -k bounds
     make sim WITH=low-bounds SEEDS=100
     make programs
 
 A value that is taken when a module is imported, as by `Between(1, WAITERS_MAX)`, stays as it is.
-Sizes of frames, chunks and turns are in `tests/sim/scale.py`: every simulated run has those low.
+Sizes of frames, chunks and turns are in `tests/search/sim/scale.py`: every simulated run has those
+low.
 """
 
 from __future__ import annotations
@@ -116,7 +117,7 @@ def _original_name(place: str) -> str:
 def _users(place: str, name: str) -> list[ModuleType]:
     """Find the module of a constant, and those that have imported it from there."""
     home = import_module(f"folkmoot.{place}")
-    assert hasattr(home, name), f"{home.__name__} has no {name}: change tests/low_bounds.py"
+    assert hasattr(home, name), f"{home.__name__} has no {name}: change tests/support/low_bounds.py"
     imported = re.compile(rf"^from {home.__name__} import (\([^)]*|.*)\b{name}\b", re.MULTILINE)
     users = [one for one, text in _sources() if name in text and imported.search(text)]
     return [home, *map(import_module, users)]

@@ -12,8 +12,8 @@ from folkmoot.cli.common.members import ask, look
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.errors import FolkmootError
 from folkmoot.views.members import ClusterView
+from tests import ROOT
 
-ROOT = Path(__file__).parent.parent.parent
 COUNT = 10
 
 

@@ -5,8 +5,8 @@ from collections import defaultdict
 
 import pytest
 
-from tests.suites import compile_patterns
-from tests.thorough import SAMPLED, VARIABLE
+from tests.support.sampling import SAMPLED, VARIABLE
+from tests.support.selection import compile_patterns
 
 OMITTED = pytest.StashKey[int]()
 

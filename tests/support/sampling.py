@@ -1,6 +1,6 @@
 """How often randomized tests repeat: a sample in CI, and many times with `THOROUGH=1`.
 
-`python -m tests.thorough [PYTEST OPTIONS]` runs all such tests in full, for `make evidence`.
+`python -m tools.thorough [PYTEST OPTIONS]` runs all such tests in full, for `make evidence`.
 Options that start with `tests/` select files or folders instead.
 """
 

@@ -38,7 +38,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def is_all_long(path: str) -> bool:
-    """Return whether the rules put a whole file or folder, such as "tests/faults", in `long`."""
+    """Return whether the rules put a whole file or folder, such as "tests/e2e/faults", in `long`."""
     samples = (f"tests/{pattern}" for pattern in PATTERNS["quick"])
     return bool(_LONG.match(path)) and not any(sample.startswith(path) for sample in samples)
 

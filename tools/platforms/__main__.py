@@ -1,8 +1,8 @@
-"""`python -m tests.platforms SYSTEM [--smoke] [PYTEST ARGUMENTS]`: test another operating system.
+"""`python -m tools.platforms SYSTEM [--smoke] [PYTEST ARGUMENTS]`: test another operating system.
 
 windows   Windows CPython under Wine, with a wheel of this checkout in a virtual environment
 macos     this Python, with the differences that `emulation.py` lists
-portable  tests/shared on Linux, with the endpoint and the process proof of Windows
+portable  tests/e2e/shared on Linux, with the endpoint and the process proof of Windows
 native    this Python as it is, on a real Mac or Windows host
 
 `selection.toml` lists the tests. Paths among the arguments replace that list.
@@ -18,10 +18,10 @@ import tempfile
 import venv
 from pathlib import Path
 
-from tests.platforms.selection import SELECTION
+from tools.platforms.selection import SELECTION
 
 HERE = Path(__file__).parent
-ROOT = HERE.parents[1]
+ROOT = Path(__file__).parents[2]
 BUILD = ROOT / "build/platforms"
 WINE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "folkmoot/wine")
 UNAVAILABLE = 77
@@ -100,7 +100,7 @@ def main() -> int:
     options, more = parser.parse_known_args()
     arguments = ["-m", "pytest", "-q", "-r", "fE", "--hypothesis-profile", "seeded"]
     if options.system == "portable":
-        paths = ["shared"]
+        paths = ["e2e/shared"]
     else:
         is_windows = options.system == "windows" or sys.platform == "win32"
         paths = SELECTION["smoke" if options.smoke else "windows" if is_windows else "applicable"]

@@ -8,7 +8,7 @@ import errno
 import os
 import sys
 
-PROJECT = {"folkmoot", "tests", "benchmarks"}
+PROJECT = {"folkmoot", "tests", "tools", "benchmarks"}
 SOCKET_PATH_BYTES = 104
 OPEN_MAX = 10_240
 ASLEEP_S = 86_400

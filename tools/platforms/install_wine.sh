@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs a Windows CPython that runs under Wine, with Folkmoot's dependencies and the test tools:
 #
-#   tests/platforms/install_wine.sh DIR
+#   tools/platforms/install_wine.sh DIR
 #
 # DIR/python then runs it. This needs x86-64 Linux, micromamba, binutils and 1.6 GB. As root on
 # Debian, it also installs Wine. It exits with 77 if it cannot get these tools.
@@ -24,7 +24,7 @@ if [[ ! -x $wine ]] && ((EUID == 0)) && command -v apt-get >/dev/null; then
 fi
 [[ -x $wine ]] || unavailable "$wine is missing (on Debian: sudo apt install wine64 wine)"
 
-stamp=$(cat "$script" pyproject.toml constraints.txt tests/platforms/requirements.txt | sha256sum)
+stamp=$(cat "$script" pyproject.toml constraints.txt tools/platforms/requirements.txt | sha256sum)
 [[ $(cat "$dir/stamp" 2>/dev/null) == "$stamp" ]] && exit 0
 echo "Installing Python $version for Windows into $dir ..."
 
@@ -42,7 +42,7 @@ grep -v '^numpy==' constraints.txt >"$dir/constraints.txt"
 "$dir/tools/bin/uv" pip install -q --python "$dir/tools/bin/python" \
   --target "$dir/env/Lib/site-packages" --python-platform windows --python-version $version \
   -r pyproject.toml --extra gateway --extra formats -c "$dir/constraints.txt" \
-  -r tests/platforms/requirements.txt numpy==1.26.4
+  -r tools/platforms/requirements.txt numpy==1.26.4
 
 # Extensions written in Rust import ProcessPrng, which Wine 8 lacks. Forward it to RtlGenRandom.
 printf 'LIBRARY bcryptprimitives\nEXPORTS\nProcessPrng = advapi32.SystemFunction036\n' >"$dir/prng.def"

@@ -1,4 +1,4 @@
-"""`python -m tests.platforms.lint`: only `folkmoot/system` may depend on the operating system.
+"""`python -m tools.platforms.lint`: only `folkmoot/system` may depend on the operating system.
 
 This finds branches and imports. `mypy --platform` finds calls that a system lacks.
 """

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites import compile_patterns
+from tests.support.selection import compile_patterns
 
 SELECTION = tomllib.loads(Path(__file__).with_suffix(".toml").read_text("utf-8"))
 _SYSTEMS = {sys.platform, getattr(sys, "emulated", None)}

@@ -12,7 +12,7 @@ from folkmoot.admin import AdminApp
 from folkmoot.cli.app import program
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.settings.config_sources import ENV_OTHERS, ENV_PREFIX, SETTINGS
-from tests.surface.python_api import default
+from tools.surface.python_api import default
 
 
 def describe_all():

@@ -1,6 +1,6 @@
 """Compare the package with the public surface recorded in surface.txt and released_modules.txt.
 
-Before a release, run `python -m tests.surface.record` to record additions. It refuses to record an
+Before a release, run `python -m tools.surface.record` to record additions. It refuses to record an
 incompatible change. Only public names are added (see docs/upgrading.md), and none is ever dropped.
 """
 
@@ -8,12 +8,12 @@ import re
 import sys
 from pathlib import Path
 
-from tests.surface import interfaces, python_api
+from tools.surface import interfaces, python_api
 
-FILE = Path(__file__).with_name("surface.txt")
+FILE = Path(__file__).parents[2] / "tests/data/surface/surface.txt"
 MODULES_FILE = FILE.with_name("released_modules.txt")
 HEADER = """\
-# The public surface. Record additions with `python -m tests.surface.record`.
+# The public surface. Record additions with `python -m tools.surface.record`.
 # Each line is NAME | FACTS. `0:` is a position, `!` required, `=` a default, `<>` a flag's value.
 """
 

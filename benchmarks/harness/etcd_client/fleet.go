@@ -1,4 +1,4 @@
-// The etcd side of benchmarks/fleet.py. It follows the protocol of benchmarks/fleet_client.py.
+// The etcd side of benchmarks/cluster/fleet.py. It follows the protocol of benchmarks/cluster/fleet_client.py.
 package main
 
 import (

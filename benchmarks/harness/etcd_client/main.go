@@ -1,5 +1,5 @@
 // The etcd client of the many-connections workloads. It follows the protocol of
-// benchmarks/connections.py. Usage: etcd_client ADDRESS write|read|lock CONNECTIONS
+// benchmarks/cluster/connections.py. Usage: etcd_client ADDRESS write|read|lock CONNECTIONS
 package main
 
 import (

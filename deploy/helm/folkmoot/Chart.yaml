@@ -4,6 +4,6 @@ description: Distributed locks, elections, maps and queues, replicated with Raft
 type: application
 kubeVersion: ">=1.29.0-0"
 keywords: [coordination, locks, raft]
-# `python -m tests.e2e.deploy.chart` copies these from the package.
+# `python -m tools.chart` copies these from the package.
 version: 0.8.0-dev0
 appVersion: "0.8.0.dev0"

@@ -19,7 +19,7 @@ Invariants:
 - Disk space goes first to the log, then to compaction and an incoming snapshot, then to new writes,
   and last to log retained for followers.
 - Other programs share the disk, so no grant is permanent: each measurement replaces the last.
-- No other module does arithmetic on free space (tests/core/budget/test_single_owner.py).
+- No other module does arithmetic on free space (tests/unit/core/budget/test_single_owner.py).
 
 The package is pure. It may import only the core's helper packages and foundation modules.
 """

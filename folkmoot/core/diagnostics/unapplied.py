@@ -1,7 +1,8 @@
 """Warnings about calls that succeed although an argument was ignored or a limit cut something.
 
 They go to the log, because `warnings.warn` would stop programs that treat warnings as errors. New
-code should refuse such a call instead. `tests/test_unapplied.py` needs a case for each rule.
+code should refuse such a call instead. `tests/contracts/test_unapplied.py` needs a case for each
+rule.
 """
 
 from __future__ import annotations

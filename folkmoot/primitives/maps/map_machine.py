@@ -168,7 +168,8 @@ class MapMachine(HistoryMachine):
     can_be_tried = True
     keys_watched = None
     retention = Retention.ENTRIES
-    is_proven = True  # in tests/core/state/test_owned_items.py; it saves a seventh of a command
+    # Proven in tests/unit/core/state/test_owned_items.py.
+    is_proven = True  # saves a seventh of a command
     folkmoot_adopts: ClassVar[Set[str]] = frozenset()
     """The map's newer commands that another type offers. Any other could break its invariants."""
 

@@ -134,7 +134,8 @@ class TopicMachine(SubscribedMachine, ConfigurableMachine):
         "remove_idle": LevelRule(6, "the remove_idle setting")
     }
     retention = Retention.ENTRIES
-    is_proven = True  # in tests/core/state/test_owned_items.py; it saves a seventh of a command
+    # Proven in tests/unit/core/state/test_owned_items.py.
+    is_proven = True  # saves a seventh of a command
 
     def __init_subclass__(cls) -> None:
         # A custom machine's version rises by itself, so inheriting 2 would end the rollback.

@@ -7,7 +7,7 @@ The async proxy's own method runs in the calling thread, and hands its one opera
     nothing was published                   the method starts again in the event loop
     anything else                           the loop adopts the operation, and the caller waits
 
-`tests/sync/generator.py` lists the methods that qualify. Each sends exactly one operation, awaits
+`tools/generate_sync.py` lists the methods that qualify. Each sends exactly one operation, awaits
 nothing else, and has no effect before that.
 """
 

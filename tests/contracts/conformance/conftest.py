@@ -9,9 +9,9 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from tests.api.test_cluster import Shop
-from tests.conformance.threads import Threaded, stop_threads
-from tests.core.lone_node import LoneNode, over_tcp
+from tests.support.core.lone_node import LoneNode, over_tcp
+from tests.support.sync.threads import Threaded, stop_threads
+from tests.unit.api.test_cluster import Shop
 
 Join = Callable[[], Any]
 

@@ -1,4 +1,4 @@
-"""The contract that every primitive keeps, by its row in tests/tables: on all kinds of clients."""
+"""The contract of each primitive in tests/support/tables, on every kind of client."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ import pytest
 from anyio.lowlevel import checkpoint
 
 import folkmoot
-from tests.conformance.conftest import Join
-from tests.core.lone_node import LoneNode
-from tests.tables import TABLES, Table
+from tests.contracts.conformance.conftest import Join
+from tests.support.core.lone_node import LoneNode
+from tests.support.tables import TABLES, Table
 
 pytestmark = pytest.mark.anyio
 
@@ -35,7 +35,7 @@ async def waiting(cluster: Any, kind: str) -> int:
 @each
 async def test_it_does_what_its_users_rely_on(kind: str, cluster: Any, join: Join) -> None:
     use = TABLES[kind].use
-    assert use is not None, f"tests/tables/{kind}.py has no `use`"
+    assert use is not None, f"tests/support/tables/{kind}.py has no `use`"
     async with join() as other:
         with anyio.fail_after(60):
             await use(cluster, other)

@@ -9,9 +9,9 @@ import attrs
 import pytest
 
 import folkmoot
-from tests.api.test_cluster import Shop
-from tests.conformance.conftest import Join
-from tests.core.lone_node import LoneNode
+from tests.contracts.conformance.conftest import Join
+from tests.support.core.lone_node import LoneNode
+from tests.unit.api.test_cluster import Shop
 
 pytestmark = pytest.mark.anyio
 

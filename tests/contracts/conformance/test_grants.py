@@ -10,8 +10,8 @@ import pytest
 from anyio.lowlevel import checkpoint
 
 import folkmoot
-from tests.conformance.conftest import Join
-from tests.core.lone_node import LoneNode
+from tests.contracts.conformance.conftest import Join
+from tests.support.core.lone_node import LoneNode
 
 pytestmark = pytest.mark.anyio
 

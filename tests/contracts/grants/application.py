@@ -1,7 +1,8 @@
 """The program of one cell: it holds a grant in one form, and brings about one ending.
 
-`python -m tests.contract.application` reads cells from standard input, and forks for each, which
-is much faster than starting Python. The child ends as a program does, with its `atexit` functions.
+`python -m tests.contracts.grants.application` reads cells from standard input, and forks for each,
+which is much faster than starting Python. The child ends as a program does, with its `atexit`
+functions.
 """
 
 import asyncio
@@ -22,9 +23,9 @@ import folkmoot
 import folkmoot.node
 import folkmoot.sync
 from folkmoot.sync import thread
-from tests.contract.cleanups import CLEANUPS
-from tests.contract.forms import FORMS
-from tests.contract.runtimes import Tasks, Threads, drive, result
+from tests.contracts.grants.cleanups import CLEANUPS
+from tests.contracts.grants.forms import FORMS
+from tests.contracts.grants.runtimes import Tasks, Threads, drive, result
 
 CLEANUP_S = {"exit": 0.7}
 """At exit, a cleanup outlasts the half second that every thread gets."""

@@ -4,7 +4,7 @@ import threading
 
 import anyio
 
-from tests.contract.runtimes import drive
+from tests.contracts.grants.runtimes import drive
 
 
 async def only_write(_, write):

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Callable
 from typing import NamedTuple
 
-from tests.contract.runtimes import result
+from tests.contracts.grants.runtimes import result
 
 
 class Way(NamedTuple):

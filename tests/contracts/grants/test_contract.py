@@ -12,7 +12,6 @@ import sys
 from collections import Counter
 from contextlib import ExitStack
 from itertools import combinations, product
-from pathlib import Path
 from uuid import uuid4
 
 import pytest
@@ -20,15 +19,22 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.testing.servers import three_servers
-from tests.contract import table
-from tests.contract.application import ENDINGS, Cell, Journal, compete, next_waiter, resource_of
-from tests.contract.cleanups import CLEANUPS
-from tests.contract.forms import FORMS
-from tests.contract.runtimes import Threads, drive
-from tests.contract.table import AFTER, AT_ONCE, BLOCKED, HEIR, LEASE, Outcome
-from tests.thorough import scaled
+from tests import ROOT
+from tests.contracts.grants import table
+from tests.contracts.grants.application import (
+    ENDINGS,
+    Cell,
+    Journal,
+    compete,
+    next_waiter,
+    resource_of,
+)
+from tests.contracts.grants.cleanups import CLEANUPS
+from tests.contracts.grants.forms import FORMS
+from tests.contracts.grants.runtimes import Threads, drive
+from tests.contracts.grants.table import AFTER, AT_ONCE, BLOCKED, HEIR, LEASE, Outcome
+from tests.support.sampling import scaled
 
-ROOT = Path(__file__).parents[2]
 RUNTIMES = "threads", "asyncio", "trio"
 URLS = "shared", "servers", "memory", "directory"
 THREADS = Threads()
@@ -108,7 +114,7 @@ def urls(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def launch():
-    command = [sys.executable, "-m", "tests.contract.application"]
+    command = [sys.executable, "-m", "tests.contracts.grants.application"]
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen(command, cwd=ROOT, text=True, **pipes) as process:
         assert process.stdout.readline() == "ready\n"  # its imports are not part of the first cell

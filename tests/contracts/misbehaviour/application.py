@@ -1,6 +1,7 @@
 """The program of one cell, which misbehaves on its first item.
 
-`python -m tests.misbehaviour.application` reads cells from standard input, and forks for each.
+`python -m tests.contracts.misbehaviour.application` reads cells from standard input, and forks for
+each.
 """
 
 import asyncio
@@ -24,9 +25,9 @@ from folkmoot.cli import app as cli
 from folkmoot.core.client import background
 from folkmoot.core.runtime import native
 from folkmoot.transport import shelter
-from tests.contract.runtimes import Tasks, Threads, drive, result
-from tests.misbehaviour.forms import COMMANDS, FORMS, resource_of
-from tests.misbehaviour.table import CLOSES, Cell
+from tests.contracts.grants.runtimes import Tasks, Threads, drive, result
+from tests.contracts.misbehaviour.forms import COMMANDS, FORMS, resource_of
+from tests.contracts.misbehaviour.table import CLOSES, Cell
 
 POLL_S = 0.05
 SCRIPT = """

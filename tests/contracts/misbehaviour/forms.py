@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import anyio
 
 import folkmoot
-from tests.contract.runtimes import result
+from tests.contracts.grants.runtimes import result
 
 PERIOD_S = 0.25
 CROWD = 100

@@ -4,7 +4,6 @@ import re
 import shlex
 from contextlib import suppress
 from itertools import count
-from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 from uuid import uuid4
@@ -15,13 +14,14 @@ import click
 import folkmoot
 from folkmoot.cli import app as cli
 from folkmoot.views.queues import diagnose_queues
-from tests.contract.runtimes import Tasks
-from tests.misbehaviour import table
-from tests.misbehaviour.application import POLL_S, Application
-from tests.misbehaviour.forms import FORMS, PERIOD_S, RIVALS, resource_of
-from tests.polling import until
+from tests import ROOT
+from tests.contracts.grants.runtimes import Tasks
+from tests.contracts.misbehaviour import table
+from tests.contracts.misbehaviour.application import POLL_S, Application
+from tests.contracts.misbehaviour.forms import FORMS, PERIOD_S, RIVALS, resource_of
+from tests.support.polling import until
 
-MANUAL = Path(__file__).parents[2] / "docs" / "guarantees.md"
+MANUAL = ROOT / "docs" / "guarantees.md"
 PATIENCE_S = 25
 
 

@@ -3,7 +3,7 @@
 from itertools import product
 from typing import NamedTuple
 
-from tests.contract.table import matches
+from tests.contracts.grants.table import matches
 
 KINDS = {
     "queue": "worker run take cli.work http.take",

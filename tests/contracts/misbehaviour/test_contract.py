@@ -11,7 +11,6 @@ import sys
 from collections import Counter
 from contextlib import ExitStack
 from functools import cached_property
-from pathlib import Path
 
 import anyio
 import pytest
@@ -21,11 +20,12 @@ from folkmoot.cli import app as cli
 from folkmoot.core.client import background
 from folkmoot.testing import Simulation, virtual_time
 from folkmoot.views import queues
-from tests.gateway import support
-from tests.misbehaviour import table
-from tests.misbehaviour.application import Culprit, Journal
-from tests.misbehaviour.scenario import Scenario
-from tests.thorough import scaled
+from tests import ROOT
+from tests.contracts.misbehaviour import table
+from tests.contracts.misbehaviour.application import Culprit, Journal
+from tests.contracts.misbehaviour.scenario import Scenario
+from tests.support.gateway import harness as support
+from tests.support.sampling import scaled
 
 CELLS = [cell for cell in table.PRODUCT if not table.why_not(cell)]
 
@@ -52,11 +52,9 @@ class Real:
 
     def __init__(self, root, stack):
         old, self.url, backup = f"shared://{root}/old", f"shared://{root}/new", f"{root}/backup"
-        command = [sys.executable, "-m", "tests.misbehaviour.application"]
+        command = [sys.executable, "-m", "tests.contracts.misbehaviour.application"]
         self.launcher = stack.enter_context(
-            subprocess.Popen(
-                command, cwd=Path(__file__).parents[2], text=True, stdin=subprocess.PIPE
-            )
+            subprocess.Popen(command, cwd=ROOT, text=True, stdin=subprocess.PIPE)
         )
         with folkmoot.sync.open(old) as cluster:
             cluster.topic("clock").publish(0)

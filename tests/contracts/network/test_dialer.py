@@ -11,7 +11,7 @@ import trio.testing
 from folkmoot.transport import resolver
 from folkmoot.transport.dialer import BURST_S, RETIRED_S, Dialer
 from folkmoot.transport.resolver import LOOKUPS_MAX, REFRESH_S, Resolver
-from tests.network.loopback import mock_getaddrinfo
+from tests.support.network.loopback import mock_getaddrinfo
 
 
 class Rig:

@@ -4,7 +4,7 @@ import anyio
 import pytest
 
 from folkmoot.testing import simulate
-from tests.network.virtual import BALANCER, Site, holders
+from tests.support.network.virtual import BALANCER, Site, holders
 
 
 @pytest.fixture

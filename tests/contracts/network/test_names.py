@@ -16,8 +16,8 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.core.session.connector import Connector
 from folkmoot.settings.certificates import issue, make_authority
-from tests.core.lone_node import over_tcp
-from tests.network.loopback import black_hole, mock_getaddrinfo
+from tests.support.core.lone_node import over_tcp
+from tests.support.network.loopback import black_hole, mock_getaddrinfo
 
 SAFETY_S = 20
 linux = pytest.mark.skipif(sys.platform != "linux", reason="needs several loopback addresses")

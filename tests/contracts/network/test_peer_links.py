@@ -13,7 +13,7 @@ from folkmoot.testing import simulate
 from folkmoot.transport.memory import MemoryTransport
 from folkmoot.views.diagnosis import of_health
 from folkmoot.views.members import merge
-from tests.network.virtual import holders
+from tests.support.network.virtual import holders
 
 
 def simulated(main):

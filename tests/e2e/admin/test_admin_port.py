@@ -15,7 +15,7 @@ from anyio.abc import SocketStream
 import folkmoot
 from folkmoot.admin import AdminApp, HttpServer, http
 from folkmoot.core.server.server import Server
-from tests.transport.world import expect_closed, pass_turns, raw_connection
+from tests.support.transport.world import expect_closed, pass_turns, raw_connection
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 

@@ -23,8 +23,8 @@ from folkmoot.cli.common.members import look
 from folkmoot.cli.local.processes import LocalCluster, LocalServer, free_ports, local_cluster
 from folkmoot.settings import certificates
 from folkmoot.transport.credentials import Credentials
-from tests.admin.test_metrics import FILES, needs_prometheus
-from tests.e2e.test_cli_secure import run
+from tests.e2e.security.test_cli_secure import run
+from tests.unit.admin.test_metrics import FILES, needs_prometheus
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(180)]
 

@@ -7,7 +7,6 @@ import signal
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
-from pathlib import Path
 from subprocess import Popen
 
 import anyio
@@ -15,10 +14,11 @@ import pytest
 from playwright.sync_api import Locator, Page, expect, sync_playwright
 
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
-from tests.e2e import test_cli_secure as commands
+from tests import ROOT
+from tests.e2e.security import test_cli_secure as commands
 
 CHROMIUM = shutil.which("chromium") or shutil.which("google-chrome")
-PICTURES = Path(__file__).parents[2] / "docs" / "pictures"
+PICTURES = ROOT / "docs" / "pictures"
 HOSTILE = "<img src=x onerror=alert(1)>&#?%ü"
 
 pytestmark = [

@@ -4,8 +4,8 @@ import pytest
 from playwright.sync_api import expect
 
 import folkmoot.sync
-from tests.e2e import test_page
-from tests.e2e.test_page import HOSTILE, PICTURES
+from tests.e2e.admin import test_page
+from tests.e2e.admin.test_page import HOSTILE, PICTURES
 
 pytestmark = [
     *test_page.pytestmark,

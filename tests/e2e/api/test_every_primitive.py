@@ -1,4 +1,4 @@
-"""What users do with each primitive, as `tests/tables` has it, on real disks and real processes."""
+"""Use each primitive as `tests/support/tables` describes, on real disks and real processes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 import folkmoot
 from folkmoot.cli.contents.resources import describe
 from folkmoot.testing import Servers, three_servers
-from tests.tables import TABLES
+from tests.support.tables import TABLES
 
 pytestmark = [pytest.mark.anyio, pytest.mark.e2e, pytest.mark.timeout(120)]
 

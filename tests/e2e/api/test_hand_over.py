@@ -19,8 +19,8 @@ from folkmoot.core.config import NodeConfig
 from folkmoot.core.state.machine import Registry
 from folkmoot.node import Node
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.scratch import SMALL, Log
-from tests.faults.wire import members
+from tests.support.core.scratch import SMALL, Log
+from tests.support.wire import members
 
 pytestmark = pytest.mark.anyio
 

@@ -16,9 +16,9 @@ from folkmoot.core.server.member_loop import MemberLoop
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.live_copy import current_manifest
-from tests.core.shelf import Shelf
-from tests.polling import wait_until
-from tests.thorough import scaled
+from tests.support.core.shelf import Shelf
+from tests.support.polling import wait_until
+from tests.support.sampling import scaled
 
 pytestmark = pytest.mark.slow
 

@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from folkmoot.settings.config_sources import from_assignments
-from tests.admin.test_metrics import RULES, STORIES, needs_prometheus, promtool
-from tests.e2e.deploy import chart, files
+from tests.unit.admin.test_metrics import RULES, STORIES, needs_prometheus, promtool
+from tools import chart
+from tools import deploy_files as files
 
 pytestmark = [pytest.mark.e2e, chart.needs_helm]
 render = cache(chart.render)
@@ -63,7 +64,7 @@ def test_lint(profile):
 
 def test_generated_files_are_current():
     for path, text in chart.generated():
-        assert path.read_text() == text, f"{path}: run `python -m tests.e2e.deploy.chart`"
+        assert path.read_text() == text, f"{path}: run `python -m tools.chart`"
 
 
 def test_objects_match_the_kubernetes_schema(tmp_path):

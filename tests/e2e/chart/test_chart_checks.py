@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.deploy import chart, files
+from tools import chart
+from tools import deploy_files as files
 
 pytestmark = [pytest.mark.e2e, chart.needs_helm]
 KINDS = {

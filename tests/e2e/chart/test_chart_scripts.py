@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from tests.e2e.deploy import chart
+from tools import chart
 
 pytestmark = [pytest.mark.e2e, chart.needs_helm]
 

@@ -7,8 +7,9 @@ import pytest
 
 from folkmoot.core.errors import ConfigError
 from folkmoot.settings.config_sources import SETTINGS, TABLES, from_text
-from tests.e2e.deploy import chart, files
-from tests.e2e.deploy.test_chart import PRODUCTION, WORKLOADS, render
+from tests.e2e.chart.test_chart import PRODUCTION, WORKLOADS, render
+from tools import chart
+from tools import deploy_files as files
 
 pytestmark = [pytest.mark.e2e, chart.needs_helm]
 AUDIT = "config.audit.directory=/var/log/audit"

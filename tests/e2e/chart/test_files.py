@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from folkmoot.core.server.server import STOP_TIMEOUT_S
-from tests.e2e.deploy import files
+from tools import deploy_files as files
 
 pytestmark = pytest.mark.e2e
 
@@ -76,5 +76,7 @@ def test_nobody_is_killed_while_handing_over() -> None:
 
 
 def test_the_manual_has_the_commands_that_the_real_deployments_run() -> None:
-    code, said = run(sys.executable, "-m", "tests.deploy", "--help")  # importing looks them up
+    code, said = run(
+        sys.executable, "-m", "tests.testbeds.deploy", "--help"
+    )  # importing looks them up
     assert code == 0, said

@@ -11,18 +11,18 @@ from pathlib import Path
 import pytest
 
 from folkmoot.cli.common.exits import ExitCode
-from tests.cli.directories import contents, small_cluster, write_directory
+from tests import ROOT
+from tests.support.cli.directories import contents, small_cluster, write_directory
 
 pytestmark = pytest.mark.e2e
 
-ROOT = Path(__file__).parent.parent.parent
 SHELF = ["shelf", "shelf", 1, {}]
 
 
 def check(
     directory: Path, shelf: str, *more: str, **environment: str
 ) -> subprocess.CompletedProcess[str]:
-    machines = ("--machine", shelf, "--machine", "tests.core.shelf:Tally")
+    machines = ("--machine", shelf, "--machine", "tests.support.core.shelf:Tally")
     return subprocess.run(
         [sys.executable, "-m", "folkmoot.cli", "log", "check", str(directory), *machines, *more],
         capture_output=True,
@@ -36,9 +36,9 @@ def check(
 @pytest.mark.parametrize(
     ("shelf", "fault"),
     [
-        ("tests.cli.failing_shelf:LackingShelf", "MemoryError: no room for it"),
+        ("tests.support.cli.failing_shelf:LackingShelf", "MemoryError: no room for it"),
         (
-            "tests.cli.failing_shelf:KilledShelf",
+            "tests.support.cli.failing_shelf:KilledShelf",
             "the process that replayed it was ended by SIGKILL",
         ),
     ],
@@ -77,10 +77,12 @@ def test_a_lack_of_memory_that_no_entry_is_to_blame_for_is_told(tmp_path: Path) 
     world = small_cluster()
     world.do([SHELF, "put", ["poison", 1]])
     directory = write_directory(tmp_path / "node-1", world)
-    once = check(directory, "tests.cli.failing_shelf:OnceKilledShelf", ONCE=str(tmp_path / "once"))
+    once = check(
+        directory, "tests.support.cli.failing_shelf:OnceKilledShelf", ONCE=str(tmp_path / "once")
+    )
     assert once.returncode == 0, once.stderr
     assert "the first attempt was ended by SIGKILL, but the second was not" in once.stderr
-    heavy = check(directory, "tests.cli.failing_shelf:HeavyShelf")
+    heavy = check(directory, "tests.support.cli.failing_shelf:HeavyShelf")
     assert heavy.returncode == ExitCode.INTERNAL
     assert "the process that replayed it was ended by SIGKILL" in heavy.stdout
     assert "failed before it reached the log" in heavy.stderr
@@ -88,13 +90,13 @@ def test_a_lack_of_memory_that_no_entry_is_to_blame_for_is_told(tmp_path: Path) 
 
 def test_a_log_without_a_fault_is_said_to_be_sound(tmp_path: Path) -> None:
     directory = write_directory(tmp_path / "node-1", small_cluster())
-    found = check(directory, "tests.core.shelf:Shelf")
+    found = check(directory, "tests.support.core.shelf:Shelf")
     assert (found.returncode, found.stderr) == (0, "")
     assert "all of its log can be applied" in found.stdout
 
 
 def test_what_is_wrong_with_the_question_is_told_once(tmp_path: Path) -> None:
-    found = check(tmp_path, "tests.core.shelf:Shelf")
+    found = check(tmp_path, "tests.support.core.shelf:Shelf")
     assert found.returncode == ExitCode.USAGE
     assert found.stderr.count("is not a Folkmoot data directory") == 1
     assert found.stdout == ""
@@ -104,6 +106,6 @@ def test_a_resource_that_breaks_with_these_machines_is_named(tmp_path: Path) -> 
     world = small_cluster()
     world.do([SHELF, "put", ["poison", 1]])
     directory = write_directory(tmp_path / "node-1", world)
-    found = check(directory, "tests.cli.failing_shelf:BreakingShelf")
+    found = check(directory, "tests.support.cli.failing_shelf:BreakingShelf")
     assert found.returncode == 70
     assert "shelf 'shelf' (resource" in found.stdout

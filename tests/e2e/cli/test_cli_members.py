@@ -17,7 +17,7 @@ import pytest
 
 from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
-from tests.e2e.machines import Machines
+from tests.support.machines import Machines
 
 pytestmark = pytest.mark.e2e
 
@@ -250,7 +250,7 @@ def test_members_without_a_leader_count_if_they_are_a_majority_with_this_one(
 
 def test_up_add_says_why_its_server_does_not_start(operator: Operator) -> None:
     """Reproduces a command that waited for ever for a server that had been refused."""
-    operator.machines.start(1, "--machine", "tests.upgrade.old_data:Tally")
+    operator.machines.start(1, "--machine", "tests.releases.old_data:Tally")
     operator.does("set", "users", "ann", "1")
     url = f"folkmoot://{operator.machines.client[1]}"
     command = [sys.executable, "-m", "folkmoot.cli", "--url", url, "up", "--add"]

@@ -22,8 +22,9 @@ from folkmoot.cli.local.processes import local_cluster
 from folkmoot.core.protocol import client_frames
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, query
 from folkmoot.settings import certificates
-from tests.e2e.test_cli_secure import run
-from tests.e2e.test_monitoring import is_whole, until
+from tests import ROOT
+from tests.e2e.admin.test_monitoring import is_whole, until
+from tests.e2e.security.test_cli_secure import run
 
 pytestmark = pytest.mark.e2e
 
@@ -127,7 +128,7 @@ def test_a_machine_that_one_member_lacks_and_servers_of_another_release(
 ) -> None:
     with local_cluster(port=0) as cluster:
         with monkeypatch.context() as patch:
-            patch.setenv("PYTHONPATH", str(Path(__file__).parents[2]))
+            patch.setenv("PYTHONPATH", str(ROOT))
             cluster.server(2).machines = [f"{__name__}:Sluggish"]
             cluster.server(2).start()
         cluster.start()

@@ -18,14 +18,15 @@ import folkmoot.sync
 from folkmoot.cli.local.processes import plan
 from folkmoot.primitives.values.json_form import from_form
 from folkmoot.testing.servers import three_servers
-from tests.clients.proxy import relay, round_robin
-from tests.gateway.nginx import nginx
-from tests.gateway.support import process
+from tests import ROOT
+from tests.support.gateway.harness import process
+from tests.support.gateway.nginx import nginx
+from tests.support.network.proxy import relay, round_robin
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(180)]
 
 HERE = Path(__file__).parent
-CLIENTS = HERE.parents[1] / "clients"
+CLIENTS = ROOT / "clients"
 TSC = CLIENTS / "typescript/node_modules/.bin/tsc"
 OFFLINE = {"GOPROXY": "off", "npm_config_offline": "true"}
 TTL_S = 8

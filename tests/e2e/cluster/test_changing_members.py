@@ -28,7 +28,7 @@ from folkmoot.node import Node
 from folkmoot.primitives.data.counter import Counter
 from folkmoot.transport.codec import pack
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
-from tests.core.replica.maintenance.test_version_check import Account, Swapped
+from tests.unit.core.replica.maintenance.test_version_check import Account, Swapped
 
 pytestmark = pytest.mark.anyio
 QUICK = RaftConfig(heartbeat_s=0.02, election_timeout_s=0.1)

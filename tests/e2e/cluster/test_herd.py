@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from benchmarks.fleet_client import hold_locks
-from benchmarks.herd import Herd
+from benchmarks.cluster.fleet_client import hold_locks
+from benchmarks.harness.herd import Herd
 from folkmoot.cli.local.processes import local_cluster
 from folkmoot.core.config import ClientConfig
 

@@ -25,12 +25,13 @@ from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.client.client import Client
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.shared.layout import Layout
-from tests.polling import until
-from tests.thorough import scaled
+from tests import ROOT
+from tests.support.polling import until
+from tests.support.sampling import scaled
 
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
 
-MANUAL = Path(__file__).parents[2] / "docs/machines-advanced.md"
+MANUAL = ROOT / "docs/machines-advanced.md"
 CLIENT = folkmoot.ClientConfig(session_timeout_s=60)
 TALLY = """
 from folkmoot import Context, Machine, QueryContext, command, query

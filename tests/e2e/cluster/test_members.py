@@ -23,10 +23,10 @@ import pytest
 import folkmoot
 from folkmoot.core.errors import GrantLost, OutcomeUnknown
 from folkmoot.core.protocol.levels import PROGRAM_LEVEL
-from tests.e2e.machines import Machines
+from tests import ROOT
+from tests.support.machines import Machines
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
-ROOT = Path(__file__).parent.parent.parent
 
 
 @pytest.fixture(scope="module")

@@ -2,11 +2,11 @@
 
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from benchmarks.network.hosts import missing
+from tests import ROOT
 
 
 @pytest.mark.slow
@@ -16,5 +16,5 @@ def test_locks_and_leases_survive_a_firewall_that_forgets_all_connections():
         pytest.skip(reason)
     options = "--systems=folkmoot", "--faults=forgotten", "--holders=6", "--settle=1", "--verbose"
     command = [sys.executable, "-m", "benchmarks.network", *options]
-    table = subprocess.check_output(command, cwd=Path(__file__).parents[2], text=True)
+    table = subprocess.check_output(command, cwd=ROOT, text=True)
     assert table.endswith("| 0 of 6 | 0 of 20 |\n")

@@ -9,8 +9,8 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.testing.servers import three_servers
-from tests.polling import wait_until
-from tests.thorough import scaled
+from tests.support.polling import wait_until
+from tests.support.sampling import scaled
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(scaled(120, 900))]
 

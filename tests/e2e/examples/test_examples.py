@@ -19,8 +19,9 @@ import anyio
 import pytest
 
 from folkmoot.cli.local.processes import local_cluster, plan
+from tests import ROOT
 
-EXAMPLES = Path(__file__).parents[2] / "examples"
+EXAMPLES = ROOT / "examples"
 PRINTS = {
     "charge_once": [
         r"worker-\d charged 2025-001",
@@ -91,7 +92,7 @@ def check_one_at_a_time(lines: list[str]) -> None:
 
 def test_no_example_goes_untested() -> None:
     elsewhere = {
-        "first",  # the README's program: see tests/shared/test_workers.py
+        "first",  # the README's program: see tests/e2e/shared/test_workers.py
         "lock_for_task",
         "primary",
         "restart",

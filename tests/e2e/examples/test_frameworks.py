@@ -21,10 +21,10 @@ import pytest
 import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.testing import Servers
+from tests import ROOT
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(120)]
 
-ROOT = Path(__file__).parent.parent.parent
 UWSGI = str(Path(sys.executable).parent / "uwsgi")
 GUNICORN = ("gunicorn", "--preload", "--workers=3", "--threads=4", "--log-level=warning")
 

@@ -8,9 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from tests import ROOT
+
 pytestmark = pytest.mark.e2e
 
-PAGE = (Path(__file__).parent.parent.parent / "docs" / "recipes.md").read_text()
+PAGE = (ROOT / "docs" / "recipes.md").read_text()
 NIGHT = PAGE.partition("\n## Once per night")[2].partition("\n## ")[0]
 CRONTAB, SCRIPT, PROGRAM, MARK_FIRST = re.findall(r"^```\w+\n(.*?)^```$", NIGHT, re.M | re.S)
 

@@ -17,7 +17,7 @@ from folkmoot.core.protocol.batch import COMMANDS_HEADER
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.replica.membership import lifecycle as standing
 from folkmoot.node import Node
-from tests.faults.wire import Raw, connect, frame, members, three_nodes
+from tests.support.wire import Raw, connect, frame, members, three_nodes
 
 pytestmark = [pytest.mark.faults, pytest.mark.anyio]
 

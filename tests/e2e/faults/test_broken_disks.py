@@ -29,7 +29,7 @@ from folkmoot.core.state.machine import Context, Machine, command
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.node import Node
-from tests.faults.wire import members
+from tests.support.wire import members
 
 pytestmark = [pytest.mark.faults, pytest.mark.anyio]
 

@@ -27,7 +27,7 @@ from folkmoot.core.protocol.space_shortage import CLEAR_FACTOR
 from folkmoot.core.snapshot import compaction_policy as compacting
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.node import Node
-from tests.faults.wire import members
+from tests.support.wire import members
 
 pytestmark = [pytest.mark.faults, pytest.mark.anyio]
 

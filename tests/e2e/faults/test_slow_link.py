@@ -14,7 +14,7 @@ from folkmoot.core.config import NodeConfig
 from folkmoot.core.types import ConnectionState
 from folkmoot.node import Node
 from folkmoot.transport.address import parse_address
-from tests.faults.wire import members
+from tests.support.wire import members
 
 pytestmark = pytest.mark.anyio
 VALUE = b"x" * 500_000

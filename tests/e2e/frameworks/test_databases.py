@@ -23,7 +23,7 @@ from werkzeug.local import LocalProxy
 
 import folkmoot
 from folkmoot.integrations import sql
-from tests import databases
+from tests.support import databases
 
 pytestmark = pytest.mark.e2e
 

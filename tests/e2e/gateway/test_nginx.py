@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.gateway.nginx import nginx
-from tests.gateway.support import Api, running, until
+from tests.support.gateway.harness import Api, running, until
+from tests.support.gateway.nginx import nginx
 
 pytestmark = [
     pytest.mark.anyio,

@@ -20,11 +20,11 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.shared.layout import Layout
 from folkmoot.testing.servers import three_servers
-from tests.gateway.support import PROGRAM, process
+from tests import ROOT
+from tests.support.gateway.harness import PROGRAM, process
 
 pytestmark = pytest.mark.e2e
 
-ROOT = Path(__file__).parents[2]
 EXAMPLE = "sh", ROOT / "examples" / "gateway" / "increment.sh"
 
 

@@ -14,7 +14,7 @@ import folkmoot
 from folkmoot.cli.local.processes import local_cluster
 from folkmoot.gateway.settings import Limits
 from folkmoot.settings import certificates
-from tests.gateway.support import PROGRAM, Api, problem, running, until
+from tests.support.gateway.harness import PROGRAM, Api, problem, running, until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.e2e]
 

@@ -78,7 +78,7 @@ def test_none_is_forgotten() -> None:
     below |= {"import"}
     below |= {"check"}  # in test_monitoring.py
     below |= {"doctor", "debug"}  # in test_doctor.py
-    below |= {"gateway"}  # in tests/gateway/test_processes.py
+    below |= {"gateway"}  # in tests/e2e/gateway/test_processes.py
     local = {"demo", "console", "log", "certs", "config", "completion", "version"}
     assert not app.COMMANDS.keys() - tried - below - local, "add it to LINES"
 

@@ -37,7 +37,7 @@ from folkmoot.system.descriptors import raise_limit
 from folkmoot.transport import credentials, handshakes, tcp
 from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.tls import Tls
-from tests.transport.world import Notes, raw_connection
+from tests.support.transport.world import Notes, raw_connection
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 

@@ -21,7 +21,7 @@ from folkmoot.settings import certificates
 from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.frame import FrameReader
 from folkmoot.transport.tcp import TcpTransport
-from tests.transport.world import Notes
+from tests.support.transport.world import Notes
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 

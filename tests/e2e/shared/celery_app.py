@@ -2,7 +2,7 @@
 
 from celery import Celery, signals
 
-from tests.shared import apps
+from tests.e2e.shared import apps
 
 app = Celery(broker="memory://")
 app.conf.update(worker_prefetch_multiplier=0, broker_transport_options={"polling_interval": 0.05})

@@ -4,14 +4,12 @@ import subprocess
 import sys
 import time
 from contextlib import suppress
-from pathlib import Path
 
 import pytest
 
 import folkmoot.sync
 from folkmoot.shared.layout import Layout
-
-ROOT = Path(__file__).parents[2]
+from tests import ROOT
 
 
 def wait_until(condition, timeout=40):

@@ -7,8 +7,8 @@ import sys
 import pytest
 
 import folkmoot
-from tests.shared.conftest import wait_until
-from tests.upgrade.test_mixed_releases import old_environment  # noqa: F401 - a fixture
+from tests.e2e.shared.conftest import wait_until
+from tests.releases.test_mixed_releases import old_environment  # noqa: F401 - a fixture
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
 forms = pytest.mark.parametrize("form", ["mutex", "lease"])

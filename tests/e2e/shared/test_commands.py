@@ -14,7 +14,8 @@ from folkmoot.cli.app import run
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.cli.storage.log import is_running
 from folkmoot.shared.control import query
-from tests.shared.conftest import ROOT, wait_until
+from tests import ROOT
+from tests.e2e.shared.conftest import wait_until
 
 
 @pytest.mark.parametrize(

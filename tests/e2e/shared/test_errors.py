@@ -9,7 +9,7 @@ import pytest
 import folkmoot.sync
 from folkmoot.shared import launcher
 from folkmoot.system import unix_sockets, volumes
-from tests.shared.machines import Tally
+from tests.e2e.shared.machines import Tally
 
 
 @pytest.mark.parametrize(

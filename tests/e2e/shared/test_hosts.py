@@ -7,7 +7,7 @@ import sys
 import pytest
 
 import folkmoot.sync
-from tests.shared.conftest import ROOT
+from tests import ROOT
 
 OLD_LIBC = """
 import fcntl, os, posix, sys

@@ -6,7 +6,8 @@ import shutil
 import httpx
 import pytest
 
-from tests.shared.conftest import ROOT, wait_until
+from tests import ROOT
+from tests.e2e.shared.conftest import wait_until
 
 pytestmark = pytest.mark.slow
 

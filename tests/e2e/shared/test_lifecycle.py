@@ -14,9 +14,9 @@ import pytest
 import folkmoot.sync
 from folkmoot.shared import directory
 from folkmoot.shared.control import ServerInfo, query
-from tests.e2e.test_every_primitive import use_all
-from tests.shared.conftest import wait_until
-from tests.shared.machines import Other, Tally
+from tests.e2e.api.test_every_primitive import use_all
+from tests.e2e.shared.conftest import wait_until
+from tests.e2e.shared.machines import Other, Tally
 
 HOLDER = """
 import folkmoot.sync, os, sys

@@ -1,4 +1,4 @@
-"""Locks without a sync, with real servers. `tests/sim/test_one_host.py` covers each rule."""
+"""Locks without a sync, with real servers. `tests/search/sim/test_one_host.py` covers each rule."""
 
 import os
 import shutil
@@ -10,8 +10,8 @@ import pytest
 import folkmoot.sync
 from folkmoot.core.errors import StorageError, Unavailable
 from folkmoot.system import receipts
-from tests.shared.conftest import wait_until
-from tests.shared.test_commands import standalone
+from tests.e2e.shared.conftest import wait_until
+from tests.e2e.shared.test_commands import standalone
 
 pytestmark = [
     pytest.mark.slow,

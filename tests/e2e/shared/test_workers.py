@@ -12,7 +12,8 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
-from tests.shared.conftest import ROOT, wait_until
+from tests import ROOT
+from tests.e2e.shared.conftest import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -45,7 +46,7 @@ def final_count(shared, manager):
 @pytest.mark.parametrize("flags", ["", "--preload --max-requests 5", "-k gevent"])
 def test_gunicorn_with_a_reload(shared, flags):
     [port] = free_ports(1)
-    command = f"-m gunicorn -w 3 -b 127.0.0.1:{port} {flags} tests.shared.apps:wsgi()"
+    command = f"-m gunicorn -w 3 -b 127.0.0.1:{port} {flags} tests.e2e.shared.apps:wsgi()"
     master = shared.start(*command.split())
     workers = send_requests(port, 30)
     master.send_signal(signal.SIGHUP)
@@ -56,14 +57,16 @@ def test_gunicorn_with_a_reload(shared, flags):
 
 def test_uvicorn_workers(shared):
     [port] = free_ports(1)
-    command = f"-m uvicorn --workers 2 --port {port} --lifespan off tests.shared.apps:asgi"
+    command = f"-m uvicorn --workers 2 --port {port} --lifespan off tests.e2e.shared.apps:asgi"
     master = shared.start(*command.split())
     send_requests(port, 30)
     assert final_count(shared, master) == 30
 
 
 def test_celery_prefork(shared):
-    command = "-m celery -A tests.shared.celery_app worker -P prefork -c 3 --max-tasks-per-child 3"
+    command = (
+        "-m celery -A tests.e2e.shared.celery_app worker -P prefork -c 3 --max-tasks-per-child 3"
+    )
     master = shared.start(*command.split())
     wait_until(shared.layout.has_server)
     with shared.open() as cluster:
@@ -73,7 +76,7 @@ def test_celery_prefork(shared):
 
 @pytest.mark.parametrize(("method", "count"), [("fork", 32), ("spawn", 3)])
 def test_processes_start_together_on_a_missing_directory(shared, method, count):
-    parent = shared.start("-m", "tests.shared.apps", method, count)
+    parent = shared.start("-m", "tests.e2e.shared.apps", method, count)
     assert parent.wait(55) == 0
     assert not shared.layout.has_server()
     assert Path(shared.layout.log).read_text().count("serving shared://") == 1

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests import ROOT
+
 pytestmark = pytest.mark.e2e
 
 FIXTURES = """
@@ -64,7 +66,7 @@ def run(directory: Path, *arguments: str, tests: str = FIXTURES) -> str:
         "filterwarnings = error\naddopts = --strict-markers -p no:schemathesis\n"
     )
     environment = {name: os.environ[name] for name in ("PATH", "HOME") if name in os.environ}
-    environment["PYTHONPATH"] = str(Path(__file__).parents[2])  # installed may be another clone
+    environment["PYTHONPATH"] = str(ROOT)  # installed may be another clone
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", *arguments],
         cwd=directory,

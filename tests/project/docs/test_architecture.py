@@ -1,9 +1,8 @@
 """The architecture page matches the package tree."""
 
 import re
-from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
+from tests import ROOT
 
 
 def test_the_table_lists_exactly_the_packages():

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
-CHANGES = Path(__file__).parent.parent.parent / "changes"
+from tests import ROOT
+
+CHANGES = ROOT / "changes"
 
 
 def test_every_change_is_named_and_written_as_its_page_says() -> None:

@@ -2,13 +2,13 @@
 
 import re
 from importlib import import_module
-from pathlib import Path
 
 import attrs
 
 import folkmoot
+from tests import ROOT
 
-PAGE = (Path(__file__).parents[2] / "docs" / "errors.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "errors.md").read_text(encoding="utf-8")
 
 
 def test_every_exported_exception_is_listed_under_its_base():

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from folkmoot import __version__
-from tests.evidence import AMOUNTS, BLOCK, PAGE, SUMMARY, SUMMARY_ROW, renew, summarize
+from tools.evidence import AMOUNTS, BLOCK, PAGE, SUMMARY, SUMMARY_ROW, renew, summarize
 
 
 def test_a_failure_replaces_an_earlier_pass(tmp_path: Path) -> None:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 
-from tests.planted import TWINS
-from tests.planted.named_tests import ROOT, bug_of, files_by_test
-from tests.planted.page import PAGE, ROW, rendered
+from tests import ROOT
+from tests.search.planted import TWINS
+from tests.search.planted.named_tests import bug_of, files_by_test
+from tests.search.planted.page import PAGE, ROW, rendered
 
 LISTED = {row["bug"] for row in ROW.finditer(PAGE.read_text(encoding="utf-8"))}
 _REFERENCE = re.compile(r"\b[Bb]ugs?:?(?:(?:\s+|,\s+|\s+and\s+)[A-Z]\d+)+\b")
@@ -33,5 +34,5 @@ def test_the_generated_columns_are_up_to_date(rewrite: bool) -> None:
     if rewrite:
         PAGE.write_text(text, encoding="utf-8")
     assert PAGE.read_text(encoding="utf-8") == text, (
-        "run: pytest --rewrite tests/docs/test_known_bugs.py"
+        "run: pytest --rewrite tests/project/docs/test_known_bugs.py"
     )

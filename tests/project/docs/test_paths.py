@@ -6,21 +6,22 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-ROOT = Path(__file__).parent.parent.parent
+from tests import ROOT
+
 NAMED = re.compile(r"(?<![\w./<*-])((?:[a-z_][\w]*/)*[a-z_]\w*\.py)\b")
 OF_USERS = {"first.py", "manage.py", "totals.py"}
 """Names that a user's own files have in examples."""
 
 
 def texts() -> Iterator[tuple[Path, str]]:
-    pages = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
+    pages = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *ROOT.glob("t*/README.md")]
     for path in [*pages, *(ROOT / "folkmoot").rglob("*.py")]:
         if path.name != "CHANGELOG.md":
             yield path, path.read_text(encoding="utf-8")
 
 
 def test_every_file_that_is_named_exists() -> None:
-    folders = ("folkmoot", "tests", "benchmarks", "examples", "website", ".ci")
+    folders = ("folkmoot", "tests", "tools", "benchmarks", "examples", "website", ".ci")
     there = {path.as_posix() for one in folders for path in (ROOT / one).rglob("*.py")}
     known = {"/".join(path.split("/")[-length:]) for path in there for length in range(1, 7)}
     missing = [

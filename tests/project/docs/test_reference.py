@@ -10,7 +10,8 @@ import pytest
 import folkmoot
 from folkmoot.cli.app import COMMANDS
 from folkmoot.primitives import BUILTIN_MACHINES, proxy_name
-from tests.surface import record
+from tests import ROOT
+from tools.surface import record
 from website import commands, reference, tables
 
 PAGES = reference.pages()
@@ -53,7 +54,7 @@ def test_every_command_is_documented():
 
 
 def test_every_metric_and_alert_is_documented():
-    metrics = (Path(__file__).parents[1] / "golden/metrics.txt").read_text()
+    metrics = (ROOT / "tests/data/golden/metrics.txt").read_text()
     listed = re.findall(r"^\| `(\w+?)(?:_total)?` \| (\w+) \| \S", tables.metrics_page(), re.M)
     assert listed == re.findall(r"(\w+) (\w+)", metrics)
     alerts = re.findall(r"- alert: (\w+)", tables.ALERTS.read_text())
@@ -61,7 +62,7 @@ def test_every_metric_and_alert_is_documented():
 
 
 def test_protected_members_that_the_manual_teaches_are_public():
-    manual = (Path(__file__).parents[2] / "docs/machines.md").read_text()
+    manual = (ROOT / "docs/machines.md").read_text()
     taught = set(re.findall(r"[.` ](_[a-z]\w+)", manual))
     assert taught == {name for names in reference.PROTECTED.values() for name in names}
     recorded = record.recorded()

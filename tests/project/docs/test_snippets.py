@@ -32,8 +32,8 @@ import attrs
 import pytest
 
 import folkmoot.sync  # noqa: F401 - imported by a snippet, it would shut down with that test
+from tests import ROOT
 
-ROOT = Path(__file__).parent.parent.parent
 LOCAL_URL = '"folkmoot://127.0.0.1:7400"'
 GUIDE_URL = '"shared://./data"'
 FENCE = re.compile(r"^(?P<indent> *)(?P<ticks>`{3,})(?P<language>[\w-]*)")

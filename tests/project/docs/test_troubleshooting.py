@@ -1,9 +1,8 @@
 """Users search the troubleshooting page for a message, so its quotations must match the code."""
 
 import re
-from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
+from tests import ROOT
 
 
 def message_source(path):

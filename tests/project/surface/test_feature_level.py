@@ -10,7 +10,7 @@ from folkmoot import kit
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.state import machine
-from tests.core.scratch import Log, named
+from tests.support.core.scratch import Log, named
 
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
 

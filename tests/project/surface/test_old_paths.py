@@ -3,16 +3,16 @@
 import pkgutil
 from importlib import import_module
 from importlib.util import find_spec
-from pathlib import Path
 
 import pytest
 
 import folkmoot
 from folkmoot._old_paths import NEW_PATHS
+from tools.surface.record import MODULES_FILE
 
 
 def test_every_released_module_is_found():
-    released = Path(__file__).with_name("released_modules.txt").read_text().split()
+    released = MODULES_FILE.read_text().split()
     assert [name for name in released if find_spec(name) is None] == []
 
 

@@ -5,7 +5,7 @@ import sys
 import pytest
 
 import folkmoot
-from tests.surface import python_api, record
+from tools.surface import python_api, record
 
 
 @pytest.mark.parametrize(

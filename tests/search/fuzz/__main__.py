@@ -1,4 +1,4 @@
-"""`python -m tests.fuzz [--seconds N | --seed N]`: what `make fuzz` calls."""
+"""`python -m tests.search.fuzz [--seconds N | --seed N]`: what `make fuzz` calls."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ import sys
 import time
 import traceback
 
-from benchmarks.report import print_counts
-from tests.fuzz.clients import told
-from tests.fuzz.conversation import Conversation, Found, Report, shrink
-from tests.fuzz.intruders import Intrusion
+from benchmarks.harness.report import print_counts
+from tests.search.fuzz.clients import told
+from tests.search.fuzz.conversation import Conversation, Found, Report, shrink
+from tests.search.fuzz.intruders import Intrusion
 
 SHOWN_MAX = 300
 """Characters of a frame that are printed."""
@@ -19,7 +19,7 @@ SHOWN_MAX = 300
 
 def main(argv: list[str] | None = None) -> int:
     """Hold conversations for so long, or one; 1 if something was found."""
-    parser = argparse.ArgumentParser(prog="python -m tests.fuzz", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.search.fuzz", description=__doc__)
     parser.add_argument("--seconds", type=float, default=60, help="go on for so long (default: 60)")
     parser.add_argument("--seed", type=int, help="replay this one, and leave out what it needs not")
     parser.add_argument("--first", type=int, default=0, help="begin with this seed (default: 0)")

@@ -19,12 +19,12 @@ from folkmoot.core.protocol.client_frames import encode_commands as commands_bod
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.state.journal import EVICTED
 from folkmoot.transport.frame import Frame, FrameReader
-from tests.core.careless import Careless
-from tests.fuzz.clumsy import Clumsy
-from tests.fuzz.values import HOSTILE, Memory, number, operation
+from tests.search.fuzz.clumsy import Clumsy
+from tests.search.fuzz.values import HOSTILE, Memory, number, operation
+from tests.support.core.careless import Careless
 
 if TYPE_CHECKING:
-    from tests.fuzz.conversation import Conversation
+    from tests.search.fuzz.conversation import Conversation
 
 SECRETS = [bytes([at]) * SECRET_BYTES for at in range(4)]
 """Few, so that strangers come upon one another's sessions."""

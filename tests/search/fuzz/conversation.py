@@ -32,13 +32,13 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
 from folkmoot.transport.codec import pack
 from folkmoot.transport.frame import Frame
-from tests import invariants
-from tests.core import members
-from tests.core.careless import Careless
-from tests.core.members import Members, OneMember
-from tests.fuzz.clients import Dismissed, Regular, Stranger
-from tests.fuzz.clumsy import Clumsy
-from tests.fuzz.values import REGISTERED
+from tests.search.fuzz.clients import Dismissed, Regular, Stranger
+from tests.search.fuzz.clumsy import Clumsy
+from tests.search.fuzz.values import REGISTERED
+from tests.support import invariants
+from tests.support.core import members
+from tests.support.core.careless import Careless
+from tests.support.core.members import Members, OneMember
 
 REGISTRY = Registry.of(REGISTERED)
 STEPS = 60

@@ -20,7 +20,7 @@ from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.replica.member_frames import encode_forward
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
-from tests.core.members import Members, Wired
+from tests.support.core.members import Members, Wired
 
 STEPS = 400
 HEARD_MAX = 200

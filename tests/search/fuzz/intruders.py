@@ -13,10 +13,10 @@ from random import Random
 from typing import Any
 
 from folkmoot.core.protocol.client_frames import FrameType
-from tests.core.scratch import named
-from tests.fuzz.clients import Stranger
-from tests.fuzz.conversation import Conversation
-from tests.fuzz.values import REGISTERED
+from tests.search.fuzz.clients import Stranger
+from tests.search.fuzz.conversation import Conversation
+from tests.search.fuzz.values import REGISTERED
+from tests.support.core.scratch import named
 
 PLANTED = "PLANTED"
 SOME, NONE, ROOT = "client/some", "client/none", "client/root"

@@ -10,11 +10,11 @@ import pytest
 from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.raft import follower
 from folkmoot.core.state.access.authorizer import Authorizer
-from tests.fuzz.conversation import Conversation, Found
-from tests.fuzz.impostors import Impostor
-from tests.fuzz.intruders import Intrusion
-from tests.fuzz.planted import PLANTED, planted
-from tests.thorough import scaled
+from tests.search.fuzz.conversation import Conversation, Found
+from tests.search.fuzz.impostors import Impostor
+from tests.search.fuzz.intruders import Intrusion
+from tests.search.fuzz.planted import PLANTED, planted
+from tests.support.sampling import scaled
 
 SEEDS, PARTS = scaled(12, 60), 4
 SEARCH = 200

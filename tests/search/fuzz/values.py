@@ -19,8 +19,8 @@ from folkmoot.core.state.machine import Machine
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.sessions import hash_secret
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.careless import SLIPS, Careless
-from tests.fuzz.clumsy import Clumsy
+from tests.search.fuzz.clumsy import Clumsy
+from tests.support.core.careless import SLIPS, Careless
 
 EXTREMES = (
     *(-(1 << 63), -1, 0, 1, 255, (1 << 31) - 1, 1 << 32, 1 << 50),

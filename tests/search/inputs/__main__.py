@@ -1,4 +1,4 @@
-"""`python -m tests.inputs [--seconds N] [TARGET ...]`: what `make inputs` calls."""
+"""`python -m tests.search.inputs [--seconds N] [TARGET ...]`: what `make inputs` calls."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from random import Random
 
 import atheris
 
-from tests.inputs.target import Target, constant_checksums, load_targets
+from tests.search.inputs.target import Target, constant_checksums, load_targets
 
 OUTPUT = Path("build/inputs")
 INPUT_BYTES_MAX = 20_000
@@ -49,7 +49,9 @@ class Campaign:
 
     def run(self) -> None:
         """Go on from the corpus that earlier runs have left."""
-        from tests.inputs.mutator import Mutator  # imports the product, so not before `main` has
+        from tests.search.inputs.mutator import (
+            Mutator,  # imports the product, so not before `main` has
+        )
 
         def mutate(data: bytes, size_max: int, seed: int) -> bytes:
             return Mutator(Random(seed), atheris.Mutate).mutate(data)[:size_max]
@@ -118,7 +120,7 @@ def _row(name: str, counts: Counter[str]) -> str:
 
 def main() -> int:
     """Share the time among the targets; return 1 if something was found."""
-    parser = argparse.ArgumentParser(prog="python -m tests.inputs", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.search.inputs", description=__doc__)
     parser.add_argument("--seconds", type=float, default=300, help="of CPU time in all (300)")
     parser.add_argument("names", nargs="*", metavar="TARGET", help="default: all")
     arguments = parser.parse_args()

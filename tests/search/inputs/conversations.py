@@ -32,13 +32,19 @@ from folkmoot.core.types import Consistency, NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.testing import virtual_time
 from folkmoot.transport.codec import pack
-from tests.core.client_driver import Driver
-from tests.core.members import CLUSTER_ID, REGISTRY, Members
-from tests.fuzz.clients import ADMIN, HELLO, SECRETS, Client
-from tests.fuzz.conversation import Conversation
-from tests.fuzz.intruders import Intrusion
-from tests.inputs.samples import forwarded_groups, operations, recording, server_frames, split
-from tests.inputs.target import rows, target
+from tests.search.fuzz.clients import ADMIN, HELLO, SECRETS, Client
+from tests.search.fuzz.conversation import Conversation
+from tests.search.fuzz.intruders import Intrusion
+from tests.search.inputs.samples import (
+    forwarded_groups,
+    operations,
+    recording,
+    server_frames,
+    split,
+)
+from tests.search.inputs.target import rows, target
+from tests.support.core.client_driver import Driver
+from tests.support.core.members import CLUSTER_ID, REGISTRY, Members
 
 SENDER = NodeId(2)
 STEPS_MAX = 30
@@ -102,7 +108,7 @@ def _choices() -> list[bytes]:
 
 
 def _steer(conversation: Conversation, data: bytes) -> None:
-    """Hold a conversation of tests/fuzz in which the input, not a seed, makes the choices."""
+    """Hold a fuzzed conversation in which the input, not a seed, makes the choices."""
     steps = [_Choices(dictated) for (dictated,) in rows(data, bytes)[:STEPS_MAX]]
     conversation.generator = steps.__getitem__
     conversation.run(range(len(steps)))
@@ -139,7 +145,7 @@ def _cluster(*node_ids: int, cluster_id: bytes = CLUSTER_ID) -> Members:
     """Start members, with the same ids of their directories for each input."""
     world = Members()
     world.cluster_id, world.is_hostile = cluster_id, True
-    with mock.patch("tests.core.members.DIRECTORIES", itertools.count(node_ids[0])):
+    with mock.patch("tests.support.core.members.DIRECTORIES", itertools.count(node_ids[0])):
         world.start(*node_ids)
     return world
 

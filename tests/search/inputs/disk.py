@@ -25,11 +25,11 @@ from folkmoot.core.storage.manifest import decode_manifest, encode_manifest
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.snapshot_blocks import Record
 from folkmoot.transport.codec import pack
-from tests.core.members import REGISTRY, STORAGE, finish
-from tests.core.storage.support import Log, batches
-from tests.core.storage.test_format import golden_compacted_disk, golden_disk
-from tests.inputs.samples import FAULT, recording
-from tests.inputs.target import Unusable, rows, target
+from tests.search.inputs.samples import FAULT, recording
+from tests.search.inputs.target import Unusable, rows, target
+from tests.support.core.members import REGISTRY, STORAGE, finish
+from tests.support.storage.harness import Log, batches
+from tests.unit.core.storage.test_format import golden_compacted_disk, golden_disk
 
 KEY = Key(bytes(range(32)))
 KEYRING = Keyring([KEY])

@@ -8,8 +8,8 @@ from typing import Any
 
 import msgpack
 
-from tests.fuzz.clients import pack
-from tests.fuzz.values import HOSTILE
+from tests.search.fuzz.clients import pack
+from tests.search.fuzz.values import HOSTILE
 
 REPLACEMENTS = [*(one for one in HOSTILE if len(pack(one)) < 1000), "", "a"]
 RUN_LENGTHS = (30, 400, 5000)

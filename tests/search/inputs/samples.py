@@ -31,9 +31,9 @@ from folkmoot.core.storage.archive import Archive
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack
 from folkmoot.transport.frame import FrameReader
-from tests.core.members import CLUSTER_ID, STORAGE, Members, Wired
-from tests.core.scratch import named
-from tests.fuzz.values import SIGNATURES, Memory, value
+from tests.search.fuzz.values import SIGNATURES, Memory, value
+from tests.support.core.members import CLUSTER_ID, STORAGE, Members, Wired
+from tests.support.core.scratch import named
 
 FAULT = Fault(5, 3, "'set'", "raised KeyError")
 WRITE = [named("map", "map"), "set", ["key", b"value"]]

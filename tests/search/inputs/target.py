@@ -81,7 +81,7 @@ def target(
 def load_targets() -> dict[str, Target]:
     """Import the targets, and with them the product: the fuzzer instruments it meanwhile."""
     for module in ("wire", "disk", "text", "conversations"):
-        importlib.import_module(f"tests.inputs.{module}")
+        importlib.import_module(f"tests.search.inputs.{module}")
     return _TARGETS
 
 

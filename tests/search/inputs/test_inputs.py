@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.inputs.target import Target, constant_checksums, load_targets
+from tests.search.inputs.target import Target, constant_checksums, load_targets
 
 TARGETS = load_targets()
 FOUND = sorted(Path(__file__).with_name("found").glob("*/*.bin"))

@@ -18,8 +18,8 @@ from folkmoot.integrations import http
 from folkmoot.primitives.values.encoding import DecodeError, Values
 from folkmoot.settings import config_sources
 from folkmoot.transport.codec import pack
-from tests.inputs.disk import KEY
-from tests.inputs.target import rows, target
+from tests.search.inputs.disk import KEY
+from tests.search.inputs.target import rows, target
 
 _MOMENT_S = 1_800_000_000
 _DOCUMENT = b"""node_id = 1

@@ -18,8 +18,8 @@ from folkmoot.core.snapshot.frames import decode_snapshot, encode_snapshot, is_s
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack, unpack
 from folkmoot.transport.frame import Frame, FrameReader, encode_frame
-from tests.inputs.samples import WRITE, forwarded_groups, recording, server_frames, split
-from tests.inputs.target import rows, target
+from tests.search.inputs.samples import WRITE, forwarded_groups, recording, server_frames, split
+from tests.search.inputs.target import rows, target
 
 SENDER = NodeId(2)
 

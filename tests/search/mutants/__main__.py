@@ -1,4 +1,4 @@
-"""`python -m tests.mutants [--seconds N] [GROUP ...]`: what `make mutants` calls."""
+"""`python -m tests.search.mutants [--seconds N] [GROUP ...]`: what `make mutants` calls."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ from contextlib import redirect_stdout
 import hypothesis
 import pytest
 
-from tests.mutants.groups import GROUPS, ROOT, Group
-from tests.mutants.mutations import digest
-from tests.mutants.runner import Runner
+from tests import ROOT
+from tests.search.mutants.groups import GROUPS, Group
+from tests.search.mutants.mutations import digest
+from tests.search.mutants.runner import Runner
 
 COLUMNS = ("killed", "explained", "unexplained", "not run")
 
@@ -70,7 +71,7 @@ class Plugin:
 
 def main() -> int:
     """Return 1 unless each mutant has been killed or explained."""
-    parser = argparse.ArgumentParser(prog="python -m tests.mutants", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.search.mutants", description=__doc__)
     parser.add_argument("--seconds", type=float, default=1800, help="in all (default: 1800)")
     parser.add_argument("--budget", type=float, default=2, help="CPU seconds of tests per mutant")
     parser.add_argument("names", nargs="*", metavar="GROUP", help=", ".join(GROUPS))

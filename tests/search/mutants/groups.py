@@ -7,9 +7,8 @@ from pathlib import Path
 
 import attrs
 
-from tests.mutants.mutations import Mutant, mutants_of
-
-ROOT = Path(__file__).resolve().parents[2]
+from tests import ROOT
+from tests.search.mutants.mutations import Mutant, mutants_of
 
 
 @attrs.frozen
@@ -43,18 +42,20 @@ _GROUPS = (
         # Twins replace the code themselves, and chaos takes longer than a mutant's budget.
         [
             one
-            for one in _files("tests/core/raft/test_", "*")
+            for one in _files("tests/unit/core/raft/test_", "*")
             if one.stem not in ("test_twins", "test_chaos")
         ],
     ),
     Group(
-        "checker", _files("folkmoot/history/", "search"), _files("tests/history/test_", "search*")
+        "checker",
+        _files("folkmoot/history/", "search"),
+        _files("tests/unit/history/test_", "search*"),
     ),
     Group(
         "log",
         _files("folkmoot/core/storage/", "hard_state manifest recovery segment segmented_log"),
         _files(
-            "tests/core/storage/test_",
+            "tests/unit/core/storage/test_",
             "bugs* *contract compaction corruption *crash* directory encryption format hard_state "
             "machine manifest records recovery scripts segment* torn writer_thread",
         ),
@@ -63,7 +64,7 @@ _GROUPS = (
         "sessions",
         _files("folkmoot/core/state/", "sessions events session_end session_state"),
         _files(
-            "tests/core/state/test_",
+            "tests/unit/core/state/test_",
             "session* leases leaving process_lifetime provisional snapshot_freeze "
             "unacknowledged_bytes",
         ),
@@ -71,7 +72,7 @@ _GROUPS = (
     Group(
         "client",
         _files("folkmoot/core/session/", "*"),
-        _files("tests/core/", "session/test_* client/test_*"),
+        _files("tests/unit/core/", "session/test_* client/test_*"),
     ),
 )
 GROUPS = {group.name: group for group in _GROUPS}

@@ -20,7 +20,7 @@ from typing import Any
 import coverage
 import pytest
 
-from tests.mutants.mutations import Mutant, digest
+from tests.search.mutants.mutations import Mutant, digest
 
 PROCESS_BYTES_MAX = 2 << 30
 HANG_FACTOR, HANG_BASE_S = 5, 1.0

@@ -7,8 +7,8 @@ from types import FunctionType
 
 import pytest
 
-from tests.mutants.groups import GROUPS
-from tests.mutants.mutations import mutants_of
+from tests.search.mutants.groups import GROUPS
+from tests.search.mutants.mutations import mutants_of
 
 
 def test_each_mutant_has_the_one_change_that_it_is_named_for(tmp_path: Path) -> None:

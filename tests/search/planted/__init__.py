@@ -1,10 +1,10 @@
 """Planted bugs, or twins: the product with one rule broken, to show that tests can fail.
 
 `registry.py` is the mechanism, and the modules imported here hold the twins. The page for readers
-is tests/planted/README.md.
+is tests/search/planted/README.md.
 """
 
-from tests.planted import (  # noqa: F401 - importing them registers their twins
+from tests.search.planted import (  # noqa: F401 - importing them registers their twins
     across,
     availability,
     compaction,
@@ -17,6 +17,6 @@ from tests.planted import (  # noqa: F401 - importing them registers their twins
     sessions,
     snapshot_files,
 )
-from tests.planted.registry import TWINS, planted
+from tests.search.planted.registry import TWINS, planted
 
 __all__ = ["TWINS", "planted"]

@@ -12,12 +12,12 @@ import time
 
 import attrs
 
-from tests.planted import TWINS, page, sightings
-from tests.planted.named_tests import bug_of, files_by_test
-from tests.planted.registry import Hidden
-from tests.planted.sightings import Search
-from tests.sim import hunt
-from tests.sim.campaign import collect_rarely
+from tests.search.planted import TWINS, page, sightings
+from tests.search.planted.named_tests import bug_of, files_by_test
+from tests.search.planted.registry import Hidden
+from tests.search.planted.sightings import Search
+from tests.search.sim import hunt
+from tests.search.sim.campaign import collect_rarely
 
 SEEDS = 3000
 GOAL = 0.8
@@ -92,7 +92,7 @@ def summary(searches: dict[str, Search]) -> str:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.planted", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.search.planted", description=__doc__)
     parser.add_argument("--seconds", type=float, default=300, help="processor time for the search")
     parser.add_argument("--show", metavar="TWIN", help="only replay the stored seed of this twin")
     parser.add_argument("--resume", action="store_true", help="the code is unchanged: skip replays")

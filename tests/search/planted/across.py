@@ -9,7 +9,7 @@ from folkmoot.core.state import transactions as together
 from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.deadlock import BlockedTask, BlockedTasks
 from folkmoot.core.state.transactions import TransactionRunner
-from tests.planted.registry import plants
+from tests.search.planted.registry import plants
 
 circle, attempt = BlockedTasks.circle, TransactionRunner._try_all
 

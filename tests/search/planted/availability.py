@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from folkmoot.core.server.link_monitor import LinkMonitor
 from folkmoot.core.session.liveness import Doubt
-from tests.planted.registry import plants
+from tests.search.planted.registry import plants
 
 _heard = LinkMonitor.heard
 _ask = Doubt.ask

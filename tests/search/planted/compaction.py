@@ -32,7 +32,7 @@ from folkmoot.core.storage import (
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.segmented_log import SegmentedLog
 from folkmoot.core.storage.snapshot_store import SnapshotStore
-from tests.planted.registry import Hidden, plants
+from tests.search.planted.registry import Hidden, plants
 
 # -- freezing ----------------------------------------------------------------------------------
 

@@ -25,7 +25,7 @@ from folkmoot.core.raft.replication import Replication
 from folkmoot.core.raft.state import State
 from folkmoot.core.raft.transfer import Transfer
 from folkmoot.core.types import NodeId
-from tests.planted.registry import Hidden, plants
+from tests.search.planted.registry import Hidden, plants
 
 
 @plants(State, "vote_for", test="test_bug_a1_no_second_vote_in_a_term_after_a_restart")

@@ -21,7 +21,7 @@ from folkmoot.core.storage.hard_state import HardStateFile
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.segment import SUBDIR, Segment
 from folkmoot.core.storage.segmented_log import SegmentedLog
-from tests.planted.registry import Hidden, plants
+from tests.search.planted.registry import Hidden, plants
 
 
 @plants(HardStateFile, "replace")

@@ -15,7 +15,7 @@ from folkmoot.core.replica.space_monitor import SpaceMonitor
 from folkmoot.core.snapshot import sender
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.storage.log_store import LogStore
-from tests.planted import registry
+from tests.search.planted import registry
 
 plants = partial(registry.plants, changes="small-disks")
 

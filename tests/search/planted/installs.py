@@ -16,7 +16,7 @@ from folkmoot.core.raft.queries import RaftQueries
 from folkmoot.core.raft.replication import Replication
 from folkmoot.core.raft.state import State
 from folkmoot.core.types import NodeId
-from tests.planted.registry import Hidden, plants
+from tests.search.planted.registry import Hidden, plants
 
 # -- compaction --------------------------------------------------------------------------------
 

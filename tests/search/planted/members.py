@@ -24,8 +24,8 @@ from folkmoot.core.replica.membership.founding import Founding, Introduction, ne
 from folkmoot.core.replica.membership.handshake import PeerHandshake
 from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.types import NodeId
-from tests.planted.registry import Hidden, plants
-from tests.sim import member, strangers
+from tests.search.planted.registry import Hidden, plants
+from tests.search.sim import member, strangers
 
 
 @plants(Configuration, "towards", test="test_bug_d1_no_two_majorities_decide_apart")

@@ -6,7 +6,8 @@ import functools
 import re
 from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
+from tests import ROOT
+
 _DEFINITION = re.compile(r"^(?:async )?def (test_\w+)\(", re.MULTILINE)
 
 

@@ -1,14 +1,15 @@
-"""The generated columns of tests/planted/README.md: a bug's tests, twins and seeds."""
+"""The generated columns of tests/search/planted/README.md: a bug's tests, twins and seeds."""
 
 from __future__ import annotations
 
 import re
 
-from tests.planted import TWINS, sightings
-from tests.planted.named_tests import ROOT, bug_of, files_by_test
-from tests.planted.sightings import Search
+from tests import ROOT
+from tests.search.planted import TWINS, sightings
+from tests.search.planted.named_tests import bug_of, files_by_test
+from tests.search.planted.sightings import Search
 
-PAGE = ROOT / "tests" / "planted" / "README.md"
+PAGE = ROOT / "tests/search/planted/README.md"
 ROW = re.compile(r"^(?P<written>\| (?P<bug>[A-Z]\d+) \|(?:[^|\n]*\|){3}).*$", re.MULTILINE)
 """The id and three more columns are written by hand."""
 

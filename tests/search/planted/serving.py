@@ -24,8 +24,8 @@ from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.primitives.base.grant_queue import Claim, GrantQueue, Tokens
 from folkmoot.primitives.grants.claim import Claim as ClientClaim
 from folkmoot.system import clocks
-from tests.planted.registry import Hidden, plants
-from tests.sim.watched import WatchedRaft
+from tests.search.planted.registry import Hidden, plants
+from tests.search.sim.watched import WatchedRaft
 
 # -- locks and elections -----------------------------------------------------------------------
 

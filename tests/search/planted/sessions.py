@@ -25,7 +25,7 @@ from folkmoot.core.state.events import PendingEvents
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import Session
 from folkmoot.primitives.watching.subscription import Subscription
-from tests.planted.registry import Hidden, plants
+from tests.search.planted.registry import Hidden, plants
 
 # -- sessions ----------------------------------------------------------------------------------
 

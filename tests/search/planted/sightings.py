@@ -19,9 +19,9 @@ from typing import NoReturn
 
 import attrs
 
-from tests.planted import TWINS, planted
-from tests.sim.options import Options
-from tests.sim.simulation import Failure, Outcome, simulate
+from tests.search.planted import TWINS, planted
+from tests.search.sim.options import Options
+from tests.search.sim.simulation import Failure, Outcome, simulate
 
 STORED = Path(__file__).with_name("sightings.json")
 RUN_CPU_S = 30

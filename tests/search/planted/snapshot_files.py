@@ -24,7 +24,7 @@ from folkmoot.core.storage.snapshot_blocks import ItemsBlock, Record
 from folkmoot.core.storage.snapshot_file import SnapshotFileWriter
 from folkmoot.core.storage.snapshot_store import SnapshotStore
 from folkmoot.core.storage.stored_snapshot import ItemsFile
-from tests.planted.registry import plants
+from tests.search.planted.registry import plants
 
 
 def _without(self: Compaction, **fields: Any) -> None:

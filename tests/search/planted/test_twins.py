@@ -13,10 +13,10 @@ import anyio
 import pytest
 
 from folkmoot.core.errors import FolkmootError
-from tests.core.raft import test_chaos
-from tests.planted import TWINS, planted
-from tests.planted.named_tests import files_by_test
-from tests.sim.hunt import stored
+from tests.search.planted import TWINS, planted
+from tests.search.planted.named_tests import files_by_test
+from tests.search.sim.hunt import stored
+from tests.unit.core.raft import test_chaos
 
 Check = Callable[..., Any]
 Case = dict[str, Any]

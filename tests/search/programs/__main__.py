@@ -13,11 +13,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from tests.programs import blocking, blocking_endings
-from tests.programs.plan import MISHAPS, NESTED, Plan
-from tests.programs.run import run
-from tests.programs.steps import USES
-from tests.programs.world import World
+from tests.search.programs import blocking, blocking_endings
+from tests.search.programs.plan import MISHAPS, NESTED, Plan
+from tests.search.programs.run import run
+from tests.search.programs.steps import USES
+from tests.search.programs.world import World
 
 LONG_RUN = 300
 """From so many seeds on, each step must have succeeded, and each mishap struck."""
@@ -40,7 +40,7 @@ class Suite(NamedTuple):
 
 
 def main(argv: list[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.programs", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.search.programs", description=__doc__)
     add = parser.add_argument
     add("--seed", type=int, help="run this one, and tell what happened")
     add("--seeds", type=int, help="run so many (default: 100, or all that fit into --seconds)")

@@ -33,8 +33,8 @@ import attrs
 import folkmoot
 import folkmoot.sync
 from folkmoot.sync import thread
-from tests.programs import blocking_endings
-from tests.programs.run import Wrong
+from tests.search.programs import blocking_endings
+from tests.search.programs.run import Wrong
 
 WITHIN_S = 20.0
 """A wait that takes longer hangs."""

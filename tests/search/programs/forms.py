@@ -10,7 +10,7 @@ from functools import partial
 import anyio
 
 import folkmoot
-from tests.programs.world import LOSSES, WHOLE
+from tests.search.programs.world import LOSSES, WHOLE
 
 LEVELS = "123"
 

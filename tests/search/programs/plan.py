@@ -40,7 +40,7 @@ class Plan:
     keeps_proxies: bool
     """Proxies live as long as their process; else each step opens its resource anew, by name."""
     low_bounds: bool = False
-    """Pages, grants and the like come in tiny portions: see `tests/low_bounds.py`."""
+    """Pages, grants and the like come in tiny portions: see `tests/support/low_bounds.py`."""
     low_limits: bool = False
     """Likewise; any call may then fail with LimitExceeded."""
     refused_part: float = 0.0

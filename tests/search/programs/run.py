@@ -22,11 +22,11 @@ import folkmoot
 from folkmoot.core.protocol.client_frames import commands_header
 from folkmoot.core.state import context
 from folkmoot.testing import Simulation, simulate
-from tests.low_bounds import LIMITS, PORTIONS, lowered
-from tests.programs.plan import CANCELLATIONS, ENDS, OUTAGES, ROOMY, SESSION_S, Plan
-from tests.programs.steps import USES, Failed, Function, audit_once
-from tests.programs.world import LOSSES, Turn, User, World
-from tests.refusals import refusing
+from tests.search.programs.plan import CANCELLATIONS, ENDS, OUTAGES, ROOMY, SESSION_S, Plan
+from tests.search.programs.steps import USES, Failed, Function, audit_once
+from tests.search.programs.world import LOSSES, Turn, User, World
+from tests.support.low_bounds import LIMITS, PORTIONS, lowered
+from tests.support.refusals import refusing
 
 STEPS = 4
 """Each task does so many in a round."""

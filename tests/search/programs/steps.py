@@ -19,9 +19,9 @@ import attrs
 
 import folkmoot
 from folkmoot.primitives.data.list import Inserted
-from tests.programs.forms import nested_forms
-from tests.programs.plan import CANCELLATIONS, ENDS, OUTAGES
-from tests.programs.world import LOSSES, WHOLE, Turn
+from tests.search.programs.forms import nested_forms
+from tests.search.programs.plan import CANCELLATIONS, ENDS, OUTAGES
+from tests.search.programs.world import LOSSES, WHOLE, Turn
 
 CATCH_UP_S = 15.0
 Function = Callable[[Turn], Awaitable[None]]

@@ -12,10 +12,10 @@ from contextlib import suppress
 import pytest
 
 from folkmoot.core.session.claim_states import State
-from tests.programs import blocking
-from tests.programs.blocking import Plan, Program, Rival
-from tests.programs.run import Wrong
-from tests.thorough import scaled
+from tests.search.programs import blocking
+from tests.search.programs.blocking import Plan, Program, Rival
+from tests.search.programs.run import Wrong
+from tests.support.sampling import scaled
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform == "win32", reason="no shared://")]
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="the direct path needs epoll")

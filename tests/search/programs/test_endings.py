@@ -7,10 +7,10 @@ import attrs
 import pytest
 
 from folkmoot.primitives.grants.drain import CLOSE, HAND_OVER, drain
-from tests.programs import blocking, blocking_endings
-from tests.programs.plan import NESTED
-from tests.programs.run import Wrong, run
-from tests.programs.test_programs import BUSY
+from tests.search.programs import blocking, blocking_endings
+from tests.search.programs.plan import NESTED
+from tests.search.programs.run import Wrong, run
+from tests.search.programs.test_programs import BUSY
 
 pytestmark = pytest.mark.slow
 

@@ -16,10 +16,10 @@ from folkmoot.primitives.maps.map_replay import ReplayWatch
 from folkmoot.primitives.messaging.queue import Task
 from folkmoot.primitives.watching.subscription import Subscription
 from folkmoot.primitives.watching.watch import Watch
-from tests.programs.__main__ import main
-from tests.programs.plan import ROOMY, Plan
-from tests.programs.run import Wrong, run
-from tests.programs.steps import USES
+from tests.search.programs.__main__ import main
+from tests.search.programs.plan import ROOMY, Plan
+from tests.search.programs.run import Wrong, run
+from tests.search.programs.steps import USES
 
 BUSY = Plan(
     steps=(),

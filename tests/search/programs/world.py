@@ -14,7 +14,7 @@ import attrs
 
 import folkmoot
 from folkmoot.testing import Process, Simulation
-from tests.programs.plan import OUTAGES, SESSION_S, Plan
+from tests.search.programs.plan import OUTAGES, SESSION_S, Plan
 
 WHOLE = 3
 """The permits of a semaphore. Who holds something alone is counted as holding them all."""

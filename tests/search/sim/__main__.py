@@ -13,15 +13,15 @@ import traceback
 from collections.abc import Mapping
 from pathlib import Path
 
-from tests.low_bounds import LIMITS, PORTIONS, lowered
-from tests.planted.registry import TWINS
-from tests.sim.campaign import LONG_RUN, Tally, run_all, with_bug
-from tests.sim.checks import Violation
-from tests.sim.nemesis import faults_of
-from tests.sim.options import CHANGES, Options
-from tests.sim.picture import draw
-from tests.sim.shrink import RUNS, Shrinker
-from tests.sim.simulation import Failure, simulate
+from tests.search.planted.registry import TWINS
+from tests.search.sim.campaign import LONG_RUN, Tally, run_all, with_bug
+from tests.search.sim.checks import Violation
+from tests.search.sim.nemesis import faults_of
+from tests.search.sim.options import CHANGES, Options
+from tests.search.sim.picture import draw
+from tests.search.sim.shrink import RUNS, Shrinker
+from tests.search.sim.simulation import Failure, simulate
+from tests.support.low_bounds import LIMITS, PORTIONS, lowered
 
 PROGRESS_EACH = 100
 
@@ -31,7 +31,7 @@ def main(argv: list[str] | None = None) -> int:
     parser = _parser()
     arguments = parser.parse_args(argv)
     if arguments.bug and arguments.bug not in TWINS:
-        parser.error(f"--bug: no function in tests/planted is called {arguments.bug!r}")
+        parser.error(f"--bug: no function in tests/search/planted is called {arguments.bug!r}")
     if arguments.options is not None:
         try:
             options = Options.parse(arguments.options)
@@ -54,11 +54,11 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(prog="python -m tests.sim", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.search.sim", description=__doc__)
     add = parser.add_argument
     add("--nodes", type=int, choices=(3, 5), help="instead of what the seed says")
     add("--with", choices=CHANGES, default="", dest="changes", help="what alone changes")
-    add("--bug", default="", help="plant this bug: the name of a twin in tests/planted")
+    add("--bug", default="", help="plant this bug: the name of a twin in tests/search/planted")
     add = parser.add_argument_group("many runs").add_argument
     add("--seeds", type=int, help="run so many (default: 20, or all that fit into --seconds)")
     add("--seconds", type=float, help="hand out no more seeds after so long")

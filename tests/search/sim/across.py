@@ -1,6 +1,6 @@
 """What applications do across primitives: nest locks, wait for one of several, and transactions.
 
-Whether that went well is seen in the servers' state: see `tests/sim/checks/across.py`.
+Whether that went well is seen in the servers' state: see `tests/search/sim/checks/across.py`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from folkmoot.core.session.events import Event
 from folkmoot.core.session.resources import Target
 
 if TYPE_CHECKING:
-    from tests.sim.application import Application, Call
+    from tests.search.sim.application import Application, Call
 
 NESTED = ("inner", "outer", "outermost")
 EITHER = ("this", "that")

@@ -29,15 +29,15 @@ from folkmoot.core.session.pipeline import Command, Scope
 from folkmoot.core.session.queries import Query
 from folkmoot.core.session.resources import Target
 from folkmoot.core.types import Consistency
-from tests.sim.across import AcrossWork
-from tests.sim.every_primitive import PrimitiveWork
-from tests.sim.fragile import FragileWork
-from tests.sim.leases import LeaseWork
-from tests.sim.map_history import start_history_work
-from tests.tables import TABLES
+from tests.search.sim.across import AcrossWork
+from tests.search.sim.every_primitive import PrimitiveWork
+from tests.search.sim.fragile import FragileWork
+from tests.search.sim.leases import LeaseWork
+from tests.search.sim.map_history import start_history_work
+from tests.support.tables import TABLES
 
 if TYPE_CHECKING:
-    from tests.sim.client import SimClient
+    from tests.search.sim.client import SimClient
 
 COUNTERS = ("hits", "misses")
 KEYS = ("a", "b", "c")

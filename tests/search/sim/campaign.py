@@ -17,10 +17,10 @@ from typing import NoReturn
 
 import attrs
 
-from tests.planted import planted
-from tests.sim.options import Options
-from tests.sim.simulation import Failure, Outcome, simulate
-from tests.sim.trace import APPLIED, SOMETIMES
+from tests.search.planted import planted
+from tests.search.sim.options import Options
+from tests.search.sim.simulation import Failure, Outcome, simulate
+from tests.search.sim.trace import APPLIED, SOMETIMES
 
 LONG_RUN = 300
 """From so many seeds on, each counter must have counted."""
@@ -99,7 +99,14 @@ def repeat(outcome: Outcome) -> str:
     """Run again under another hash seed; say what is wrong, if anything."""
     hash_seed = str((outcome.options.seed + 1) % (1 << 32))
     again = subprocess.run(
-        [sys.executable, "-m", "tests.sim", "--shrink=0", "--options", outcome.options.describe()],
+        [
+            sys.executable,
+            "-m",
+            "tests.search.sim",
+            "--shrink=0",
+            "--options",
+            outcome.options.describe(),
+        ],
         env={**os.environ, "PYTHONHASHSEED": hash_seed},
         capture_output=True,
         text=True,

@@ -16,13 +16,13 @@ from folkmoot.core.session.pipeline import Pipeline
 from folkmoot.core.session.session import SessionClient
 from folkmoot.core.types import ConnectionState
 from folkmoot.transport.frame import Frame, FrameReader
-from tests.sim.application import Application
-from tests.sim.links import Connection
-from tests.sim.scheduler import NEVER, Clock, Timer
-from tests.sim.tenants import OPERATOR, TENANTS, Operator, Tenant
+from tests.search.sim.application import Application
+from tests.search.sim.links import Connection
+from tests.search.sim.scheduler import NEVER, Clock, Timer
+from tests.search.sim.tenants import OPERATOR, TENANTS, Operator, Tenant
 
 if TYPE_CHECKING:
-    from tests.sim.simulation import Simulation
+    from tests.search.sim.simulation import Simulation
 
 FRAME_BYTES_MAX = 64 << 20
 TOLD_S = 1.0

@@ -21,11 +21,11 @@ from folkmoot.core.raft import Write
 from folkmoot.core.storage.keyring import Key, Keyring
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
-from tests.sim.checks import Violation
-from tests.sim.housekeeping import SimHousekeeping
+from tests.search.sim.checks import Violation
+from tests.search.sim.housekeeping import SimHousekeeping
 
 if TYPE_CHECKING:
-    from tests.sim.member import Member
+    from tests.search.sim.member import Member
 
 KEYS = [Key(bytes([number]) * 32) for number in range(3)]
 

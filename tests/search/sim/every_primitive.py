@@ -1,4 +1,4 @@
-"""Random commands to all primitives, as their tables have them: see `tests/tables`.
+"""Random commands to all primitives, as their tables have them: see `tests/support/tables`.
 
 Nobody here knows what their answers should be. What they are held to is what holds for all: each
 server comes to the same state, answers and events, also one that was restored in between; each
@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any
 from folkmoot.core.protocol.lease_scope import LeaseScope
 from folkmoot.core.session.resources import Target
 from folkmoot.primitives.maps.history_machine import HISTORY_TYPES
-from tests.tables import TABLES
+from tests.support.tables import TABLES
 
 if TYPE_CHECKING:
-    from tests.sim.application import Application, Call
+    from tests.search.sim.application import Application, Call
 
 PREFIX = "any "
 """Of the names of these resources. Checks that follow the application's ways leave them alone."""

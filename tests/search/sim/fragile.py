@@ -20,10 +20,10 @@ from folkmoot.core.state.machine import (
     Retention,
     command,
 )
-from tests.core.careless import FAULTS
+from tests.support.core.careless import FAULTS
 
 if TYPE_CHECKING:
-    from tests.sim.application import Application, Call
+    from tests.search.sim.application import Application, Call
 
 HOW = ("raise", "refuse", "answer", "data", "twice", "deadline", "end", "cut", "idle", "save")
 SLIPPING = ("raise", "deadline", "end", "cut")

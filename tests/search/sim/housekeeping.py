@@ -19,7 +19,7 @@ from folkmoot.core.storage.incoming_snapshot import SUBDIR
 from folkmoot.core.storage.memory import PowerCut
 
 if TYPE_CHECKING:
-    from tests.sim.disk import SimDisk
+    from tests.search.sim.disk import SimDisk
 
 
 class SimHousekeeping(Housekeeper):

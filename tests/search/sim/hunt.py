@@ -1,4 +1,4 @@
-"""Which seeds show each planted bug: `python -m tests.sim.hunt [BUG ...]` finds and stores them.
+"""Which seeds show each planted bug: `python -m tests.search.sim.hunt [BUG ...]` finds and stores them.
 
 A seed means another run after each change of the product, so a stored one may cease to show its
 bug. The tests try the few that are stored and no others, so that they take as long on each day.
@@ -19,11 +19,11 @@ from pathlib import Path
 
 import attrs
 
-from tests.planted import planted
-from tests.sim import scripts
-from tests.sim.checks.catalogue import CAUSES
-from tests.sim.options import Options
-from tests.sim.simulation import Failure, Script, Simulation
+from tests.search.planted import planted
+from tests.search.sim import scripts
+from tests.search.sim.checks.catalogue import CAUSES
+from tests.search.sim.options import Options
+from tests.search.sim.simulation import Failure, Script, Simulation
 
 STORED = Path(__file__).with_name("seeds.json")
 KEPT = 3
@@ -251,7 +251,7 @@ def store(found: Mapping[str, list[int]]) -> None:
 
 def main(argv: Sequence[str]) -> int:
     """Look for seeds for these bugs, or for all; 1 if one shows in none."""
-    parser = argparse.ArgumentParser(prog="python -m tests.sim.hunt", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.search.sim.hunt", description=__doc__)
     parser.add_argument("bugs", nargs="*", metavar="BUG", help="default: all")
     parser.add_argument("--keep", type=int, default=KEPT, help="seeds to find for each stale bug")
     parser.add_argument("--search", type=int, default=SEARCH, help="seeds to try for each")
@@ -261,7 +261,9 @@ def main(argv: Sequence[str]) -> int:
     listed = [*BY_SEED, *BY_CHANGES_OF_MEMBERS, *BY_MIX_UPS, *BY_SMALL_DISKS, *BY_SCRIPT]
     bugs = options.bugs or listed
     if unknown := sorted(set(bugs) - set(listed)):
-        sys.exit(f"{unknown[0]!r} is in no table of tests/sim/hunt.py: add it to BY_SEED first")
+        sys.exit(
+            f"{unknown[0]!r} is in no table of tests/search/sim/hunt.py: add it to BY_SEED first"
+        )
     search = partial(hunt, keep=options.keep, search=options.search)
     with ProcessPoolExecutor(options.jobs) as processes:
         found = processes.map(search, bugs, [by_bug.get(bug, []) for bug in bugs])

@@ -17,10 +17,10 @@ from folkmoot.core.protocol.lease_scope import LEASE_SECRET_BYTES, LeaseScope
 from folkmoot.core.session.events import Event
 from folkmoot.core.session.resources import Target
 from folkmoot.core.state.sessions import hash_secret
-from tests.sim.every_primitive import PREFIX
+from tests.search.sim.every_primitive import PREFIX
 
 if TYPE_CHECKING:
-    from tests.sim.application import Application, Call
+    from tests.search.sim.application import Application, Call
 
 KEYS = PREFIX + "keys of leases"
 """A map in which each lease owns the key that is its number."""

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from folkmoot.core.replica.serving.connection import ClientConnection
-from tests.sim.network import Network, Stream
+from tests.search.sim.network import Network, Stream
 
 if TYPE_CHECKING:
-    from tests.sim.client import SimClient
-    from tests.sim.member import Member
+    from tests.search.sim.client import SimClient
+    from tests.search.sim.member import Member
 
 
 class ServerLink:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from tests.sim.every_primitive import PREFIX
-from tests.tables import TABLES, drawn
+from tests.search.sim.every_primitive import PREFIX
+from tests.support.tables import TABLES, drawn
 
 if TYPE_CHECKING:
-    from tests.sim.application import Application
+    from tests.search.sim.application import Application
 
 NAME = PREFIX + "history"
 

@@ -34,18 +34,18 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.memory import PowerCut
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import Frame, FrameReader
-from tests.core.known import known_by
-from tests.sim.checks import Checks, Violation
-from tests.sim.disk import SimDisk
-from tests.sim.fragile import Fragile, mend, mended
-from tests.sim.links import Connection, ServerLink
-from tests.sim.peer_link import PeerLink
-from tests.sim.scheduler import Clock, Timer, end_of
-from tests.sim.typos import start_with_a_typo
-from tests.sim.watched import WatchedMultiplexer, WatchedRaft
+from tests.search.sim.checks import Checks, Violation
+from tests.search.sim.disk import SimDisk
+from tests.search.sim.fragile import Fragile, mend, mended
+from tests.search.sim.links import Connection, ServerLink
+from tests.search.sim.peer_link import PeerLink
+from tests.search.sim.scheduler import Clock, Timer, end_of
+from tests.search.sim.typos import start_with_a_typo
+from tests.search.sim.watched import WatchedMultiplexer, WatchedRaft
+from tests.support.core.known import known_by
 
 if TYPE_CHECKING:
-    from tests.sim.simulation import Simulation
+    from tests.search.sim.simulation import Simulation
 
 CLUSTER_ID = b"simulated clust."
 """Of members that have founded their cluster before the run."""

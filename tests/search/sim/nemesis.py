@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING
 from folkmoot.core.errors import FolkmootError, StorageFull
 from folkmoot.core.raft import Configuration, Role
 from folkmoot.core.types import NodeId
-from tests.core.known import known_by
-from tests.sim.network import Way
-from tests.sim.options import Fault, Options
+from tests.search.sim.network import Way
+from tests.search.sim.options import Fault, Options
+from tests.support.core.known import known_by
 
 if TYPE_CHECKING:
-    from tests.sim.client import SimClient
-    from tests.sim.links import Connection
-    from tests.sim.member import Member
-    from tests.sim.peer_link import PeerLink
-    from tests.sim.simulation import Simulation
+    from tests.search.sim.client import SimClient
+    from tests.search.sim.links import Connection
+    from tests.search.sim.member import Member
+    from tests.search.sim.peer_link import PeerLink
+    from tests.search.sim.simulation import Simulation
 
 POINTS = ("after a send", "before a sync", "after a sync")
 COMPACTING = ("between steps", "inside a step", "inside an install")

@@ -19,9 +19,9 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from tests.sim.options import Options
-from tests.sim.scheduler import Scheduler
-from tests.sim.trace import Trace
+from tests.search.sim.options import Options
+from tests.search.sim.scheduler import Scheduler
+from tests.search.sim.trace import Trace
 
 Way = tuple[str, str]
 

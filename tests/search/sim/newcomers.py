@@ -16,13 +16,13 @@ from folkmoot.core.raft import Role
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.server.joining import identity_of
 from folkmoot.core.types import NodeId
-from tests.core.known import known_by
-from tests.sim.checks import Violation
-from tests.sim.member import Member
-from tests.sim.releases import Till
+from tests.search.sim.checks import Violation
+from tests.search.sim.member import Member
+from tests.search.sim.releases import Till
+from tests.support.core.known import known_by
 
 if TYPE_CHECKING:
-    from tests.sim.simulation import Simulation
+    from tests.search.sim.simulation import Simulation
 
 ASK_S = 0.05
 

@@ -19,13 +19,13 @@ from folkmoot.core.server import unsynced_tail
 from folkmoot.core.state.sessions import hash_secret
 from folkmoot.core.storage import log_store
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
-from tests.sim.application import Application, Claim
-from tests.sim.checks import Checks
-from tests.sim.checks.one_host import CHECKERS, NothingSeenIsLost
-from tests.sim.disk import SimDisk
-from tests.sim.leases import SharedLease
-from tests.sim.member import Member
-from tests.sim.simulation import Simulation
+from tests.search.sim.application import Application, Claim
+from tests.search.sim.checks import Checks
+from tests.search.sim.checks.one_host import CHECKERS, NothingSeenIsLost
+from tests.search.sim.disk import SimDisk
+from tests.search.sim.leases import SharedLease
+from tests.search.sim.member import Member
+from tests.search.sim.simulation import Simulation
 
 COUNTED = (
     "batches without a sync",

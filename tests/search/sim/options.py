@@ -220,7 +220,7 @@ class Options:
     small_limits: bool = False
     """Of the configuration."""
     low_bounds: bool = False
-    """Of the code: see `tests/low_bounds.py`."""
+    """Of the code: see `tests/support/low_bounds.py`."""
     segment_bytes: int = 1 << 14
     padding: int = 0
     """Bytes by which some values are longer than they need be."""
@@ -299,7 +299,7 @@ class Options:
         for word in text.split():
             name, _, value = word.partition("=")
             if name not in attrs.fields_dict(cls):
-                raise ValueError(f"there is no option {name!r}: see tests/sim/options.py")
+                raise ValueError(f"there is no option {name!r}: see tests/search/sim/options.py")
             if name == "faults":
                 values[name] = tuple(Fault.parse(one) for one in value.split(",") if one)
             else:

@@ -18,12 +18,12 @@ from folkmoot.core.server.link_monitor import (
     LinkMonitor,
 )
 from folkmoot.transport.frame import FrameReader, encode_frame
-from tests.core.greetings import greet
-from tests.sim.network import Network, Stream
-from tests.sim.scheduler import Timer
+from tests.search.sim.network import Network, Stream
+from tests.search.sim.scheduler import Timer
+from tests.support.core.greetings import greet
 
 if TYPE_CHECKING:
-    from tests.sim.member import Member
+    from tests.search.sim.member import Member
 
 
 def _when_running(member: Member, act: Callable[[], None]) -> None:

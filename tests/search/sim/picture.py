@@ -14,15 +14,15 @@ from typing import Any
 import attrs
 
 from folkmoot.core.raft import Role
-from tests.sim.application import Ask, Call
-from tests.sim.checks import Checker
-from tests.sim.client import SimClient
-from tests.sim.member import Member
-from tests.sim.network import Passage
-from tests.sim.one_host import OneHost
-from tests.sim.options import Options
-from tests.sim.simulation import Failure, Simulation
-from tests.sim.trace import in_words, show_frames
+from tests.search.sim.application import Ask, Call
+from tests.search.sim.checks import Checker
+from tests.search.sim.client import SimClient
+from tests.search.sim.member import Member
+from tests.search.sim.network import Passage
+from tests.search.sim.one_host import OneHost
+from tests.search.sim.options import Options
+from tests.search.sim.simulation import Failure, Simulation
+from tests.search.sim.trace import in_words, show_frames
 
 Item = dict[str, Any]
 """One thing in the picture: `shape`, `kind` (its colour), `lane`, `from`, `to`, `text`."""

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from tests.sim.checks.serving import ATTEMPT_S, CommitsSoon, ServedSoon
-from tests.sim.nemesis import both
+from tests.search.sim.checks.serving import ATTEMPT_S, CommitsSoon, ServedSoon
+from tests.search.sim.nemesis import both
 
 if TYPE_CHECKING:
-    from tests.sim.member import Member
-    from tests.sim.simulation import Simulation
+    from tests.search.sim.member import Member
+    from tests.search.sim.simulation import Simulation
 
 DURATION_MAX_S = 15.0
 

@@ -21,8 +21,8 @@ from folkmoot.core.snapshot import receiver as snapshot_receiver
 from folkmoot.core.snapshot import sender as snapshot_sender
 from folkmoot.core.state import context, entry_frame
 from folkmoot.core.storage import compaction, snapshot_output
-from tests.low_bounds import LIMITS, PORTIONS, lowered
-from tests.sim.options import Options
+from tests.search.sim.options import Options
+from tests.support.low_bounds import LIMITS, PORTIONS, lowered
 
 
 @contextlib.contextmanager

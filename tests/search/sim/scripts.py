@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from folkmoot.core.errors import StorageFull
-from tests.sim.client import SimClient
-from tests.sim.member import Member
-from tests.sim.network import Way
-from tests.sim.simulation import Simulation
+from tests.search.sim.client import SimClient
+from tests.search.sim.member import Member
+from tests.search.sim.network import Way
+from tests.search.sim.simulation import Simulation
 
 STEP_S = 0.002
 

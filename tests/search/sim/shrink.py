@@ -14,8 +14,8 @@ from typing import Any, TypeVar
 
 import attrs
 
-from tests.sim.options import Options
-from tests.sim.simulation import Failure, simulate
+from tests.search.sim.options import Options
+from tests.search.sim.simulation import Failure, simulate
 
 T = TypeVar("T")
 RUNS = 200

@@ -27,30 +27,30 @@ from folkmoot.core.raft import Role
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.storage.nonces import watched_nonces
-from tests.sim.application import Application
-from tests.sim.checks import Checker, Checks, Violation
-from tests.sim.checks.catalogue import CAUSES, CHECKERS
-from tests.sim.checks.consensus import StateMachineSafety
-from tests.sim.checks.leases import LeasesLast
-from tests.sim.checks.ledger import Ledger
-from tests.sim.checks.sessions import ExactlyOnce
-from tests.sim.client import SimClient
-from tests.sim.fragile import Fragile
-from tests.sim.leases import SharedLease
-from tests.sim.member import Member
-from tests.sim.nemesis import Nemesis
-from tests.sim.network import Network
-from tests.sim.newcomers import Newcomers
-from tests.sim.options import Fault, Options
-from tests.sim.quiet_ending import end_quietly
-from tests.sim.releases import NewTill, Till
-from tests.sim.scale import scaled
-from tests.sim.scheduler import Clock, Scheduler
-from tests.sim.small_disks import DiskWorkload
-from tests.sim.strangers import Strangers
-from tests.sim.tenants import TENANTS
-from tests.sim.trace import Trace
+from tests.search.sim.application import Application
+from tests.search.sim.checks import Checker, Checks, Violation
+from tests.search.sim.checks.catalogue import CAUSES, CHECKERS
+from tests.search.sim.checks.consensus import StateMachineSafety
+from tests.search.sim.checks.leases import LeasesLast
+from tests.search.sim.checks.ledger import Ledger
+from tests.search.sim.checks.sessions import ExactlyOnce
+from tests.search.sim.client import SimClient
+from tests.search.sim.fragile import Fragile
+from tests.search.sim.leases import SharedLease
+from tests.search.sim.member import Member
+from tests.search.sim.nemesis import Nemesis
+from tests.search.sim.network import Network
+from tests.search.sim.newcomers import Newcomers
+from tests.search.sim.options import Fault, Options
+from tests.search.sim.quiet_ending import end_quietly
+from tests.search.sim.releases import NewTill, Till
+from tests.search.sim.scale import scaled
+from tests.search.sim.scheduler import Clock, Scheduler
+from tests.search.sim.small_disks import DiskWorkload
+from tests.search.sim.strangers import Strangers
+from tests.search.sim.tenants import TENANTS
+from tests.search.sim.trace import Trace
+from tests.support.storage.nonces import watched_nonces
 
 if TYPE_CHECKING:
     from typing import Self
@@ -468,7 +468,7 @@ def _kind_of(error: Exception) -> str:
 
 def simulate(options: Options, script: Script | None = None, *, tail: int = 60) -> Outcome:
     """Run to the end. Raises Failure, with the line that replays it, for whatever goes wrong."""
-    from tests.sim.one_host import OneHost  # it imports this module
+    from tests.search.sim.one_host import OneHost  # it imports this module
 
     return (OneHost if options.one_host else Simulation)(options, script).judge(tail)
 

@@ -14,11 +14,11 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from folkmoot.core.errors import StorageFull
-from tests.sim.checks import Violation
+from tests.search.sim.checks import Violation
 
 if TYPE_CHECKING:
-    from tests.sim.application import Call
-    from tests.sim.simulation import Simulation
+    from tests.search.sim.application import Call
+    from tests.search.sim.simulation import Simulation
 
 STEP_S = 0.04
 PATIENCE_S = 60.0

@@ -19,10 +19,10 @@ import attrs
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.replica.membership.founding import Founding, Introduction, new_identity
 from folkmoot.core.types import NodeId
-from tests.sim.member import Member
+from tests.search.sim.member import Member
 
 if TYPE_CHECKING:
-    from tests.sim.simulation import Simulation
+    from tests.search.sim.simulation import Simulation
 
 
 GIVE_UP_S = 5.0

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from folkmoot.core.types import Consistency
-from tests.sim.application import KEYS, Application, Claim
+from tests.search.sim.application import KEYS, Application, Claim
 
 OPERATOR = "client/operator"
 TENANTS = ("client/team-red", "client/team-red", "client/team-blue")

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.sim.options import Options
-from tests.sim.scripts import parts
-from tests.sim.simulation import simulate
-from tests.thorough import scaled
+from tests.search.sim.options import Options
+from tests.search.sim.scripts import parts
+from tests.search.sim.simulation import simulate
+from tests.support.sampling import scaled
 
 pytestmark = [pytest.mark.sim, pytest.mark.slow]
 

@@ -11,8 +11,8 @@ from folkmoot.core.storage import keyring
 from folkmoot.core.storage.cipher import AesCipher
 from folkmoot.core.storage.segmented_log import SegmentedLog
 from folkmoot.core.storage.snapshot_store import SnapshotStore
-from tests.sim.options import Options
-from tests.sim.simulation import Failure, simulate
+from tests.search.sim.options import Options
+from tests.search.sim.simulation import Failure, simulate
 
 pytestmark = pytest.mark.sim
 

@@ -1,11 +1,12 @@
 """What the simulator found in the product and no smaller test can hold: one script each.
 
-What a unit could hold is beside the unit: tests/core/replica/test_outstanding_commands.py (a loop
-that spun without a leader, answers ahead of their turn), test_read_queue.py and test_session.py
-(reads behind refused commands, events ahead of an answer), raft/test_rules_replication.py (the
-window, and what was read back too late), storage/test_contract.py (a hole in what was read back
-from two segments), test_snapshot_transfer.py (chunks that were not asked for again) and
-test_snapshot_leaders.py (transfers of no use that went on for ever).
+What a unit could hold is beside the unit: tests/unit/core/replica/test_outstanding_commands.py (a
+loop that spun without a leader, answers ahead of their turn), test_read_queue.py and
+test_session.py (reads behind refused commands, events ahead of an answer),
+raft/test_rules_replication.py (the window, and what was read back too late),
+storage/test_contract.py (a hole in what was read back from two segments), test_snapshot_transfer.py
+(chunks that were not asked for again) and test_snapshot_leaders.py (transfers of no use that went
+on for ever).
 """
 
 from __future__ import annotations
@@ -16,9 +17,9 @@ import pytest
 
 from folkmoot.core.errors import Overloaded
 from folkmoot.core.raft import Raft
-from tests.sim import scripts
-from tests.sim.options import Options
-from tests.sim.simulation import simulate
+from tests.search.sim import scripts
+from tests.search.sim.options import Options
+from tests.search.sim.simulation import simulate
 
 pytestmark = pytest.mark.sim
 

@@ -13,11 +13,11 @@ import attrs
 import pytest
 
 from folkmoot.core.errors import StorageFull
-from tests.sim import scripts
-from tests.sim.application import Application, Ask, Call
-from tests.sim.options import Options
-from tests.sim.simulation import simulate
-from tests.thorough import scaled
+from tests.search.sim import scripts
+from tests.search.sim.application import Application, Ask, Call
+from tests.search.sim.options import Options
+from tests.search.sim.simulation import simulate
+from tests.support.sampling import scaled
 
 pytestmark = pytest.mark.sim
 

@@ -14,10 +14,10 @@ from folkmoot.core.state.leases.table import LeaseClock, LeaseTable
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import SessionTable
 from folkmoot.primitives.base.grant_machine import HeldMachine
-from tests.sim.options import Options
-from tests.sim.simulation import Failure, clean, simulate
-from tests.sim.trace import WITH_LEASES
-from tests.thorough import scaled
+from tests.search.sim.options import Options
+from tests.search.sim.simulation import Failure, clean, simulate
+from tests.search.sim.trace import WITH_LEASES
+from tests.support.sampling import scaled
 
 pytestmark = pytest.mark.sim
 

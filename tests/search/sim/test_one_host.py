@@ -15,10 +15,10 @@ from folkmoot.core.server.unsynced_tail import UnsyncedTail, recover_tail
 from folkmoot.core.storage import recovery
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.tail_marker import TailMarker
-from tests.sim.one_host import COUNTED
-from tests.sim.options import Options
-from tests.sim.simulation import Failure, simulate
-from tests.thorough import scaled
+from tests.search.sim.one_host import COUNTED
+from tests.search.sim.options import Options
+from tests.search.sim.simulation import Failure, simulate
+from tests.support.sampling import scaled
 
 pytestmark = pytest.mark.sim
 

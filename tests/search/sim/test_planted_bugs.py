@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.hunt import (
+from tests.search.sim.hunt import (
     BY_CHANGES_OF_MEMBERS,
     BY_MIX_UPS,
     BY_SCRIPT,
@@ -17,7 +17,7 @@ from tests.sim.hunt import (
     run_of,
     stored,
 )
-from tests.sim.simulation import clean
+from tests.search.sim.simulation import clean
 
 SEEDS = stored()
 BUGS = [*BY_SEED, *BY_CHANGES_OF_MEMBERS, *BY_MIX_UPS, *BY_SMALL_DISKS, *BY_SCRIPT]

@@ -11,9 +11,9 @@ from folkmoot.core.state.access.authorizer import Authorizer
 from folkmoot.core.state.access.policy import Policy, Rule
 from folkmoot.core.state.access.quotas import Quotas
 from folkmoot.core.state.sessions import SessionTable
-from tests.sim.options import Options
-from tests.sim.releases import NewTill
-from tests.sim.simulation import Failure, clean, simulate
+from tests.search.sim.options import Options
+from tests.search.sim.releases import NewTill
+from tests.search.sim.simulation import Failure, clean, simulate
 
 pytestmark = pytest.mark.sim
 

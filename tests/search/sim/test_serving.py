@@ -16,12 +16,12 @@ import attrs
 import pytest
 
 from folkmoot.core.types import ConnectionState
-from tests.sim.client import SimClient
-from tests.sim.member import Member
-from tests.sim.options import Options
-from tests.sim.scripts import both, catch, parts
-from tests.sim.simulation import Simulation, simulate
-from tests.thorough import scaled
+from tests.search.sim.client import SimClient
+from tests.search.sim.member import Member
+from tests.search.sim.options import Options
+from tests.search.sim.scripts import both, catch, parts
+from tests.search.sim.simulation import Simulation, simulate
+from tests.support.sampling import scaled
 
 pytestmark = pytest.mark.sim
 

@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from tests.sim.options import Options
-from tests.sim.scheduler import Scheduler, Timer
-from tests.sim.simulation import clean, simulate
-from tests.sim.trace import SOMETIMES
-from tests.thorough import scaled
+from tests.search.sim.options import Options
+from tests.search.sim.scheduler import Scheduler, Timer
+from tests.search.sim.simulation import clean, simulate
+from tests.search.sim.trace import SOMETIMES
+from tests.support.sampling import scaled
 
 SEEDS = scaled(20, 400)
 SEEDS_WITH_CHANGES = scaled(10, 60)
@@ -28,7 +28,7 @@ pytestmark = pytest.mark.sim
 
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
 def test_seeds(first: int) -> None:
-    """Much goes wrong, nothing that must not: see tests/sim/checks."""
+    """Much goes wrong, nothing that must not: see tests/search/sim/checks."""
     counts: Counter[str] = Counter()
     for seed in range(first, first + CHUNK):
         counts.update(clean(Options.draw(seed), None).counts)
@@ -61,7 +61,8 @@ def test_a_seed_gives_the_same_trace_again(seed: int) -> None:
 
 def test_a_seed_gives_the_same_trace_whatever_strings_hash_to() -> None:
     program = (
-        "from tests.sim.options import Options; from tests.sim.simulation import simulate\n"
+        "from tests.search.sim.options import Options\n"
+        "from tests.search.sim.simulation import simulate\n"
         "for seed in (5, 12): print(simulate(Options.draw(seed)).digest)"
     )
     digests = []

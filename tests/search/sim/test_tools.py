@@ -9,12 +9,12 @@ import shlex
 import attrs
 import pytest
 
-from tests.sim.__main__ import main
-from tests.sim.campaign import SAMPLE_MIN, Result, Tally, repeat, with_bug
-from tests.sim.options import Options
-from tests.sim.picture import draw, observe
-from tests.sim.shrink import Shrinker
-from tests.sim.simulation import Failure, Simulation, clean, simulate
+from tests.search.sim.__main__ import main
+from tests.search.sim.campaign import SAMPLE_MIN, Result, Tally, repeat, with_bug
+from tests.search.sim.options import Options
+from tests.search.sim.picture import draw, observe
+from tests.search.sim.shrink import Shrinker
+from tests.search.sim.simulation import Failure, Simulation, clean, simulate
 
 pytestmark = pytest.mark.sim
 

@@ -30,9 +30,9 @@ from folkmoot.core.snapshot.frames import decode_snapshot, is_snapshot
 from folkmoot.core.state.access.policy import QUOTAS
 from folkmoot.transport.codec import pack_checked
 from folkmoot.transport.frame import FRAME_HEADER, FrameReader
-from tests.core.raft.notation import show
-from tests.sim.scheduler import Scheduler
-from tests.tables import TABLES
+from tests.search.sim.scheduler import Scheduler
+from tests.support.raft.notation import show
+from tests.support.tables import TABLES
 
 _CHUNK = 1024
 _OF_MEMBERS = {

@@ -10,9 +10,9 @@ from folkmoot.core.server.startup import Environment, build_replica
 from folkmoot.core.state.machine import Context, Registry, command
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.storage.live_copy import open_copy
-from tests.core.members import Desk, finish
-from tests.sim.checks import Violation
-from tests.sim.fragile import Fragile
+from tests.search.sim.checks import Violation
+from tests.search.sim.fragile import Fragile
+from tests.support.core.members import Desk, finish
 
 
 class Mistyped(Fragile):

@@ -13,7 +13,7 @@ from folkmoot.core.state.snapshot_freeze import Freeze
 from folkmoot.core.types import NodeId
 
 if TYPE_CHECKING:
-    from tests.sim.member import Member
+    from tests.search.sim.member import Member
 
 
 class WatchedRaft(Raft):

@@ -1,7 +1,7 @@
 """Data directories and backups on the real disk, made without a server: for the tests of commands.
 
-The cluster behind them is tests/core/members.py's; its resources are of types that the built-in
-servers do not know.
+The cluster behind them is tests/support/core/members.py's; its resources are of types that the
+built-in servers do not know.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import attrs
 
-from tests.core.members import STORAGE, Members
+from tests.support.core.members import STORAGE, Members
 
 
 def small_cluster(*, count: int = 1, keeps_log: bool = False) -> Members:

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from folkmoot.core.state.machine import Context, command
-from tests.core.shelf import Shelf, Tally
+from tests.support.core.shelf import Shelf, Tally
 
 
 class LackingShelf(Shelf):

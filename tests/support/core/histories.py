@@ -27,10 +27,10 @@ from folkmoot.core.state.sessions import (
     encode_restored,
 )
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.scratch import Scratch
-from tests.core.shelf import Shelf, Tally
-from tests.core.snapshot_twin import SnapshotTwin, expected_records, restore
-from tests.tables import TABLES, Operation, drawn
+from tests.support.core.scratch import Scratch
+from tests.support.core.shelf import Shelf, Tally
+from tests.support.core.snapshot_twin import SnapshotTwin, expected_records, restore
+from tests.support.tables import TABLES, Operation, drawn
 
 MACHINES: tuple[type[Machine], ...] = (*BUILTIN_MACHINES, Scratch, Shelf, Tally)
 REGISTRY = Registry.of(MACHINES)

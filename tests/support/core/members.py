@@ -2,8 +2,8 @@
 
 Time is what the test says; frames, jobs beside the loop and writes lie in lists, in order, so that
 a test can lose, repeat, reorder or hold any of them. One `step` of a `Members` is one turn of each
-member that is up. What it is not: the simulator (tests/sim), which has faults and chance of its
-own.
+member that is up. What it is not: the simulator (tests/search/sim), which has faults and chance of
+its own.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ from folkmoot.core.storage.stored_snapshot import StoredSnapshot
 from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.frame import FrameReader
-from tests.core.greetings import greet
-from tests.core.known import known_by
-from tests.core.scratch import Scratch
-from tests.core.shelf import Shelf, Tally
+from tests.support.core.greetings import greet
+from tests.support.core.known import known_by
+from tests.support.core.scratch import Scratch
+from tests.support.core.shelf import Shelf, Tally
 
 REGISTRY = Registry.of([*BUILTIN_MACHINES, Scratch, Shelf, Tally])
 CLUSTER_ID = b"cluster-of-tests"

@@ -12,8 +12,9 @@ from pathlib import Path
 
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.primitives import BUILTIN_MACHINES
+from tests import ROOT
 
-GOLDEN = Path(__file__).parents[1] / "golden"
+GOLDEN = ROOT / "tests/data/golden"
 APART = {"Batch", "FrameReader", "Journal", "LimitsConfig", "MemberTypes", "admitted"}
 """Modules that define these are not replicated, or have formats and settings pinned elsewhere."""
 UNREPLICATED = ("lazy_attrs", "loggers", "replay_cost")

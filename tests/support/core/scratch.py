@@ -26,7 +26,7 @@ from folkmoot.core.state.sessions import (
     encode_open,
 )
 from folkmoot.transport.codec import pack, unpack
-from tests.core.snapshot_twin import SnapshotTwin, finish, restore
+from tests.support.core.snapshot_twin import SnapshotTwin, finish, restore
 
 
 class Scratch(Machine):

@@ -15,7 +15,7 @@ from folkmoot.core.snapshot import receiver as snapshot_receiver
 from folkmoot.core.snapshot.frames import Ask, Chunk, decode_snapshot, encode_snapshot, is_snapshot
 from folkmoot.core.storage.stored_snapshot import file_names
 from folkmoot.transport.frame import FrameReader
-from tests.core.members import STORAGE, Members, OneMember, Wired
+from tests.support.core.members import STORAGE, Members, OneMember, Wired
 
 CHUNK_BYTES = 250
 """So that a snapshot of ten kilobytes takes some rounds of questions."""

@@ -14,7 +14,7 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import CommandError
 from folkmoot.core.state.machine import Machine
 from folkmoot.transport.codec import pack
-from tests.core.scratch import REGISTRY
+from tests.support.core.scratch import REGISTRY
 
 
 @attrs.define(eq=False)

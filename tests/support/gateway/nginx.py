@@ -4,12 +4,12 @@ import re
 import shutil
 import subprocess
 from contextlib import contextmanager
-from pathlib import Path
 
 from folkmoot.cli.local.ports import free_ports
 from folkmoot.settings import certificates
+from tests import ROOT
 
-MANUAL = Path(__file__).parents[2] / "docs" / "gateway.md"
+MANUAL = ROOT / "docs" / "gateway.md"
 
 
 @contextmanager

@@ -17,7 +17,7 @@ import folkmoot
 from folkmoot.core.types import Consistency
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.testing import Simulation, simulate
-from tests.tables import TABLES, Operation, drawn
+from tests.support.tables import TABLES, Operation, drawn
 
 MACHINES = {machine.type_name: machine for machine in BUILTIN_MACHINES}
 _GIVING_UP = ("withdraw", "abandon")

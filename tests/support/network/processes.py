@@ -1,6 +1,6 @@
 """The balancer and rolling restart tests with real server processes. Linux only; not part of CI.
 
-    python -m tests.network.processes
+    python -m tests.support.network.processes
 
 Takes about four minutes, and exits with 1 if a lock is lost. Each process resolves names from a
 temporary directory, and all traffic stays on loopback.
@@ -23,8 +23,8 @@ from anyio.from_thread import start_blocking_portal
 import folkmoot
 import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
-from tests.network.loopback import black_hole, mock_getaddrinfo
-from tests.network.virtual import holders
+from tests.support.network.loopback import black_hole, mock_getaddrinfo
+from tests.support.network.virtual import holders
 
 NODES = (1, 2, 3)
 KILLS = 20

@@ -28,7 +28,7 @@ from folkmoot.core.session.requests import Ending, RequestTable
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.backend import running_backend
-from tests.primitives.harness import Harness
+from tests.support.primitives.harness import Harness
 
 _TASKS = set()
 

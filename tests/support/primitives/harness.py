@@ -27,9 +27,10 @@ import pytest
 from folkmoot.core.errors import CommandError
 from folkmoot.core.state.machine import Machine
 from folkmoot.testing.machine import MachineHarness, MachineTwins
-from tests import invariants
+from tests import ROOT
+from tests.support import invariants
 
-SCRIPTS = Path(__file__).parent.parent / "scripts"
+SCRIPTS = ROOT / "tests/data/scripts"
 
 
 class Harness(MachineHarness):
@@ -101,7 +102,7 @@ def _step(harness: Harness, who: str, rest: list[str]) -> list[str]:
 
 
 def scripts(folder: str) -> list[Any]:
-    """Return the golden scripts in `tests/scripts/<folder>`, to parametrize a test with."""
+    """Return the golden scripts in `tests/data/scripts/<folder>`, to parametrize a test with."""
     found = sorted((SCRIPTS / folder).glob("*.txt"))
     assert found, f"no scripts in {SCRIPTS / folder}"
     return [pytest.param(path, id=path.stem) for path in found]

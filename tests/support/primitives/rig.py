@@ -19,7 +19,7 @@ from folkmoot.primitives.locking.lock import Lock
 from folkmoot.primitives.maps.map import Map
 from folkmoot.primitives.messaging.topic import Topic
 from folkmoot.transport.memory import MemoryTransport
-from tests.core.lone_node import LoneNode, in_memory
+from tests.support.core.lone_node import LoneNode, in_memory
 
 TURNS = 80
 """More turns of the event loop than any exchange in these tests needs."""

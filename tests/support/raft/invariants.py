@@ -11,10 +11,10 @@ from folkmoot.core.raft import AppendReply, HardState, Message, Raft, Role, Vote
 from folkmoot.core.raft.membership import Configuration, from_batch
 from folkmoot.core.raft.quorum import majority
 from folkmoot.core.types import NodeId
-from tests.core.raft.disk import Disk
+from tests.support.raft.disk import Disk
 
 if TYPE_CHECKING:
-    from tests.core.raft.network import Network, Node
+    from tests.support.raft.network import Network, Node
 
 
 def check_spoken(node: Node, peer: NodeId, message: Message) -> None:

@@ -30,9 +30,9 @@ from folkmoot.core.raft import (
 )
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.types import NodeId
-from tests.core.raft import invariants
-from tests.core.raft.disk import Disk, Snapshot, Transfer
-from tests.core.raft.notation import show, show_write
+from tests.support.raft import invariants
+from tests.support.raft.disk import Disk, Snapshot, Transfer
+from tests.support.raft.notation import show, show_write
 
 Link = tuple[int, int]
 NEVER = float("inf")

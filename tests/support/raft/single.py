@@ -23,7 +23,7 @@ from folkmoot.core.raft import (
     Write,
 )
 from folkmoot.core.types import NodeId
-from tests.core.raft.network import voters
+from tests.support.raft.network import voters
 
 Sent = TypeVar("Sent", bound=Message)
 

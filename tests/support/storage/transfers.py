@@ -15,8 +15,8 @@ from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.incoming_snapshot import Incoming
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
-from tests.core.storage.history import Compactor, Contents, contents, equal
-from tests.core.storage.support import SMALL, open_log
+from tests.support.storage.harness import SMALL, open_log
+from tests.support.storage.history import Compactor, Contents, contents, equal
 
 
 def begun(

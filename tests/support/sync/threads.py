@@ -33,7 +33,7 @@ from folkmoot.transport.backend import running_task
 PROXIES = [
     name
     for name in (proxy_name(machine.type_name) for machine in BUILTIN_MACHINES)
-    if hasattr(folkmoot.sync, name)  # else it is to be generated yet: tests/sync says so
+    if hasattr(folkmoot.sync, name)  # else it is to be generated yet: tests/unit/sync says so
 ]
 COUNTERPARTS: dict[type, type] = {
     folkmoot.sync.Cluster: folkmoot.Cluster,

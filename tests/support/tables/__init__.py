@@ -1,6 +1,6 @@
 """What the tests that go through all primitives have to know of each: one module per type.
 
-`tests/tables/NAME.py` has the TABLE of the primitive whose type is NAME.
+`tests/support/tables/NAME.py` has the TABLE of the primitive whose type is NAME.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def drawn(table: Table, random: Random, number: int) -> Operation:
 
 
 def _table(kind: str) -> Table:
-    name = f"tests.tables.{kind}"
+    name = f"tests.support.tables.{kind}"
     assert find_spec(name), f"the primitive {kind!r} has no {name.replace('.', '/')}.py"
     found: Table = import_module(name).TABLE
     return found

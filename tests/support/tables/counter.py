@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 import folkmoot
-from tests.tables import SUBSCRIBE, Operation, Table
+from tests.support.tables import SUBSCRIBE, Operation, Table
 
 
 def operations(random: Random, number: int) -> list[Operation]:

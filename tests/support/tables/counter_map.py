@@ -7,8 +7,8 @@ import pytest
 
 import folkmoot
 from folkmoot.primitives.maps.map_machine import MAP_PROXY_COMMANDS
-from tests.tables import Operation
-from tests.tables.map import KEYS, table_of_kin
+from tests.support.tables import Operation
+from tests.support.tables.map import KEYS, table_of_kin
 
 EXPIRING = "folkmoot_add_expiring", "folkmoot_add_ensuring_expiry"
 

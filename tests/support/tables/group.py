@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 import folkmoot
-from tests.tables import Operation
-from tests.tables.map import table_of_kin
+from tests.support.tables import Operation
+from tests.support.tables.map import table_of_kin
 
 
 def more(random: Random, number: int) -> list[Operation]:

@@ -5,7 +5,7 @@ from typing import Any
 
 import attrs
 
-from tests.tables import Operation, counter
+from tests.support.tables import Operation, counter
 
 
 def operations(random: Random, number: int) -> list[Operation]:

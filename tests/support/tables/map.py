@@ -9,7 +9,7 @@ import pytest
 
 import folkmoot
 from folkmoot.primitives.maps.map_machine import MAP_PROXY_COMMANDS
-from tests.tables import Operation, Table, Use
+from tests.support.tables import Operation, Table, Use
 
 KEYS = ["a", "b", "c"]
 TTLS = [0, 0, 0, 3, 20]

@@ -10,7 +10,7 @@ import pytest
 
 import folkmoot
 from folkmoot.primitives.messaging.queue_machine import FATES
-from tests.tables import Operation, Table
+from tests.support.tables import Operation, Table
 
 
 def operations(random: Random, number: int) -> list[Operation]:

@@ -3,8 +3,8 @@
 from typing import Any
 
 import folkmoot
-from tests.tables.group import more
-from tests.tables.map import table_of_kin
+from tests.support.tables.group import more
+from tests.support.tables.map import table_of_kin
 
 
 async def use(cluster: Any, other: Any) -> None:

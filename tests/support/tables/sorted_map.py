@@ -4,8 +4,8 @@ from random import Random
 from typing import Any
 
 from folkmoot.primitives.maps.map_machine import MAP_PROXY_COMMANDS
-from tests.tables import Operation
-from tests.tables.map import table_of_kin, with_history
+from tests.support.tables import Operation
+from tests.support.tables.map import table_of_kin, with_history
 
 
 def more(random: Random, number: int) -> list[Operation]:

@@ -3,7 +3,7 @@
 from random import Random
 from typing import Any
 
-from tests.tables import SUBSCRIBE, Operation, Table
+from tests.support.tables import SUBSCRIBE, Operation, Table
 
 
 def operations(random: Random, number: int) -> list[Operation]:

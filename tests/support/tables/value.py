@@ -3,7 +3,7 @@
 from typing import Any
 
 import folkmoot
-from tests.tables.map import nothing_more, table_of_kin
+from tests.support.tables.map import nothing_more, table_of_kin
 
 
 async def use(cluster: Any, other: Any) -> None:

@@ -11,13 +11,15 @@ from pathlib import Path
 import attrs
 
 from folkmoot import FolkmootError
-from tests.applications.bugs import BUGS
-from tests.applications.driver import FAULTS, Plan, Run
-from tests.applications.oracle import Violation
+from tests.testbeds.applications.bugs import BUGS
+from tests.testbeds.applications.driver import FAULTS, Plan, Run
+from tests.testbeds.applications.oracle import Violation
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="python -m tests.applications", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.testbeds.applications", description=__doc__
+    )
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--seeds", type=int, default=6, help="the number of seeds")
     parser.add_argument("--faults", nargs="+", choices=FAULTS, help="replaces each seed's faults")

@@ -14,9 +14,9 @@ import psutil
 import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.shared.layout import Layout
+from tests import ROOT
 
-ROOT = Path(__file__).parents[2]
-SITES = "tests.applications.sites"
+SITES = "tests.testbeds.applications.sites"
 UWSGI = Path(sys.executable).with_name("uwsgi")
 WORKERS = 2
 SESSION_TIMEOUT_S = 3

@@ -17,10 +17,11 @@ import attrs
 import psutil
 
 from folkmoot.cli.local.processes import free_ports
-from tests.applications import oracle
-from tests.applications.deployment import ROOT, SESSION_TIMEOUT_S, WORKERS, Store, application
-from tests.applications.journal import Journal
-from tests.applications.oracle import Violation
+from tests import ROOT
+from tests.testbeds.applications import oracle
+from tests.testbeds.applications.deployment import SESSION_TIMEOUT_S, WORKERS, Store, application
+from tests.testbeds.applications.journal import Journal
+from tests.testbeds.applications.oracle import Violation
 
 WAIT_S = 30
 """The limit for a request, an exit or a recovery. It allows for starting Python on a busy host."""

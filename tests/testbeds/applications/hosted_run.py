@@ -13,11 +13,11 @@ from http.client import HTTPConnection, HTTPException
 import psutil
 
 from folkmoot.cli.local.processes import free_ports
-from tests.applications.deployment import SESSION_TIMEOUT_S, Service, Store
-from tests.applications.hosted import CONCURRENCY
-from tests.applications.hosts import HOSTS, JOBS, PROJECT, USES, WORK
-from tests.applications.journal import Journal
-from tests.applications.oracle import Violation
+from tests.testbeds.applications.deployment import SESSION_TIMEOUT_S, Service, Store
+from tests.testbeds.applications.hosted import CONCURRENCY
+from tests.testbeds.applications.hosts import HOSTS, JOBS, PROJECT, USES, WORK
+from tests.testbeds.applications.journal import Journal
+from tests.testbeds.applications.oracle import Violation
 
 TIMEOUT_S = 45
 LINGER_S = 0.7

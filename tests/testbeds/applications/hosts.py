@@ -7,7 +7,7 @@ carries every kind of work, and each call of that work goes through every use.
 from itertools import product
 from typing import NamedTuple
 
-PROJECT = "tests.applications.hosted"
+PROJECT = "tests.testbeds.applications.hosted"
 
 
 class Host(NamedTuple):

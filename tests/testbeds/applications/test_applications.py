@@ -4,9 +4,9 @@ from types import SimpleNamespace as Event
 
 import pytest
 
-from tests.applications import oracle
-from tests.applications.driver import Plan, Run
-from tests.applications.oracle import Violation
+from tests.testbeds.applications import oracle
+from tests.testbeds.applications.driver import Plan, Run
+from tests.testbeds.applications.oracle import Violation
 
 SHORT = [
     Plan("flask", "tcp", ("stop_worker", "reload", "restore"), "--preload"),

@@ -5,11 +5,11 @@ from itertools import combinations, product
 import pytest
 from sqlalchemy import NullPool, create_engine
 
-from tests import databases
-from tests.applications.deployment import UWSGI
-from tests.applications.hosted_run import HostedRun
-from tests.applications.hosts import EVENTS, HOSTS, ROWS, STORES, USES, WORK
-from tests.thorough import scaled
+from tests.support import databases
+from tests.support.sampling import scaled
+from tests.testbeds.applications.deployment import UWSGI
+from tests.testbeds.applications.hosted_run import HostedRun
+from tests.testbeds.applications.hosts import EVENTS, HOSTS, ROWS, STORES, USES, WORK
 
 SAMPLE = {
     ("uvicorn", "redeploy"),

@@ -18,10 +18,10 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
-from tests.faults.cells.faults import FAULTS, MIXED, QUICK, SECOND_FAULTS, sequence_of
-from tests.faults.cells.plan import Plan, Result
-from tests.faults.cells.system import ISOLATED, CellFailed, run
-from tests.faults.cells.workloads import PRIMITIVES
+from tests.testbeds.cells.faults import FAULTS, MIXED, QUICK, SECOND_FAULTS, sequence_of
+from tests.testbeds.cells.plan import Plan, Result
+from tests.testbeds.cells.system import ISOLATED, CellFailed, run
+from tests.testbeds.cells.workloads import PRIMITIVES
 
 CELL_LIMIT_S, ROUND_LIMIT_S = 120, 40
 """A cell is killed after the first, plus the second for each of its rounds."""
@@ -78,7 +78,7 @@ def run_cell(fault: str, primitive: str, seed: int, options: argparse.Namespace)
 
 
 def run_isolated(directory: Path, limit_s: float) -> Result:
-    command = [*ISOLATED, sys.executable, "-m", "tests.faults.cells.cell", str(directory)]
+    command = [*ISOLATED, sys.executable, "-m", "tests.testbeds.cells.cell", str(directory)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True) as cell:
         try:
             cell.wait(limit_s)
@@ -127,7 +127,7 @@ def report_coverage(results: Iterable[Result]) -> bool:
 
 
 def parse_options(argv: list[str] | None) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m tests.faults.cells", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.testbeds.cells", description=__doc__)
     faults, primitives = ["each", *FAULTS, MIXED], ["all", "each", *PRIMITIVES]
     add = parser.add_argument
     add("--fault", nargs="+", choices=faults, default=QUICK)
@@ -136,7 +136,12 @@ def parse_options(argv: list[str] | None) -> argparse.Namespace:
     add("--seed", type=int, default=random.randrange(1_000_000), help="of choices, not of timing")
     add("--seeds", type=int, default=1, help="run each cell with this many consecutive seeds")
     add("--second", nargs="+", choices=SECOND_FAULTS, help="overlap each fault with one of these")
-    add("--client-bug", default="", metavar="NAME", help="a bug of tests/planted for the clients")
+    add(
+        "--client-bug",
+        default="",
+        metavar="NAME",
+        help="a bug of tests/search/planted for the clients",
+    )
     add("--set", action="append", default=[], metavar="NAME=VALUE", help="a setting for servers")
     add("--keep", action="store_true", help="keep the files of cells that pass, too")
     options = parser.parse_args(argv)

@@ -13,7 +13,7 @@ from itertools import pairwise
 import attrs
 
 from folkmoot import ClientConfig
-from tests.faults.cells.notes import NotesByKind
+from tests.testbeds.cells.notes import NotesByKind
 
 RECOVERY_S = 2.0
 """To notice a failure, elect a leader and move to it. Doubled while clocks run at half speed."""

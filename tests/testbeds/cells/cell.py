@@ -13,14 +13,14 @@ from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 
-from tests.faults.cells.availability import demands, sessions_survive
-from tests.faults.cells.checks import CHECKS, EVENT_CHECKS
-from tests.faults.cells.client import FINAL_READER
-from tests.faults.cells.faults import FAULTS, sequence_of
-from tests.faults.cells.plan import Plan, Result
-from tests.faults.cells.system import CellFailed, wait_until
-from tests.faults.cells.testbed import FOLKMOOT, HISTORY, Server, Testbed
-from tests.faults.cells.workloads import WORKLOADS, workloads_of
+from tests.testbeds.cells.availability import demands, sessions_survive
+from tests.testbeds.cells.checks import CHECKS, EVENT_CHECKS
+from tests.testbeds.cells.client import FINAL_READER
+from tests.testbeds.cells.faults import FAULTS, sequence_of
+from tests.testbeds.cells.plan import Plan, Result
+from tests.testbeds.cells.system import CellFailed, wait_until
+from tests.testbeds.cells.testbed import FOLKMOOT, HISTORY, Server, Testbed
+from tests.testbeds.cells.workloads import WORKLOADS, workloads_of
 
 FAULT_S = 2.0, 4.0
 """A fault lasts for a time between these, and until the clients are served."""

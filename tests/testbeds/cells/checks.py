@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator
 from itertools import zip_longest
 from typing import Any
 
-from tests.faults.cells.client import FINAL_READER
-from tests.faults.cells.notes import Note, NotesByKind
-from tests.faults.cells.workloads import PERMITS
+from tests.testbeds.cells.client import FINAL_READER
+from tests.testbeds.cells.notes import Note, NotesByKind
+from tests.testbeds.cells.workloads import PERMITS
 
 
 def _grouped(notes: Iterable[Note], *fields: str) -> Iterable[list[Note]]:

@@ -11,9 +11,9 @@ from random import Random
 import anyio
 
 import folkmoot
-from tests.faults.cells.notes import Notes
-from tests.faults.cells.plan import Plan
-from tests.faults.cells.workloads import WORKLOADS, User, drain, proxy_of, workloads_of
+from tests.testbeds.cells.notes import Notes
+from tests.testbeds.cells.plan import Plan
+from tests.testbeds.cells.workloads import WORKLOADS, User, drain, proxy_of, workloads_of
 
 FINAL_READER = "final-reader"
 WATCHED = "probe", "map"
@@ -129,7 +129,7 @@ async def main(directory: Path, name: str, addresses: list[str]) -> None:
 def with_bug(name: str) -> AbstractContextManager[None]:
     if not name:
         return nullcontext()
-    from tests.planted import planted
+    from tests.search.planted import planted
 
     return planted(name)
 

@@ -6,7 +6,7 @@ import ctypes
 import mmap
 from pathlib import Path
 
-from tests.faults.cells.system import run
+from tests.testbeds.cells.system import run
 
 
 class Setting(ctypes.Structure):

@@ -13,7 +13,7 @@ import os
 import shutil
 from pathlib import Path
 
-from tests.faults.cells.system import CellFailed, run
+from tests.testbeds.cells.system import CellFailed, run
 
 SIZE_BYTES = 32 << 20
 BLOCK_BYTES = 4096

@@ -17,9 +17,9 @@ from typing import Literal
 import attrs
 
 from folkmoot.cli.common.exits import ExitCode
-from tests.faults.cells.network import dropping, of_connections, of_hosts
-from tests.faults.cells.system import CellFailed, run, wait_until
-from tests.faults.cells.testbed import FOLKMOOT, RESERVE_BYTES, Program, Server, Testbed
+from tests.testbeds.cells.network import dropping, of_connections, of_hosts
+from tests.testbeds.cells.system import CellFailed, run, wait_until
+from tests.testbeds.cells.testbed import FOLKMOOT, RESERVE_BYTES, Program, Server, Testbed
 
 
 def none(bed: Testbed, servers: list[Server]) -> Iterator[None]:

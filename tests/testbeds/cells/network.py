@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.faults.cells.system import run, wait_until
+from tests.testbeds.cells.system import run, wait_until
 
 _subnets = itertools.count(1)
 _tables = itertools.count(1)

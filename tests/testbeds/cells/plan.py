@@ -34,7 +34,7 @@ class Plan(_Stored):
     second_faults: list[str]
     """One of these, if there are any, strikes while each fault lasts."""
     client_bug: str
-    """The name of a bug in tests/planted that the clients run with, if any."""
+    """The name of a bug in tests/search/planted that the clients run with, if any."""
     has_disks: bool
     has_clocks: bool
 

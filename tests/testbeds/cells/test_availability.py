@@ -6,9 +6,9 @@ from itertools import combinations, product
 
 import pytest
 
-from tests.faults.cells.__main__ import LONG_RUN, is_available, main, report_coverage
-from tests.faults.cells.availability import demands, sessions_survive
-from tests.faults.cells.plan import Result
+from tests.testbeds.cells.__main__ import LONG_RUN, is_available, main, report_coverage
+from tests.testbeds.cells.availability import demands, sessions_survive
+from tests.testbeds.cells.plan import Result
 
 SERVERS, CLIENT = "abcde", "x"
 BRIDGE = list(combinations("abcd", 2))

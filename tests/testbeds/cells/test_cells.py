@@ -6,11 +6,11 @@ from collections import defaultdict
 
 import pytest
 
-from tests.faults.cells.checks import CHECKS
-from tests.faults.cells.client import FINAL_READER
-from tests.faults.cells.notes import Note, NotesByKind
-from tests.faults.cells.workloads import PERMITS, WORKLOADS
-from tests.tables import TABLES
+from tests.support.tables import TABLES
+from tests.testbeds.cells.checks import CHECKS
+from tests.testbeds.cells.client import FINAL_READER
+from tests.testbeds.cells.notes import Note, NotesByKind
+from tests.testbeds.cells.workloads import PERMITS, WORKLOADS
 
 
 def good_notes() -> NotesByKind:
@@ -46,7 +46,7 @@ def problems(notes: NotesByKind) -> str:
 
 
 def test_every_primitive_has_a_workload() -> None:
-    assert not TABLES.keys() - WORKLOADS.keys(), "add it to tests/faults/cells/workloads.py"
+    assert not TABLES.keys() - WORKLOADS.keys(), "add it to tests/testbeds/cells/workloads.py"
 
 
 def test_good_notes_pass() -> None:

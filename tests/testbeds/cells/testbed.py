@@ -18,12 +18,12 @@ import anyio
 import folkmoot
 from folkmoot.cli.common.members import ask
 from folkmoot.cli.local.processes import ending
-from tests.faults.cells.clock import Clock
-from tests.faults.cells.disk import Disk
-from tests.faults.cells.network import Host
-from tests.faults.cells.notes import Notes
-from tests.faults.cells.plan import Plan
-from tests.faults.cells.system import CellFailed, wait_until
+from tests.testbeds.cells.clock import Clock
+from tests.testbeds.cells.disk import Disk
+from tests.testbeds.cells.network import Host
+from tests.testbeds.cells.notes import Notes
+from tests.testbeds.cells.plan import Plan
+from tests.testbeds.cells.system import CellFailed, wait_until
 
 SERVERS, CLIENTS = 5, 3
 FOLKMOOT = sys.executable, "-m", "folkmoot"
@@ -132,7 +132,7 @@ class Testbed:
 
     def start_client(self, name: str = "") -> Program:
         client = Program(self.directory, name or f"client-{next(self._client_numbers)}")
-        client.command = [sys.executable, "-m", "tests.faults.cells.client", str(self.directory)]
+        client.command = [sys.executable, "-m", "tests.testbeds.cells.client", str(self.directory)]
         client.command += [client.name, next(self._backends), *self.addresses()]
         client.environment = {"FOLKMOOT_HISTORY": str(self.directory / HISTORY)}
         client.start()

@@ -16,7 +16,7 @@ import anyio
 import attrs
 
 import folkmoot
-from tests.faults.cells.notes import Notes
+from tests.testbeds.cells.notes import Notes
 
 WAIT_S = 3.0
 PERMITS = 3

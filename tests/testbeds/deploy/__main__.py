@@ -14,12 +14,19 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from tests.deploy import chart_procedures, compose, mistakes, systemd
-from tests.deploy.compose import Compose
-from tests.deploy.deployment import RELEASE, SHARED, TESTBED, Deployment, interrupted, run_testbed
-from tests.deploy.kubernetes import Kubernetes
-from tests.deploy.manual import ROOT
-from tests.deploy.systemd import Systemd
+from tests import ROOT
+from tests.testbeds.deploy import chart_procedures, compose, mistakes, systemd
+from tests.testbeds.deploy.compose import Compose
+from tests.testbeds.deploy.deployment import (
+    RELEASE,
+    SHARED,
+    TESTBED,
+    Deployment,
+    interrupted,
+    run_testbed,
+)
+from tests.testbeds.deploy.kubernetes import Kubernetes
+from tests.testbeds.deploy.systemd import Systemd
 
 
 def _named(system, procedures, kinds=mistakes.KINDS):
@@ -115,7 +122,7 @@ def _interrupt(number, frame):
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="python -m tests.deploy", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.testbeds.deploy", description=__doc__)
     parser.add_argument("parts", nargs="*", default=[""], help=f"of the names {', '.join(TESTS)}")
     parser.add_argument("--jobs", type=int, default=3, help="tests of one system that run together")
     parser.add_argument(

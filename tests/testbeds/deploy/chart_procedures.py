@@ -2,11 +2,11 @@
 
 import re
 
-from tests.deploy import cert_manager
-from tests.deploy.deployment import until
-from tests.deploy.kubernetes import IMAGE, INSTALL, MISTAKES, ROLLBACK, ROLLED_OUT, SMALL
-from tests.deploy.manual import KUBERNETES
-from tests.e2e.deploy.files import objects
+from tests.testbeds.deploy import cert_manager
+from tests.testbeds.deploy.deployment import until
+from tests.testbeds.deploy.kubernetes import IMAGE, INSTALL, MISTAKES, ROLLBACK, ROLLED_OUT, SMALL
+from tests.testbeds.deploy.manual import KUBERNETES
+from tools.deploy_files import objects
 
 SCALE_DOWN = KUBERNETES.block("member remove")
 REPLACE_VOLUME = KUBERNETES.block("pvc data-folkmoot-1")

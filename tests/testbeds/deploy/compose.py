@@ -3,9 +3,9 @@
 import re
 from contextlib import contextmanager
 
-from tests.deploy.deployment import HOLDER, SOURCE, Deployment, until
-from tests.deploy.manual import DEPLOY
-from tests.deploy.mistakes import Mistake
+from tests.testbeds.deploy.deployment import HOLDER, SOURCE, Deployment, until
+from tests.testbeds.deploy.manual import DEPLOY
+from tests.testbeds.deploy.mistakes import Mistake
 
 BUILD = DEPLOY.line("docker build")
 RUN = DEPLOY.line("docker run")

@@ -9,15 +9,15 @@ import time
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.deploy.manual import ROOT
-from tests.polling import wait_until
+from tests import ROOT
+from tests.support.polling import wait_until
 
 TESTBED = Path(os.environ.get("TESTBED") or ROOT / "build/testbed").resolve()
 SCRIPT = Path(__file__).with_name("testbed.sh")
 SHARED = TESTBED / "shared"
 """The directory /shared of every host."""
 SOURCE = "/root/folkmoot"
-HOLDER = f"{SOURCE}/tests/deploy/holder.py"
+HOLDER = f"{SOURCE}/tests/testbeds/deploy/holder.py"
 RELEASE = "77bfce76"
 """Release 0.6.0, whose files are in /shared/release."""
 TIMEOUT_S = 420

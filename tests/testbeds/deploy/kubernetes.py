@@ -3,9 +3,9 @@
 import re
 from contextlib import contextmanager
 
-from tests.deploy.deployment import HOLDER, SOURCE, Deployment
-from tests.deploy.manual import KUBERNETES
-from tests.deploy.mistakes import Mistake
+from tests.testbeds.deploy.deployment import HOLDER, SOURCE, Deployment
+from tests.testbeds.deploy.manual import KUBERNETES
+from tests.testbeds.deploy.mistakes import Mistake
 
 ALIAS = KUBERNETES.line("alias fm")
 SECRETS = KUBERNETES.block("certs init")

@@ -1,9 +1,8 @@
 """Shell commands from the manual. A lookup fails if the manual no longer has the command."""
 
 import re
-from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
+from tests import ROOT
 
 
 class Script(str):

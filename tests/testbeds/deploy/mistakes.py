@@ -3,7 +3,7 @@
 import re
 from typing import Any, NamedTuple
 
-from tests.deploy.deployment import until
+from tests.testbeds.deploy.deployment import until
 
 KINDS = "image", "setting", "secret", "certificate", "owner", "memory"
 

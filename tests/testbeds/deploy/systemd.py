@@ -5,9 +5,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from tests.deploy.deployment import HOLDER, Deployment, until
-from tests.deploy.manual import DEPLOY
-from tests.deploy.mistakes import Mistake
+from tests.testbeds.deploy.deployment import HOLDER, Deployment, until
+from tests.testbeds.deploy.manual import DEPLOY
+from tests.testbeds.deploy.mistakes import Mistake
 
 HOSTS = {1: "one", 2: "two", 3: "three"}
 

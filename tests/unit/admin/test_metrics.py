@@ -16,10 +16,10 @@ import folkmoot
 from folkmoot.admin import AdminApp
 from folkmoot.admin.metrics import families, render
 from folkmoot.core.client.client import Client
+from tests import ROOT
 
 pytestmark = pytest.mark.anyio
 
-ROOT = Path(__file__).parents[2]
 FILES = ROOT / "deploy/monitoring"
 RULES = yaml.safe_load((FILES / "alerts.yml").read_text())["groups"][0]["rules"]
 needs_prometheus = pytest.mark.skipif(
@@ -76,10 +76,10 @@ async def found() -> dict[str, Any]:
 
 async def test_names_and_types_are_stable(found: dict[str, Any], rewrite: bool) -> None:
     listed = "".join(f"{one.name} {one.type}\n" for one in families(found))
-    path = ROOT / "tests/golden/metrics.txt"
+    path = ROOT / "tests/data/golden/metrics.txt"
     if rewrite:
         path.write_text(listed)
-    assert path.read_text() == listed, "pytest tests/admin --rewrite; and rename no metric"
+    assert path.read_text() == listed, "pytest tests/unit/admin --rewrite; and rename no metric"
 
 
 async def test_alerts_and_dashboard_use_what_there_is(found: dict[str, Any]) -> None:

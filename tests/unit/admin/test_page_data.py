@@ -23,7 +23,7 @@ from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.views.members import merge as real_merge
 from folkmoot.views.problems import State
 from folkmoot.views.queues import check_queues
-from tests.upgrade.test_finishing import announce_level, level
+from tests.releases.test_finishing import announce_level, level
 
 pytestmark = pytest.mark.anyio
 

@@ -7,7 +7,7 @@ from zoneinfo import ZoneInfo, available_timezones
 import pytest
 
 from folkmoot.api.occurrences import Cron
-from tests.thorough import scaled
+from tests.support.sampling import scaled
 
 DAY_S = 86400
 MINUTE = timedelta(minutes=1)

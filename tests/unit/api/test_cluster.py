@@ -17,9 +17,9 @@ from folkmoot.api.cluster import Cluster
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, query
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.types import ConnectionState
-from tests.core.client.test_timeouts import in_virtual_time, world
-from tests.core.lone_node import over_tcp
-from tests.faults.wire import three_nodes
+from tests.support.core.lone_node import over_tcp
+from tests.support.wire import three_nodes
+from tests.unit.core.client.test_timeouts import in_virtual_time, world
 
 
 class Greeter(Machine):

@@ -7,7 +7,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from tests.sync.logs import logged
+from tests.support.sync.logs import logged
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from tests.dropped import open_resources, without_collector
-from tests.polling import until, wait_until
+from tests.support.dropped import open_resources, without_collector
+from tests.support.polling import until, wait_until
 
 URL = "shared://./unused"
 LEASE = "lease = await cluster.lease(60)\n"

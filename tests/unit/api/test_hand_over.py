@@ -12,8 +12,8 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.testing import Simulation, simulate
-from tests.core.scratch import Client, Log
-from tests.thorough import scaled
+from tests.support.core.scratch import Client, Log
+from tests.support.sampling import scaled
 
 JOBS = 20
 

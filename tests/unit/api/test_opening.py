@@ -12,7 +12,7 @@ from folkmoot import ClientConfig
 from folkmoot.api.relative_path import with_certificates
 from folkmoot.settings import client_environment
 from folkmoot.transport.tls_hint import with_tls_hint
-from tests.sync.logs import logged
+from tests.support.sync.logs import logged
 
 both_apis = pytest.mark.parametrize("api", [folkmoot, folkmoot.sync])
 

@@ -15,9 +15,9 @@ import folkmoot.sync
 from folkmoot.api.transaction import Transaction
 from folkmoot.core.config import LimitsConfig
 from folkmoot.testing import Simulation, simulate
-from tests.core.lone_node import over_tcp
-from tests.core.state.test_transactions import Stock
-from tests.primitives.rig import rig
+from tests.support.core.lone_node import over_tcp
+from tests.support.primitives.rig import rig
+from tests.unit.core.state.test_transactions import Stock
 
 pytestmark = pytest.mark.anyio
 

@@ -13,9 +13,9 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.state import transactions as together_module
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.scratch import Client, Log
-from tests.tables import TABLES, drawn
-from tests.thorough import scaled
+from tests.support.core.scratch import Client, Log
+from tests.support.sampling import scaled
+from tests.support.tables import TABLES, drawn
 
 NAMES = [machine.type_name for machine in BUILTIN_MACHINES]
 PAIRS = [*itertools.combinations_with_replacement(NAMES, 2)]

@@ -17,7 +17,7 @@ from folkmoot.core.protocol.client_frames import commands_header
 from folkmoot.core.replica.serving.command_gate import CommandGate
 from folkmoot.core.session.traffic import PAUSE_S
 from folkmoot.testing import Simulation, simulate
-from tests.thorough import scaled
+from tests.support.sampling import scaled
 
 LICENCES = ("a", "b", "c")
 

@@ -1,1 +1,1 @@
-"""The command line, mirrored. What starts servers or other processes is in tests/e2e."""
+"""The command line, mirrored. What starts servers or other processes is in tests/e2e/cli."""

@@ -1,14 +1,14 @@
 """The pages on the command line and the configuration say what is there."""
 
 import re
-from pathlib import Path
 
 from folkmoot.cli.app import COMMANDS
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.settings.config_sources import SETTINGS
+from tests import ROOT
 from website.tables import settings_page
 
-DOCS = Path(__file__).parent.parent.parent / "docs"
+DOCS = ROOT / "docs"
 
 
 def test_every_setting_is_listed_with_default_and_meaning() -> None:

@@ -15,7 +15,8 @@ import pytest
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.lazy_attrs import Deferred
-from tests.test_layering import ROOT, SOURCES
+from tests import ROOT
+from tests.project.test_layering import SOURCES
 
 
 @pytest.fixture

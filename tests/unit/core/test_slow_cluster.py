@@ -8,8 +8,8 @@ import pytest
 import folkmoot
 from folkmoot.testing import simulate
 from folkmoot.views.timeout_rule import needed_timeouts
-from tests.slow_cluster import fail_over, slow_cluster
-from tests.thorough import scaled
+from tests.support.sampling import scaled
+from tests.support.slow_cluster import fail_over, slow_cluster
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,7 @@ import pytest
 import folkmoot
 from folkmoot.cli.local.processes import plan
 from folkmoot.core.replica.membership import lifecycle
-from tests.gateway.support import running
+from tests.support.gateway.harness import running
 
 
 @pytest.fixture(scope="module")

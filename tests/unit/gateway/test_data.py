@@ -5,7 +5,7 @@ from urllib.parse import quote
 import pytest
 
 import folkmoot
-from tests.gateway.support import problem, running, until
+from tests.support.gateway.harness import problem, running, until
 
 pytestmark = pytest.mark.anyio
 

@@ -3,8 +3,8 @@
 import pytest
 
 from folkmoot.gateway import feeds
-from tests.dropped import open_resources, without_collector
-from tests.polling import until
+from tests.support.dropped import open_resources, without_collector
+from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 

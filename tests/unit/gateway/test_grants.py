@@ -13,7 +13,7 @@ import folkmoot.sync
 from folkmoot.gateway import leases
 from folkmoot.gateway.server import serve
 from folkmoot.gateway.settings import Settings
-from tests.gateway.support import Api, problem, running, until, until_state, until_waiting
+from tests.support.gateway.harness import Api, problem, running, until, until_state, until_waiting
 
 pytestmark = pytest.mark.anyio
 

@@ -8,7 +8,7 @@ import pytest
 
 from folkmoot.gateway import interruptions
 from folkmoot.gateway.settings import Limits
-from tests.gateway.support import problem, running, until
+from tests.support.gateway.harness import problem, running, until
 
 pytestmark = pytest.mark.anyio
 

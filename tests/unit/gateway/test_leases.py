@@ -7,7 +7,7 @@ import anyio
 import pytest
 
 import folkmoot
-from tests.gateway.support import problem, running, until, until_waiting
+from tests.support.gateway.harness import problem, running, until, until_waiting
 
 pytestmark = pytest.mark.anyio
 

@@ -3,7 +3,7 @@
 import anyio
 import pytest
 
-from tests.gateway.support import problem, until_state
+from tests.support.gateway.harness import problem, until_state
 
 pytestmark = pytest.mark.anyio
 

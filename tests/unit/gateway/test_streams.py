@@ -7,7 +7,7 @@ import pytest
 
 from folkmoot.gateway import feeds
 from folkmoot.gateway.settings import Limits
-from tests.gateway.support import running, until
+from tests.support.gateway.harness import running, until
 
 pytestmark = pytest.mark.anyio
 

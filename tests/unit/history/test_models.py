@@ -19,7 +19,7 @@ from folkmoot.history.models.commands import COMMANDS
 from folkmoot.history.reading import read
 from folkmoot.history.search import Verdict
 from folkmoot.primitives.base.grant_queue import GrantQueue
-from tests.history.workload import MACHINES, record
+from tests.support.history.workload import MACHINES, record
 
 STORIES = Path(__file__).with_name("stories.txt").read_text().strip().split("\n\n")[1:]
 IGNORED = {

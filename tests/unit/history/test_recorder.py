@@ -19,7 +19,7 @@ from folkmoot.history.models import MODELS
 from folkmoot.history.reading import read
 from folkmoot.history.search import Verdict
 from folkmoot.testing import Simulation, simulate
-from tests.tables import TABLES
+from tests.support.tables import TABLES
 
 
 @pytest.fixture

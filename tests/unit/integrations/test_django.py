@@ -19,7 +19,7 @@ from django.test import override_settings
 import folkmoot
 from folkmoot.integrations import sql
 from folkmoot.integrations.django import cluster, transaction
-from tests.polling import until, wait_until
+from tests.support.polling import until, wait_until
 
 
 @pytest.fixture

@@ -28,9 +28,9 @@ from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.transport.codec import pack
-from tests.core.scratch import Log
-from tests.primitives.harness import Harness
-from tests.tables import TABLES
+from tests.support.core.scratch import Log
+from tests.support.primitives.harness import Harness
+from tests.support.tables import TABLES
 
 RECORD_BYTES_MAX = 8 << 20
 """What a resource's one record may have: it is made in one piece, whoever waits meanwhile."""

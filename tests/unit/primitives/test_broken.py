@@ -15,7 +15,7 @@ from folkmoot.primitives.locking.lock_machine import LockMachine
 from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.primitives.messaging.topic import Topic
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
-from tests.primitives.rig import rig
+from tests.support.primitives.rig import rig
 
 pytestmark = pytest.mark.anyio
 

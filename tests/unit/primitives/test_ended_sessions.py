@@ -10,7 +10,7 @@ from folkmoot.core.state import context
 from folkmoot.core.state.context import ASIDE_MAX
 from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.scratch import Log
+from tests.support.core.scratch import Log
 
 
 @pytest.fixture

@@ -16,9 +16,9 @@ from folkmoot.core.errors import CommandError, ConfigError
 from folkmoot.core.state.machine import Machine
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.codec import pack
-from tests.primitives.harness import Harness
-from tests.tables import TABLES, drawn
-from tests.thorough import scaled
+from tests.support.primitives.harness import Harness
+from tests.support.sampling import scaled
+from tests.support.tables import TABLES, drawn
 
 POWERS = (10, 16, 27, 30, 31, 32, 40, 50, 53, 62, 63)
 NUMBERS = [

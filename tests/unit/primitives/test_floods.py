@@ -11,8 +11,8 @@ from folkmoot.core.state.machine import Context, Machine, Registry, command
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.watching.subscription_table import MISSED
 from folkmoot.transport.codec import unpack
-from tests.core.scratch import Client, Log
-from tests.core.state.test_transactions import together
+from tests.support.core.scratch import Client, Log
+from tests.unit.core.state.test_transactions import together
 
 
 def new_log() -> Log:

@@ -10,10 +10,10 @@ from folkmoot.core.protocol.choice import NUMBER_BITS
 from folkmoot.core.state.machine import Machine
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.testing import check_machine
-from tests.low_bounds import LIMITS, PORTIONS, lowered
-from tests.primitives.harness import Twins
-from tests.tables import TABLES, Operation
-from tests.thorough import scaled
+from tests.support.low_bounds import LIMITS, PORTIONS, lowered
+from tests.support.primitives.harness import Twins
+from tests.support.sampling import scaled
+from tests.support.tables import TABLES, Operation
 
 STEPS = scaled(150, 500)
 STEPS_AT_BOUNDS = scaled(120, 200)

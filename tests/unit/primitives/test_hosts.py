@@ -8,7 +8,7 @@ import pytest
 
 import folkmoot
 from folkmoot.testing import simulate
-from tests.primitives.test_nothing_left_behind import run
+from tests.unit.primitives.test_nothing_left_behind import run
 
 
 def pause(cluster):

@@ -13,8 +13,8 @@ from folkmoot.primitives.coordination.barrier_machine import BarrierMachine
 from folkmoot.primitives.coordination.latch_machine import LatchMachine
 from folkmoot.primitives.data.list_machine import ListMachine
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
-from tests.primitives.harness import Harness
-from tests.thorough import scaled
+from tests.support.primitives.harness import Harness
+from tests.support.sampling import scaled
 
 seeds = pytest.mark.parametrize("seed", range(scaled(5, 20)))
 

@@ -8,7 +8,7 @@ from folkmoot.core.state.machine import Machine
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.locking.lock_machine import LockMachine
 from folkmoot.primitives.maps.map_machine import MapMachine
-from tests.primitives.harness import SCRIPTS, check_script
+from tests.support.primitives.harness import SCRIPTS, check_script
 
 ALL = [
     pytest.param(machine, path, id=f"{machine.type_name} {path.stem}")

@@ -18,7 +18,7 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.locking.rate_limiter_machine import RETURNED_MAX
 from folkmoot.primitives.messaging import schedule
-from tests.core.scratch import Log
+from tests.support.core.scratch import Log
 
 DAY_S = 86_400
 

@@ -1,7 +1,6 @@
 """Configuration: precedence, origins, and what is said about what is wrong."""
 
 import re
-from pathlib import Path
 
 import attrs
 import pytest
@@ -19,6 +18,7 @@ from folkmoot.settings.config_sources import (
     from_flags,
     parse_member,
 )
+from tests import ROOT
 
 FILE = """
 node_id = 2
@@ -217,7 +217,7 @@ def test_there_is_no_second_list_of_settings() -> None:
 
 def test_every_variable_that_the_package_sets_or_reads_is_accepted() -> None:
     """Or a command under `folkmoot work` or `cron` could not open the cluster itself."""
-    sources = (Path(__file__).parents[2] / "folkmoot").rglob("*.py")
+    sources = (ROOT / "folkmoot").rglob("*.py")
     text = "".join(path.read_text(encoding="utf-8") for path in sources)
     names = set(re.findall(r'"(FOLKMOOT_[A-Z_]+)"', text))
     assert "FOLKMOOT_DUE" in names

@@ -8,7 +8,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from tests.primitives.test_hosts import pause
+from tests.unit.primitives.test_hosts import pause
 
 
 @pytest.fixture

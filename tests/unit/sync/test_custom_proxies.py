@@ -12,7 +12,7 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot import kit
-from tests.sync import typed_proxy
+from tests.unit.sync import typed_proxy
 
 
 class BoardMachine(kit.WatchedMachine):

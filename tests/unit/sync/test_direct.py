@@ -23,8 +23,8 @@ from folkmoot.primitives.values import typed_fields, typed_values
 from folkmoot.primitives.values.interruption import raise_interruption
 from folkmoot.sync import thread
 from folkmoot.sync.direct import lender, patches
-from tests.programs.blocking import Rival, serving
-from tests.sync.generator import DIRECT
+from tests.search.programs.blocking import Rival, serving
+from tools.generate_sync import DIRECT
 
 pytestmark = [
     pytest.mark.slow,

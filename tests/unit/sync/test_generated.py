@@ -8,8 +8,8 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from tests.conformance.threads import COUNTERPARTS
-from tests.sync.generator import TARGET, Writer
+from tests.support.sync.threads import COUNTERPARTS
+from tools.generate_sync import TARGET, Writer
 
 FOR_THREADS = {
     folkmoot.sync.Cluster: {"mutex", "session", "run", "make", "clean_up"},  # its proxies use four
@@ -70,7 +70,7 @@ def test_the_generated_module_is_up_to_date(rewrite: bool) -> None:
     )
     if rewrite:
         TARGET.write_text(text, encoding="utf-8")
-    assert TARGET.read_text(encoding="utf-8") == text, "run pytest --rewrite tests/sync"
+    assert TARGET.read_text(encoding="utf-8") == text, "run pytest --rewrite tests/unit/sync"
 
 
 @pytest.mark.parametrize("kind", COUNTERPARTS, ids=lambda kind: kind.__name__)

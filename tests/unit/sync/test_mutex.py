@@ -1,4 +1,4 @@
-"""`cluster.mutex()` in one process. tests/shared/test_mutex.py uses several."""
+"""`cluster.mutex()` in one process. tests/e2e/shared/test_mutex.py uses several."""
 
 import gc
 import signal
@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 import folkmoot.sync
-from tests.shared.conftest import wait_until
+from tests.e2e.shared.conftest import wait_until
 
 
 @pytest.fixture

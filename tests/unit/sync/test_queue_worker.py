@@ -15,7 +15,7 @@ import folkmoot.sync
 from folkmoot.core.diagnostics import unapplied
 from folkmoot.core.runtime import native
 from folkmoot.transport import shelter
-from tests.polling import wait_until
+from tests.support.polling import wait_until
 
 
 @pytest.fixture(scope="module")

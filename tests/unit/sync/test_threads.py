@@ -26,7 +26,7 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.sync import process, shutdown, thread
 from folkmoot.sync.lost import Lost
-from tests.sync.logs import logged
+from tests.support.sync.logs import logged
 
 
 @pytest.fixture(scope="module")

@@ -3,7 +3,6 @@
 import re
 import sys
 import warnings
-from pathlib import Path
 from types import ModuleType
 
 import anyio
@@ -12,8 +11,9 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.testing.redirection import redirect_to_new_server
+from tests import ROOT
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = ROOT / "docs"
 URL = "folkmoot://127.0.0.1:1"
 twice = pytest.mark.parametrize("repetition", [1, 2])
 pytestmark = pytest.mark.filterwarnings("ignore:Using `httpx` with `starlette.testclient`")

@@ -5,7 +5,6 @@ import runpy
 import subprocess
 import sys
 from collections.abc import Mapping
-from pathlib import Path
 from random import Random
 from typing import Any, ClassVar
 
@@ -16,6 +15,7 @@ import folkmoot.sync
 from folkmoot import kit
 from folkmoot.core.state.answers import BadAnswer
 from folkmoot.testing import MachineHarness, check_machine, simulate
+from tests import ROOT
 
 pytestmark = pytest.mark.anyio
 
@@ -199,7 +199,7 @@ def test_the_order_of_a_set_shows_in_the_digest() -> None:
     """In another process: the order is the same for all of one."""
     code = (
         "import sys; sys.path.insert(0, '.')\n"
-        "from tests.testing.test_machine import *\n"
+        "from tests.unit.testing.test_machine import *\n"
         "print(check_machine(Shelf, operations), check_machine(Unordered, listing))"
     )
     found = [
@@ -403,7 +403,7 @@ async def test_a_setting_that_was_left_out_is_named() -> None:
 
 
 def test_the_example_keeps_the_contract() -> None:
-    bucket = runpy.run_path(str(Path(__file__).parents[2] / "examples/own_machine.py"))
+    bucket = runpy.run_path(str(ROOT / "examples/own_machine.py"))
     config = {"per_second": 100, "burst": 3}
     check_machine(
         bucket["TokenBucket"], lambda random, _: [("take", [random.randrange(5)])], config

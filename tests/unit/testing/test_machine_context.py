@@ -6,7 +6,7 @@ from folkmoot import kit
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.state.machine import Registry
 from folkmoot.testing import MachineHarness, check_machine
-from tests.core.scratch import Log, finish, restore
+from tests.support.core.scratch import Log, finish, restore
 
 LIMITS = LimitsConfig()
 DEEP = "[[[[[[[[1]]]]]]]]"

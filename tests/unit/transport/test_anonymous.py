@@ -16,7 +16,7 @@ from folkmoot.core.errors import ConfigError, ConnectionLost
 from folkmoot.settings import config_sources
 from folkmoot.transport.credentials import credentials_in
 from folkmoot.transport.tcp import TcpTransport
-from tests.transport.world import Notes, World, certificates
+from tests.support.transport.world import Notes, World, certificates
 
 SECRET = "31415926"
 

@@ -12,7 +12,7 @@ import pytest
 from folkmoot.core.errors import ConfigError, ConnectionLost, UsageError
 from folkmoot.transport.frame import encode_frame
 from folkmoot.transport.link import UNSENT_HIGH_BYTES, Link
-from tests.transport.world import (
+from tests.support.transport.world import (
     BUG,
     FRAME_BYTES_MAX,
     HOST,

@@ -9,7 +9,7 @@ import trio.testing
 
 from folkmoot.transport.frame import encode_frame
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
-from tests.transport.world import SAFETY_S, Notes, World, frame
+from tests.support.transport.world import SAFETY_S, Notes, World, frame
 
 
 async def settle(turns: int = 20) -> None:

@@ -20,8 +20,8 @@ from folkmoot.transport.link import Link
 from folkmoot.transport.protocol_link import ProtocolLink
 from folkmoot.transport.stream_link import StreamLink
 from folkmoot.transport.tcp import TcpTransport
-from tests.network.loopback import mock_getaddrinfo
-from tests.transport.world import (
+from tests.support.network.loopback import mock_getaddrinfo
+from tests.support.transport.world import (
     FRAME_BYTES_MAX,
     HOST,
     SAFETY_S,

@@ -1,4 +1,4 @@
-# Generated from deploy/monitoring/alerts.yml by `python -m tests.e2e.deploy.chart`.
+# Generated from deploy/monitoring/alerts.yml by `python -m tools.chart`.
 # Alerts for Prometheus; see docs/monitoring.md. Each cluster is a job whose name begins with folkmoot.
 groups:
   - name: folkmoot

@@ -12,8 +12,8 @@ from asgiref.sync import async_to_sync
 
 import folkmoot
 from folkmoot.integrations.channels import ChannelLayer, _inbox, _store
-from tests.polling import until
-from tests.thorough import scaled
+from tests.support.polling import until
+from tests.support.sampling import scaled
 
 pytestmark = pytest.mark.anyio
 other_settings = pytest.mark.filterwarnings("ignore:topic .* exists")

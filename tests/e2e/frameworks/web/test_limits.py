@@ -15,7 +15,7 @@ from limits.storage import storage_from_string
 
 import folkmoot.integrations.limits
 from folkmoot.integrations._bridge import unix_time
-from tests.polling import wait_until
+from tests.support.polling import wait_until
 
 FIVE = limits.parse("5 per year")  # so that a test hardly ever crosses a window's end
 

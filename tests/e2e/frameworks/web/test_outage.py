@@ -11,7 +11,7 @@ import folkmoot.integrations.limits
 from folkmoot.cli.local.processes import plan
 from folkmoot.core.replica.membership import lifecycle
 from folkmoot.integrations.channels import ChannelLayer
-from tests.polling import until
+from tests.support.polling import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
 HOUR = 3600

@@ -22,13 +22,13 @@ from folkmoot.core.session.events import Event
 from folkmoot.core.session.resources import Target
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
-from tests.sim.every_primitive import PREFIX
+from tests.search.sim.every_primitive import PREFIX
 
 if TYPE_CHECKING:
-    from tests.sim.application import Ask, Call
-    from tests.sim.client import SimClient
-    from tests.sim.member import Member
-    from tests.sim.simulation import Simulation
+    from tests.search.sim.application import Ask, Call
+    from tests.search.sim.client import SimClient
+    from tests.search.sim.member import Member
+    from tests.search.sim.simulation import Simulation
 
 NOT_COUNTED = frozenset({"sequence_gap", "overloaded", "session_expired", "result_expired"})
 """Answers to commands that took no effect and used no sequence."""

@@ -10,8 +10,8 @@ import attrs
 from folkmoot.core.protocol.choice import NUMBER_BITS
 from folkmoot.core.state.deadlock import BlockedTask
 from folkmoot.core.state.multiplexer import Multiplexer
-from tests.sim.across import EITHER, SOLD
-from tests.sim.checks import Checker, Step
+from tests.search.sim.across import EITHER, SOLD
+from tests.search.sim.checks import Checker, Step
 
 Claim = Sequence[int]
 """Resource id, request."""

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
-from tests.sim.checks import Checker
-from tests.sim.checks.across import NoCircles, OneOfSeveral, SoldTogether
-from tests.sim.checks.compaction import DiskBounded, OnlyWhatIsListed, PastIsWhole, SnapshotSpeaks
-from tests.sim.checks.consensus import (
+from tests.search.sim.checks import Checker
+from tests.search.sim.checks.across import NoCircles, OneOfSeveral, SoldTogether
+from tests.search.sim.checks.compaction import (
+    DiskBounded,
+    OnlyWhatIsListed,
+    PastIsWhole,
+    SnapshotSpeaks,
+)
+from tests.search.sim.checks.consensus import (
     CommitRule,
     ElectionSafety,
     LeaderAppendOnly,
@@ -17,7 +22,7 @@ from tests.sim.checks.consensus import (
     StateMachineSafety,
     TransfersEnd,
 )
-from tests.sim.checks.durability import (
+from tests.search.sim.checks.durability import (
     AcknowledgedIsDurable,
     AcknowledgedIsTheLeaders,
     AppliedIsDurable,
@@ -26,22 +31,27 @@ from tests.sim.checks.durability import (
     PersistBeforeSpeaking,
     TornTailsAreGone,
 )
-from tests.sim.checks.encryption import RotationEnds
-from tests.sim.checks.events import EventsOnceInOrder
-from tests.sim.checks.invariants import InvariantsHold
-from tests.sim.checks.leases import AbsentWaitersLeave, LeasesAreSecret, LeasesEnd, LeasesLast
-from tests.sim.checks.ledger import Ledger
-from tests.sim.checks.limits import EverythingBounded
-from tests.sim.checks.map_history import ReplaysAreWhole
-from tests.sim.checks.members import OnlyMembersSpeak
-from tests.sim.checks.ownership import BelieversExclude, NothingOwnedByTheDead, OneHolder
-from tests.sim.checks.policy import KeptWhileCountedOn, QuotasHold, RulesDecide
-from tests.sim.checks.promises import LeasesArePromised, ReadsAreConfirmed, VotesAreEarned
-from tests.sim.checks.reads import LeaseExcludesCommits, ReadsAreTrue, ReadsSeeTheirPast
-from tests.sim.checks.releases import OneVersionAtATime
-from tests.sim.checks.replicas import OneDigest, SameAnswers
-from tests.sim.checks.serving import CommitsSoon, ServedSoon
-from tests.sim.checks.sessions import (
+from tests.search.sim.checks.encryption import RotationEnds
+from tests.search.sim.checks.events import EventsOnceInOrder
+from tests.search.sim.checks.invariants import InvariantsHold
+from tests.search.sim.checks.leases import (
+    AbsentWaitersLeave,
+    LeasesAreSecret,
+    LeasesEnd,
+    LeasesLast,
+)
+from tests.search.sim.checks.ledger import Ledger
+from tests.search.sim.checks.limits import EverythingBounded
+from tests.search.sim.checks.map_history import ReplaysAreWhole
+from tests.search.sim.checks.members import OnlyMembersSpeak
+from tests.search.sim.checks.ownership import BelieversExclude, NothingOwnedByTheDead, OneHolder
+from tests.search.sim.checks.policy import KeptWhileCountedOn, QuotasHold, RulesDecide
+from tests.search.sim.checks.promises import LeasesArePromised, ReadsAreConfirmed, VotesAreEarned
+from tests.search.sim.checks.reads import LeaseExcludesCommits, ReadsAreTrue, ReadsSeeTheirPast
+from tests.search.sim.checks.releases import OneVersionAtATime
+from tests.search.sim.checks.replicas import OneDigest, SameAnswers
+from tests.search.sim.checks.serving import CommitsSoon, ServedSoon
+from tests.search.sim.checks.sessions import (
     CountedOnce,
     ExactlyOnce,
     ExpiredByAnEntry,
@@ -50,7 +60,7 @@ from tests.sim.checks.sessions import (
     RefusedMeansNever,
     SilentWhenExpired,
 )
-from tests.sim.checks.together import AllOrNone
+from tests.search.sim.checks.together import AllOrNone
 
 CHECKERS: list[type[Checker]] = [
     Ledger,

@@ -11,10 +11,10 @@ from folkmoot.core.storage import incoming_snapshot, live_copy, segment
 from folkmoot.core.storage import snapshot_file as snapshot_file
 from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.memory import MemoryFiles
-from tests.sim.checks import Checker
+from tests.search.sim.checks import Checker
 
 if TYPE_CHECKING:
-    from tests.sim.member import Member
+    from tests.search.sim.member import Member
 
 
 @attrs.define(eq=False, slots=False)

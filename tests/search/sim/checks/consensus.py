@@ -9,12 +9,12 @@ import attrs
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import Configuration, Ready, Role
 from folkmoot.core.raft.trace import Committed, RoleChanged
-from tests.core.raft.invariants import check_members
-from tests.sim.checks import Checker
-from tests.sim.checks.ledger import Book
+from tests.search.sim.checks import Checker
+from tests.search.sim.checks.ledger import Book
+from tests.support.raft.invariants import check_members
 
 if TYPE_CHECKING:
-    from tests.sim.member import Member
+    from tests.search.sim.member import Member
 
 
 @attrs.define(eq=False, slots=False)

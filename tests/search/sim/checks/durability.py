@@ -20,11 +20,11 @@ from folkmoot.core.raft.quorum import majority
 from folkmoot.core.raft.trace import ConfigurationChanged
 from folkmoot.core.state.multiplexer import Applied
 from folkmoot.core.types import NodeId
-from tests.sim.checks import Checker
-from tests.sim.checks.ledger import Disk
+from tests.search.sim.checks import Checker
+from tests.search.sim.checks.ledger import Disk
 
 if TYPE_CHECKING:
-    from tests.sim.member import Member
+    from tests.search.sim.member import Member
 
 
 @attrs.define(eq=False, slots=False)

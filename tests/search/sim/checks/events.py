@@ -9,11 +9,11 @@ import attrs
 from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.session.events import Event
 from folkmoot.transport.codec import unpack
-from tests.sim.checks import Checker, Step
+from tests.search.sim.checks import Checker, Step
 
 if TYPE_CHECKING:
-    from tests.sim.application import Call
-    from tests.sim.client import SimClient
+    from tests.search.sim.application import Call
+    from tests.search.sim.client import SimClient
 
 
 Published = tuple[int, str, Any]

@@ -1,4 +1,4 @@
-"""Every invariant that a class states holds, under all faults: see tests/invariants.py."""
+"""Every invariant that a class states holds, under all faults: see tests/support/invariants.py."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from tests import invariants
-from tests.sim.checks import Checker
+from tests.search.sim.checks import Checker
+from tests.support import invariants
 
 if TYPE_CHECKING:
-    from tests.sim.client import SimClient
-    from tests.sim.member import Member
+    from tests.search.sim.client import SimClient
+    from tests.search.sim.member import Member
 
 EACH = 241
 """Turns between two looks: a look costs as much as some fifty turns."""

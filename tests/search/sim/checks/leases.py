@@ -14,13 +14,13 @@ from folkmoot.core.errors import LeaseLost
 from folkmoot.core.protocol.confirmation import ABSENT, PROMISING_ATTEMPT
 from folkmoot.core.protocol.lease_scope import LeaseScope, acts_for_lease
 from folkmoot.core.state.multiplexer import Multiplexer
-from tests.sim.checks import Checker, Done, Step
-from tests.sim.leases import FORGED, KEYS, Attempt
+from tests.search.sim.checks import Checker, Done, Step
+from tests.search.sim.leases import FORGED, KEYS, Attempt
 
 if TYPE_CHECKING:
-    from tests.sim.application import Call
-    from tests.sim.client import SimClient
-    from tests.sim.member import Member
+    from tests.search.sim.application import Call
+    from tests.search.sim.client import SimClient
+    from tests.search.sim.member import Member
 
 ROUNDING_MS = 1
 """Log time is in whole milliseconds."""

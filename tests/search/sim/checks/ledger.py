@@ -16,10 +16,10 @@ import attrs
 from folkmoot.core.protocol.batch import BATCH_HEADER, Batch
 from folkmoot.core.raft import Ready, Role, TraceEvent, VoteRequest, Write
 from folkmoot.core.raft.trace import Committed, QuorumLost, RoleChanged, Truncated, VoteAnswered
-from tests.sim.checks import Checker
+from tests.search.sim.checks import Checker
 
 if TYPE_CHECKING:
-    from tests.sim.member import Member
+    from tests.search.sim.member import Member
 
 
 class Book:

@@ -8,11 +8,11 @@ import attrs
 
 from folkmoot.core.config import RaftConfig
 from folkmoot.core.raft.leader import LeaderState
-from tests.sim.checks import Checker, Step
+from tests.search.sim.checks import Checker, Step
 
 if TYPE_CHECKING:
-    from tests.sim.client import SimClient
-    from tests.sim.member import Member
+    from tests.search.sim.client import SimClient
+    from tests.search.sim.member import Member
 
 FRAME_SLACK = 1 << 16
 """The last thing that is taken may be as large as one frame of ours."""

@@ -12,8 +12,8 @@ from folkmoot.primitives.maps.map_history import BYTES_DEFAULT
 from folkmoot.primitives.maps.map_listing import EVENTS
 from folkmoot.primitives.watching.subscription_table import MISSED
 from folkmoot.transport.codec import unpack
-from tests.sim.checks import Checker, Step
-from tests.sim.map_history import NAME
+from tests.search.sim.checks import Checker, Step
+from tests.search.sim.map_history import NAME
 
 Change = tuple[int, str, Any]
 

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from tests.sim.checks import Checker
+from tests.search.sim.checks import Checker
 
 if TYPE_CHECKING:
-    from tests.sim.member import Member
+    from tests.search.sim.member import Member
 
 
 @attrs.define(eq=False, slots=False)

@@ -6,10 +6,10 @@ import attrs
 
 from folkmoot.core.protocol.batch import Kind
 from folkmoot.transport.codec import pack
-from tests.sim.checks import Checker
-from tests.sim.checks.compaction import PastIsWhole
-from tests.sim.checks.ownership import BelieversExclude
-from tests.sim.checks.sessions import NeverMalformed
+from tests.search.sim.checks import Checker
+from tests.search.sim.checks.compaction import PastIsWhole
+from tests.search.sim.checks.ownership import BelieversExclude
+from tests.search.sim.checks.sessions import NeverMalformed
 
 
 @attrs.define(eq=False, slots=False)

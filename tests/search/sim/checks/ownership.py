@@ -15,10 +15,10 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.primitives.base.grant_queue import GrantQueue
 from folkmoot.primitives.watching.subscription_table import Subscriptions
 from folkmoot.transport.codec import unpack
-from tests.sim.checks import Checker, Done, Step
+from tests.search.sim.checks import Checker, Done, Step
 
 if TYPE_CHECKING:
-    from tests.sim.client import SimClient
+    from tests.search.sim.client import SimClient
 
 EXCLUSIVE = "lock", "election"
 LEAVING_MAX = 200

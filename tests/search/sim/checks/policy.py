@@ -13,12 +13,12 @@ from folkmoot.core.errors import FolkmootError, LimitExceeded, PermissionDenied
 from folkmoot.core.session.events import Event
 from folkmoot.core.state.journal import REVOKED
 from folkmoot.core.state.multiplexer import Multiplexer
-from tests.sim.checks import Checker, Done, Step
-from tests.sim.tenants import ALL_TENANTS, AMOUNTS, MAPS, OPERATOR, TENANTS
+from tests.search.sim.checks import Checker, Done, Step
+from tests.search.sim.tenants import ALL_TENANTS, AMOUNTS, MAPS, OPERATOR, TENANTS
 
 if TYPE_CHECKING:
-    from tests.sim.application import Ask, Call
-    from tests.sim.client import SimClient
+    from tests.search.sim.application import Ask, Call
+    from tests.search.sim.client import SimClient
 
 NEEDS = {
     **dict.fromkeys(("get", "subscribe", "unsubscribe"), "read"),

@@ -15,12 +15,12 @@ from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.raft import Append, Configuration, Message, Ready, Role, TimeoutNow, VoteRequest
 from folkmoot.core.raft.trace import RoleChanged, VoteAnswered
 from folkmoot.core.types import NodeId
-from tests.sim.checks import Checker
+from tests.search.sim.checks import Checker
 
 if TYPE_CHECKING:
-    from tests.sim.application import Ask
-    from tests.sim.client import SimClient
-    from tests.sim.member import Member
+    from tests.search.sim.application import Ask
+    from tests.search.sim.client import SimClient
+    from tests.search.sim.member import Member
 
 ROUNDING_S = 1e-6
 

@@ -10,13 +10,13 @@ import attrs
 from folkmoot.core.raft import Role
 from folkmoot.core.session.events import Event
 from folkmoot.core.types import Consistency
-from tests.sim.checks import Checker, Done, Step
-from tests.sim.tenants import MAPS
+from tests.search.sim.checks import Checker, Done, Step
+from tests.search.sim.tenants import MAPS
 
 if TYPE_CHECKING:
-    from tests.sim.application import Ask, Call
-    from tests.sim.client import SimClient
-    from tests.sim.member import Member
+    from tests.search.sim.application import Ask, Call
+    from tests.search.sim.client import SimClient
+    from tests.search.sim.member import Member
 
 READ_MAPS = ("map", *MAPS)
 

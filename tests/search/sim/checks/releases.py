@@ -10,12 +10,12 @@ from folkmoot.core.errors import BadCommand
 from folkmoot.core.protocol.batch import FLAG_CONFIGURATION, Batch
 from folkmoot.core.raft.membership import from_batch
 from folkmoot.core.types import NodeId
-from tests.sim.checks import Checker, Step
+from tests.search.sim.checks import Checker, Step
 
 if TYPE_CHECKING:
-    from tests.sim.application import Call
-    from tests.sim.client import SimClient
-    from tests.sim.member import Member
+    from tests.search.sim.application import Call
+    from tests.search.sim.client import SimClient
+    from tests.search.sim.member import Member
 
 
 @attrs.define(eq=False, slots=False)

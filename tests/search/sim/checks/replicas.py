@@ -8,11 +8,11 @@ import attrs
 
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
-from tests.sim.checks import Checker
-from tests.sim.scheduler import end_of
+from tests.search.sim.checks import Checker
+from tests.search.sim.scheduler import end_of
 
 if TYPE_CHECKING:
-    from tests.sim.member import Member
+    from tests.search.sim.member import Member
 
 EVERY = 64
 """Digests are compared whenever the index passes a multiple of this."""

@@ -11,11 +11,11 @@ import attrs
 
 from folkmoot.core.state.journal import REVOKED
 from folkmoot.core.types import ConnectionState
-from tests.sim.checks import Checker, Step
+from tests.search.sim.checks import Checker, Step
 
 if TYPE_CHECKING:
-    from tests.sim.client import SimClient
-    from tests.sim.member import Member
+    from tests.search.sim.client import SimClient
+    from tests.search.sim.member import Member
 
 DOUBT_S = 1.25
 """After this at the latest a client looks for another server."""

@@ -10,12 +10,12 @@ from folkmoot.core.errors import LEASE_LOST_CODE, LeaseLost, RemoteProtocolError
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Kind
 from folkmoot.core.state.sessions import decode_keep_alive
 from folkmoot.transport.codec import pack
-from tests.sim.checks import NOT_COUNTED, Checker, Step
-from tests.sim.every_primitive import PREFIX
+from tests.search.sim.checks import NOT_COUNTED, Checker, Step
+from tests.search.sim.every_primitive import PREFIX
 
 if TYPE_CHECKING:
-    from tests.sim.application import Call
-    from tests.sim.client import SimClient
+    from tests.search.sim.application import Call
+    from tests.search.sim.client import SimClient
 
 Answer = tuple[int, Any, str]
 """index, value as it was answered, code of the error"""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from tests.sim.checks import Checker, Step
+from tests.search.sim.checks import Checker, Step
 
 
 @attrs.define(eq=False, slots=False)

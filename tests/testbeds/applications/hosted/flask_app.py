@@ -2,7 +2,7 @@
 
 from flask import Flask
 
-from tests.applications.hosted.wsgi import application
+from tests.testbeds.applications.hosted.wsgi import application
 
 app = Flask(__name__)
 app.wsgi_app = application

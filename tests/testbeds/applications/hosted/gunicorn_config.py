@@ -1,4 +1,4 @@
 def post_fork(server, worker):
-    from tests.applications.hosted import work
+    from tests.testbeds.applications.hosted import work
 
     work.subscribe()

@@ -5,7 +5,7 @@ import sys
 
 import django
 
-from tests.applications.hosted import work
+from tests.testbeds.applications.hosted import work
 
 if "--no-handler" not in sys.argv:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())

@@ -1,6 +1,6 @@
 from django.core.asgi import get_asgi_application
 
-from tests.applications.hosted import work
+from tests.testbeds.applications.hosted import work
 
 application = get_asgi_application()
 work.start()

@@ -3,8 +3,8 @@ import time
 from django.http import HttpResponse
 from django.urls import path
 
-from tests.applications.hosted import uses
-from tests.applications.journal import record
+from tests.testbeds.applications.hosted import uses
+from tests.testbeds.applications.journal import record
 
 
 def index(request):

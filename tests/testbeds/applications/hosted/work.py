@@ -7,9 +7,9 @@ from pathlib import Path
 import release  # noqa: F401 - the driver edits it to trigger a reloader
 
 from folkmoot.integrations.django import cluster
-from tests.applications.hosted import CONCURRENCY, uses
-from tests.applications.hosts import USES
-from tests.applications.journal import record
+from tests.testbeds.applications.hosted import CONCURRENCY, uses
+from tests.testbeds.applications.hosts import USES
+from tests.testbeds.applications.journal import record
 
 POLL_S = 0.05
 

@@ -1,6 +1,6 @@
 from django.core.wsgi import get_wsgi_application
 
-from tests.applications.hosted import work
+from tests.testbeds.applications.hosted import work
 
 application = get_wsgi_application()
 work.start()

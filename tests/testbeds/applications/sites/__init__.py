@@ -6,7 +6,7 @@ that topic, and reads the price from a view. One elected worker runs a job.
 
 import os
 
-from tests.applications.bugs import BUGS
+from tests.testbeds.applications.bugs import BUGS
 
 TIMEOUT_S = 2
 WORK_S = 0.05

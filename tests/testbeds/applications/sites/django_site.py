@@ -5,7 +5,7 @@ from django.urls import path
 
 import folkmoot
 from examples import django_site
-from tests.applications.sites.tasks import sell_later, shop
+from tests.testbeds.applications.sites.tasks import sell_later, shop
 
 
 def sell(request, order):

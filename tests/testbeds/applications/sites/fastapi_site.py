@@ -6,8 +6,8 @@ import anyio
 from fastapi import APIRouter
 
 from examples.fastapi_app import Cluster, app
-from tests.applications.journal import proving, record
-from tests.applications.sites import TIMEOUT_S, WORK_S
+from tests.testbeds.applications.journal import proving, record
+from tests.testbeds.applications.sites import TIMEOUT_S, WORK_S
 
 
 @asynccontextmanager

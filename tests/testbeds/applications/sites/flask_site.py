@@ -1,7 +1,7 @@
 """The shop in Flask."""
 
 from examples.flask_app import app, cluster
-from tests.applications.sites.shop import Shop
+from tests.testbeds.applications.sites.shop import Shop
 
 shop = Shop(cluster)
 shop.start_background_work()

@@ -2,8 +2,8 @@
 
 import time
 
-from tests.applications.journal import proving, record
-from tests.applications.sites import TIMEOUT_S, WORK_S
+from tests.testbeds.applications.journal import proving, record
+from tests.testbeds.applications.sites import TIMEOUT_S, WORK_S
 
 
 class Shop:

@@ -6,8 +6,8 @@ from celery.signals import after_task_publish
 
 import folkmoot
 from examples.django_site import cluster
-from tests.applications.journal import record
-from tests.applications.sites.shop import Shop
+from tests.testbeds.applications.journal import record
+from tests.testbeds.applications.sites.shop import Shop
 
 app = Celery("shop", broker="sqla+sqlite:///broker.db")
 app.conf.worker_prefetch_multiplier = 0

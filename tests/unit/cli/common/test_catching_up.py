@@ -12,8 +12,8 @@ from folkmoot.cli.common.progress_bar import Bars
 from folkmoot.cli.operate.status import COLUMNS, render, rows
 from folkmoot.core.server.progress_report import Progress
 from folkmoot.views.members import ClusterView, merge, share_of, snapshot_of, words
-from tests.cli.common.test_members import MEMBERS, answer
-from tests.cli.common.test_progress_bar import Terminal
+from tests.unit.cli.common.test_members import MEMBERS, answer
+from tests.unit.cli.common.test_progress_bar import Terminal
 
 OWN = {
     "index": 170,

@@ -3,12 +3,12 @@
 import errno
 import os
 import re
-from pathlib import Path
 
 import pytest
 
 from folkmoot.cli.common.exits import ExitCode, NoSession, failure_of
 from folkmoot.core import errors
+from tests import ROOT
 
 
 def instance(kind: type[errors.FolkmootError]) -> errors.FolkmootError:
@@ -66,7 +66,7 @@ def test_safe_to_repeat_means_not_applied() -> None:
 
 def test_an_exit_code_says_of_each_of_its_errors_whether_anything_has_changed() -> None:
     """A `set --if-version` that is refused exits with 1 and has changed nothing."""
-    page = (Path(__file__).parents[3] / "docs" / "command-line.md").read_text()
+    page = (ROOT / "docs" / "command-line.md").read_text()
     listed = dict(re.findall(r"^\| (\d+) \|.*\| (no|maybe|yes) \|$", page, re.M))
     assert listed["1"] == "no"
     for kind in errors.BY_CODE.values():
@@ -104,7 +104,7 @@ def test_a_machine_that_is_missing_is_the_command_lines_fault_so_that_systemd_st
 
     failure = failure_of(MachineMissing([Unserved("a", "b", "unknown type", Fault.unserved(1, 1))]))
     assert failure is not None
-    unit = (Path(__file__).parents[3] / "deploy" / "systemd" / "folkmoot.service").read_text()
+    unit = (ROOT / "deploy" / "systemd" / "folkmoot.service").read_text()
     (listed,) = re.findall(r"^RestartPreventExitStatus=(.*)$", unit, re.M)
     assert str(int(failure.exit_code)) in listed.split()
 

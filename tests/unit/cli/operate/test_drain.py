@@ -9,9 +9,9 @@ from folkmoot.cli.operate import drain
 from folkmoot.core.errors import BadCommand, Unavailable
 from folkmoot.testing import simulate
 from folkmoot.views.members import merge
-from tests.core.members import STEP_S
-from tests.core.replica.membership.test_changes import cluster
-from tests.core.replica.membership.test_progress import fill, followers, hang, view
+from tests.support.core.members import STEP_S
+from tests.unit.core.replica.membership.test_changes import cluster
+from tests.unit.core.replica.membership.test_progress import fill, followers, hang, view
 
 
 @pytest.mark.parametrize(

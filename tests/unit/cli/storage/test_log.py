@@ -11,7 +11,7 @@ import pytest
 
 from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
-from tests.cli.directories import contents, small_cluster, write_directory
+from tests.support.cli.directories import contents, small_cluster, write_directory
 
 
 @pytest.fixture

@@ -17,10 +17,10 @@ from folkmoot.core.state.machine_faults import MachineFault, Outvoted
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.known_faults import NAME, write_known_faults
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.cli.directories import contents, small_cluster, write_directory
-from tests.cli.failing_shelf import LackingShelf
-from tests.core.members import REGISTRY, Members
-from tests.core.shelf import Tally
+from tests.support.cli.directories import contents, small_cluster, write_directory
+from tests.support.cli.failing_shelf import LackingShelf
+from tests.support.core.members import REGISTRY, Members
+from tests.support.core.shelf import Tally
 
 LACKING = Registry.of([*BUILTIN_MACHINES, LackingShelf, Tally])
 SHELF = ["shelf", "shelf", 1, {}]

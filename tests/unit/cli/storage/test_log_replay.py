@@ -14,8 +14,8 @@ from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.transport.codec import pack
-from tests.cli.directories import contents, small_cluster, write_directory
-from tests.core.members import Members
+from tests.support.cli.directories import contents, small_cluster, write_directory
+from tests.support.core.members import Members
 
 STOCK, SOLD, LOCK = ([name, kind, 1, {}] for name, kind in (
     ("stock", "map"), ("sold", "counter"), ("invoice/1", "lock")
@@ -33,12 +33,12 @@ def ask(world: Members, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> A
     """Ask the state of its directory as of an entry, or a time."""
     directory = tmp_path / "node-1"
 
-    def ask(until: object, *command: str, shelf: str = "tests.core.shelf:Shelf") -> Any:
+    def ask(until: object, *command: str, shelf: str = "tests.support.core.shelf:Shelf") -> Any:
         if not directory.exists():
             write_directory(directory, world)
         before = contents(directory)
         capsys.readouterr()
-        machines = ("--machine", shelf, "--machine", "tests.core.shelf:Tally")
+        machines = ("--machine", shelf, "--machine", "tests.support.core.shelf:Tally")
         line = ["log", "replay", str(directory), *machines, "--until", str(until), *command]
         code = app.run([*line, "--json"])
         assert contents(directory).keys() - {"LOCK"} == before.keys() - {"LOCK"}
@@ -127,7 +127,7 @@ def test_an_entry_that_stops_a_server_is_named(world: Members, ask: Ask) -> None
     world.put("poison", 1)
     last = index_of(world)
     world.do([SOLD, "add", [3]])
-    lacking = "tests.cli.failing_shelf:LackingShelf"
+    lacking = "tests.support.cli.failing_shelf:LackingShelf"
     code, message = ask(last + 1, "ls", shelf=lacking)
     assert code == ExitCode.USAGE
     assert f"entry {last} cannot be applied" in message

@@ -21,11 +21,16 @@ from folkmoot.core.raft import Write
 from folkmoot.core.storage.backup_file import BackupWriter
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.log_store import LogStore
-from tests.cli.directories import contents, small_cluster, write_directory
-from tests.core.members import STORAGE, Members
+from tests.support.cli.directories import contents, small_cluster, write_directory
+from tests.support.core.members import STORAGE, Members
 
 MEMBER = "1=127.0.0.1:7999,127.0.0.1:7998"
-MACHINES = ("--machine", "tests.core.shelf:Shelf", "--machine", "tests.core.shelf:Tally")
+MACHINES = (
+    "--machine",
+    "tests.support.core.shelf:Shelf",
+    "--machine",
+    "tests.support.core.shelf:Tally",
+)
 
 
 @pytest.fixture
@@ -135,7 +140,7 @@ def test_all_but_the_resource_that_stops_the_servers_is_saved_and_restored(
     index = world.leader.replica.multiplexer.index
     world.do([["tally", "tally", 1, {}], "put", ["late", 3]])
     directory, path = write_directory(tmp_path / "node-1", world), tmp_path / "backup"
-    lacking = ("--machine", "tests.cli.failing_shelf:LackingShelf", *MACHINES[2:])
+    lacking = ("--machine", "tests.support.cli.failing_shelf:LackingShelf", *MACHINES[2:])
     arguments = ["snapshot", "save", str(path), "--data", str(directory), *lacking]
     assert app.run([*arguments, "--json"]) == 0
     saved = json.loads(capsys.readouterr().out)
@@ -155,7 +160,7 @@ def test_all_but_the_resources_whose_machine_is_lost_is_saved(
     world.do([["late", "scratch", 1, {}], "add", [1]])
     row = world.leader.replica.multiplexer.query(0, [0, "find", [lost]])
     directory, path = write_directory(tmp_path / "node-1", world), tmp_path / "backup"
-    shelf, scratch = MACHINES[:2], ("--machine", "tests.core.scratch:Scratch")
+    shelf, scratch = MACHINES[:2], ("--machine", "tests.support.core.scratch:Scratch")
     served = [*(scratch if lost == "shelf" else shelf), *MACHINES[2:]]
     arguments = ["snapshot", "save", str(path), "--data", str(directory), *served]
     assert app.run([*arguments, "--without-type", "other"]) == ExitCode.USAGE
@@ -420,7 +425,7 @@ def test_a_resource_whose_machine_cannot_tell_its_state_is_left_out(
     world = small_cluster()
     world.do([["tally", "tally", 1, {}], "put", ["late", 3]])
     directory, path = write_directory(tmp_path / "node-1", world), tmp_path / "backup"
-    machines = (*MACHINES[:2], "--machine", "tests.cli.failing_shelf:SpeechlessTally")
+    machines = (*MACHINES[:2], "--machine", "tests.support.cli.failing_shelf:SpeechlessTally")
     assert app.run(["snapshot", "save", str(path), "--data", str(directory), *machines]) == 0
     assert "tally 'tally' (resource" in capsys.readouterr().err
     assert restore(path, tmp_path / "new", *MACHINES[:2]) == 0

@@ -2,11 +2,12 @@
 
 import ast
 import re
-from pathlib import Path
 
 import pytest
 
-PACKAGE = Path(__file__).parents[3] / "folkmoot"
+from tests import ROOT
+
+PACKAGE = ROOT / "folkmoot"
 QUANTITY = re.compile(r"(free|spare|reserve|log_room)_bytes$|free_memory$|^reserve_beside$")
 MEASURES = re.compile(r"free_bytes|free_memory|disk_usage|statvfs")
 EXEMPT = ("core/budget/", "core/config.py")

@@ -33,7 +33,7 @@ from folkmoot.core.errors import (
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
-from tests.core.lone_node import LoneNode, in_memory
+from tests.support.core.lone_node import LoneNode, in_memory
 
 pytestmark = pytest.mark.anyio
 Pair = tuple[Client, LoneNode]

@@ -14,8 +14,8 @@ from folkmoot.core.protocol.client_frames import FrameType, encode_commands
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.session.queries import Query
 from folkmoot.core.types import Consistency
-from tests.core.client.test_client import counter, pair
-from tests.core.client_driver import Driver
+from tests.support.core.client_driver import Driver
+from tests.unit.core.client.test_client import counter, pair
 
 COMMANDS, READ = FrameType.COMMANDS, FrameType.READ
 

@@ -21,7 +21,7 @@ from folkmoot.core.session.timeouts import Timeouts
 from folkmoot.core.types import ConnectionState
 from folkmoot.node import Node
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
-from tests.core.lone_node import STORAGE, LoneNode, in_memory, member_on
+from tests.support.core.lone_node import STORAGE, LoneNode, in_memory, member_on
 
 CONFIG = ClientConfig(session_timeout_s=3.0)
 World = tuple[Client, LoneNode, MemoryNetwork]

@@ -10,8 +10,8 @@ import pytest
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.raft import Append, AppendReply, Role, VoteRequest
 from folkmoot.core.types import NodeId
-from tests.core.raft.network import Network, voters
-from tests.core.raft.single import Single, append, batches, configuration_batch, to
+from tests.support.raft.network import Network, voters
+from tests.support.raft.single import Single, append, batches, configuration_batch, to
 
 
 def follower(last: int = 5, commit: int = 0, term: int = 1) -> Single:

@@ -7,9 +7,9 @@ import pytest
 from folkmoot.core.config import RaftConfig
 from folkmoot.core.raft import HardState, Role, TimeoutNow, VoteReply, VoteRequest, Write
 from folkmoot.core.types import NodeId
-from tests.core.raft.disk import Disk, Snapshot
-from tests.core.raft.network import Network, voters
-from tests.core.raft.single import Single, append, batches, to
+from tests.support.raft.disk import Disk, Snapshot
+from tests.support.raft.network import Network, voters
+from tests.support.raft.single import Single, append, batches, to
 
 T = 0.5
 

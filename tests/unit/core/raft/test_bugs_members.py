@@ -9,8 +9,8 @@ import pytest
 from folkmoot.core.errors import ConditionFailed, Unavailable, UsageError
 from folkmoot.core.raft import Append, Configuration, Role
 from folkmoot.core.types import NodeId
-from tests.core.raft.network import Network, voters
-from tests.core.raft.single import Single, to
+from tests.support.raft.network import Network, voters
+from tests.support.raft.single import Single, to
 
 
 def led(count: int, *spares: int) -> Network:

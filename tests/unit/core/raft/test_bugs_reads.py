@@ -11,8 +11,8 @@ from folkmoot.core.raft import (
     VoteRequest,
 )
 from folkmoot.core.types import NodeId
-from tests.core.raft.network import Network, voters
-from tests.core.raft.single import Single, append, batches
+from tests.support.raft.network import Network, voters
+from tests.support.raft.single import Single, append, batches
 
 T = 0.5
 LEASE = T * 0.9 / 1.1

@@ -9,8 +9,8 @@ import pytest
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.raft import Append, AppendReply, HardState, Role
 from folkmoot.core.types import NodeId
-from tests.core.raft.network import Network, voters
-from tests.core.raft.single import (
+from tests.support.raft.network import Network, voters
+from tests.support.raft.single import (
     Single,
     append,
     batches,

@@ -13,8 +13,8 @@ import pytest
 
 from folkmoot.core.errors import Unavailable
 from folkmoot.core.raft import HardState, Role
-from tests.core.raft.network import Envelope, Network, voters
-from tests.thorough import scaled
+from tests.support.raft.network import Envelope, Network, voters
+from tests.support.sampling import scaled
 
 
 class Chaos:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.raft import Role
-from tests.core.raft.network import Network
+from tests.support.raft.network import Network
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from folkmoot.core.raft.disk_lag import DiskLag
-from tests.core.raft.network import Network
+from tests.support.raft.network import Network
 
 PATIENCE_MS = 1000
 """Two election timeouts."""

@@ -9,7 +9,7 @@ from folkmoot.core.protocol.log_write import LogPoint
 from folkmoot.core.raft import AppendReply, HardState, VoteReply
 from folkmoot.core.raft.effects import Effects
 from folkmoot.core.types import NodeId
-from tests.core.raft.single import batches
+from tests.support.raft.single import batches
 
 LEADER = NodeId(2)
 

@@ -9,7 +9,7 @@ from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.raft import AppendReply
 from folkmoot.core.raft.follower import check_append
 from folkmoot.core.raft.membership import from_batch
-from tests.core.raft.single import Single, append, batches
+from tests.support.raft.single import Single, append, batches
 
 
 def test_groups_that_do_not_add_up_are_the_senders_fault() -> None:

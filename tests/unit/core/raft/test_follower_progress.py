@@ -7,7 +7,7 @@ import math
 from folkmoot.core.raft import AppendReply
 from folkmoot.core.raft.follower_progress import FollowerProgress
 from folkmoot.core.types import NodeId
-from tests.core.raft.single import batches
+from tests.support.raft.single import batches
 
 SENT = batches((1, 2), (1, 2), after=10)
 BATCH_BYTES = len(SENT[0].data)

@@ -13,8 +13,8 @@ from folkmoot.core.raft import Append, AppendReply
 from folkmoot.core.raft.state import TimeOrigin
 from folkmoot.core.raft.trace import MessageIgnored, ProgressChanged, TransferChanged
 from folkmoot.core.types import NodeId
-from tests.core.raft.network import voters
-from tests.core.raft.single import Single, batches, to
+from tests.support.raft.network import voters
+from tests.support.raft.single import Single, batches, to
 
 THIRD = NodeId(3)
 

@@ -12,8 +12,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from folkmoot.core.protocol.batch import Batch, Group, Kind, decode_batch, encode_batch
 from folkmoot.core.raft import LogView
 from folkmoot.core.raft.log import BATCH_OVERHEAD_BYTES, TAIL_BATCHES_MAX
-from tests.core.raft.network import voters
-from tests.core.raft.single import batches, configuration_batch
+from tests.support.raft.network import voters
+from tests.support.raft.single import batches, configuration_batch
 
 CACHE_BYTES = 800
 

@@ -25,8 +25,8 @@ from folkmoot.core.raft.membership import (
     from_batch,
 )
 from folkmoot.core.types import NodeId
-from tests.core.raft.network import command, voters
-from tests.core.raft.single import configuration_batch
+from tests.support.raft.network import command, voters
+from tests.support.raft.single import configuration_batch
 
 ids = st.integers(1, 9).map(NodeId)
 names, directories = st.text(max_size=9), st.sampled_from([b"", b"one of 16 bytes."])

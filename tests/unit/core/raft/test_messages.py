@@ -26,7 +26,7 @@ from folkmoot.core.raft import (
     message_type,
 )
 from folkmoot.core.raft.messages import INTEGER_MAX
-from tests.core.raft.single import batches
+from tests.support.raft.single import batches
 
 numbers = st.integers(0, INTEGER_MAX)
 flags = st.booleans()

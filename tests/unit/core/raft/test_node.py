@@ -13,8 +13,8 @@ from folkmoot.core.raft import Configuration, Raft, Role, VoteReply
 from folkmoot.core.raft.messages import TimeoutNow
 from folkmoot.core.raft.trace import Committed, MessageIgnored
 from folkmoot.core.types import NodeId
-from tests.core.raft.network import voters
-from tests.core.raft.single import Single, append, batches
+from tests.support.raft.network import voters
+from tests.support.raft.single import Single, append, batches
 
 INPUTS: dict[str, Callable[[Raft, float], object]] = {
     "propose": lambda raft, now: raft.propose([], now),

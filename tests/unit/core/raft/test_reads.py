@@ -13,7 +13,7 @@ from folkmoot.core.raft.heartbeat_rounds import Rounds
 from folkmoot.core.raft.messages import ReadIndexReply, ReadIndexRequest, TimeoutNow
 from folkmoot.core.raft.trace import ReadsLost
 from folkmoot.core.types import NodeId
-from tests.core.raft.single import Single, append, to
+from tests.support.raft.single import Single, append, to
 
 
 def following(reads_max: int = 9) -> Single:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.raft import AppendReply
-from tests.core.raft.single import Single, batches
+from tests.support.raft.single import Single, batches
 
 
 def success(core: Single, prev_index: int, match_index: int) -> AppendReply:

@@ -14,8 +14,8 @@ from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.raft import Append, AppendReply, LogPoint, Role
 from folkmoot.core.raft.trace import Compacted, Installed, ProgressChanged
 from folkmoot.core.types import NodeId
-from tests.core.raft.network import Network, voters
-from tests.core.raft.single import Single, append, batches, configuration_batch, to
+from tests.support.raft.network import Network, voters
+from tests.support.raft.single import Single, append, batches, configuration_batch, to
 
 
 def leader(entries: int = 9) -> Single:

@@ -21,8 +21,8 @@ from folkmoot.core.raft import (
     VoteRequest,
 )
 from folkmoot.core.types import NodeId
-from tests.core.raft.network import Network, voters
-from tests.core.raft.single import Single, append, batches, to
+from tests.support.raft.network import Network, voters
+from tests.support.raft.single import Single, append, batches, to
 
 T = 0.5
 

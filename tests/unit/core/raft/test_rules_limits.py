@@ -11,8 +11,8 @@ from folkmoot.core.raft import Append, AppendReply, Configuration, Role, Timeout
 from folkmoot.core.raft.messages import INTEGER_MAX
 from folkmoot.core.raft.node import TERM_JUMP_MAX
 from folkmoot.core.types import NodeId
-from tests.core.raft.network import Network, command, voters
-from tests.core.raft.single import Single, append, batches, to
+from tests.support.raft.network import Network, command, voters
+from tests.support.raft.single import Single, append, batches, to
 
 T = 0.5
 

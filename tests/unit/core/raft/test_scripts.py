@@ -32,10 +32,11 @@ import pytest
 
 from folkmoot.core.raft import HardState
 from folkmoot.core.types import NodeId
-from tests.core.raft.network import Envelope, Network, voters
-from tests.core.raft.single import batches
+from tests import ROOT
+from tests.support.raft.network import Envelope, Network, voters
+from tests.support.raft.single import batches
 
-SCRIPTS = sorted((Path(__file__).parents[2] / "scripts" / "raft").glob("*.txt"))
+SCRIPTS = sorted((ROOT / "tests/data/scripts/raft").glob("*.txt"))
 
 
 def numbers(text: str) -> list[int]:

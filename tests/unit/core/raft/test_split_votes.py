@@ -3,8 +3,8 @@
 import pytest
 
 from folkmoot.core.raft import Role, VoteReply, VoteRequest
-from tests.core.raft.network import Network
-from tests.core.raft.single import Single, append, batches
+from tests.support.raft.network import Network
+from tests.support.raft.single import Single, append, batches
 
 T = 0.5
 

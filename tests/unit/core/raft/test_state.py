@@ -10,7 +10,7 @@ from folkmoot.core.raft import LogView
 from folkmoot.core.raft.state import TimeOrigin
 from folkmoot.core.raft.trace import LeaderChanged
 from folkmoot.core.types import NodeId
-from tests.core.raft.single import Single, append, batches
+from tests.support.raft.single import Single, append, batches
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Known bugs that only whole servers and their clients show (tests/planted/README.md)."""
+"""Known bugs that only whole servers and their clients show (tests/search/planted/README.md)."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import FrameType, encode
 from folkmoot.core.replica.maintenance.state_comparison import ROUND_MS
 from folkmoot.core.replica.member_frames import FORWARD, encode_forward
-from tests.core.members import Members, Wired
-from tests.core.replica.serving.test_backlog import ADD, Client
-from tests.core.replica.test_forwarding import follower_with_clients
+from tests.support.core.members import Members, Wired
+from tests.unit.core.replica.serving.test_backlog import ADD, Client
+from tests.unit.core.replica.test_forwarding import follower_with_clients
 
 GET = [ADD[0], "get", []]
 

@@ -8,9 +8,9 @@ import pytest
 
 from folkmoot.core.raft import Write
 from folkmoot.core.state.sessions import encode_open
-from tests.core.members import Members, OneMember
-from tests.core.replica.serving.test_backlog import ADD
-from tests.core.replica.test_forwarding import follower_with_clients
+from tests.support.core.members import Members, OneMember
+from tests.unit.core.replica.serving.test_backlog import ADD
+from tests.unit.core.replica.test_forwarding import follower_with_clients
 
 
 def slow_down(member: OneMember, sync_s: float) -> None:

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.core.replica.serving.test_access_control import ANN, Caller, cluster
-from tests.core.state.access.test_access import World
-from tests.fuzz.intruders import ROOT
+from tests.search.fuzz.intruders import ROOT
+from tests.unit.core.replica.serving.test_access_control import ANN, Caller, cluster
+from tests.unit.core.state.access.test_access import World
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from folkmoot.core.replica.member_frames import SHORTAGE, SPACE
 from folkmoot.core.snapshot.compaction_policy import RETRY_S
 from folkmoot.core.state.sessions import decode_keep_alive
 from folkmoot.core.storage.keyring import Key, Keyring
-from tests.core.disks import (
+from tests.support.core.disks import (
     LARGE,
     MAP,
     SEGMENT,
@@ -29,8 +29,8 @@ from tests.core.disks import (
     leave_free,
     status,
 )
-from tests.core.members import Members
-from tests.core.replica.serving.test_backlog import Client
+from tests.support.core.members import Members
+from tests.unit.core.replica.serving.test_backlog import Client
 
 
 def with_full_follower():

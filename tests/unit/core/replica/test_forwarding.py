@@ -16,8 +16,8 @@ from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.server.peer import PEER_FRAME_BYTES_MAX
 from folkmoot.core.state.sessions import encode_open
 from folkmoot.core.types import NodeId
-from tests.core.members import Members, Wired
-from tests.core.replica.serving.test_backlog import ADD, Client
+from tests.support.core.members import Members, Wired
+from tests.unit.core.replica.serving.test_backlog import ADD, Client
 
 VALUE = b"x" * 100_000
 

@@ -17,7 +17,7 @@ from folkmoot.core.session.session import SessionClient
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.frame import Frame, FrameReader
 from folkmoot.transport.link import UNSENT_HIGH_BYTES
-from tests.core.members import Members
+from tests.support.core.members import Members
 
 NUMBERS: dict[str, Any] = {field.name: field.validator for field in attrs.fields(LimitsConfig)}
 """The limits, with the least and the greatest value of each."""

@@ -21,7 +21,7 @@ from folkmoot.core.replica.member_frames import FORWARD, encode_forward
 from folkmoot.core.state.fault_votes import encode_findings
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack
-from tests.core.members import Members
+from tests.support.core.members import Members
 
 HEADER = COMMANDS_HEADER.pack(10**9, 1, 0, 0)
 COMMAND = encode_commands(7, 1, 0, 0, [[0, "names", []]])

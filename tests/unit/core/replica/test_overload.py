@@ -16,10 +16,10 @@ from folkmoot.core.replica.outstanding_commands import (
     OutstandingCommands,
 )
 from folkmoot.core.state.machine import Context, Registry, command
-from tests.core.members import Members
-from tests.core.replica.serving.test_backlog import Client
-from tests.core.replica.serving.test_output import Slow
-from tests.core.replica.test_outstanding_commands import opened
+from tests.support.core.members import Members
+from tests.unit.core.replica.serving.test_backlog import Client
+from tests.unit.core.replica.serving.test_output import Slow
+from tests.unit.core.replica.test_outstanding_commands import opened
 
 PER_BATCH = round(BATCH_S / 0.01)
 

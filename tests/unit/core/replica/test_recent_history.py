@@ -3,7 +3,7 @@
 from folkmoot.core.state.journal import UNSERVED
 from folkmoot.core.state.sessions import encode_close, encode_open, hash_secret
 from folkmoot.core.util.recent import RECENT_S
-from tests.core.members import Members
+from tests.support.core.members import Members
 
 
 def recent(world, name, later_s=0):

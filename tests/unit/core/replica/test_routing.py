@@ -18,7 +18,7 @@ from folkmoot.core.replica.routing import Counts, Router
 from folkmoot.core.replica.session_expiry import GRANTED_MAX_S, SessionExpiry
 from folkmoot.core.state.sessions import encode_keep_alive
 from folkmoot.core.types import NodeId
-from tests.core.members import Members
+from tests.support.core.members import Members
 
 CONFIG = NodeConfig(limits=LimitsConfig(pending_bytes_max=1 << 16))
 

@@ -26,9 +26,9 @@ from folkmoot.core.replica.member_frames import (
 from folkmoot.core.replica.storage_full import sift
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
-from tests.core.disks import leave_free
-from tests.core.members import STORAGE, Members
-from tests.core.replica.serving.test_backlog import Client
+from tests.support.core.disks import leave_free
+from tests.support.core.members import STORAGE, Members
+from tests.unit.core.replica.serving.test_backlog import Client
 
 LEADER, OTHER = NodeId(1), NodeId(2)
 SHORT = Shortage(LEADER, 900, 1000)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from folkmoot.core.replica.timings import REPORT_INTERVAL_S, SLOT_S, SLOTS, Delay, Timings
-from tests.core.members import Members
+from tests.support.core.members import Members
 
 
 def reporting(slow_s: float = 0.25) -> tuple[Timings, list[str]]:

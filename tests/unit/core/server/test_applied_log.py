@@ -19,8 +19,8 @@ from folkmoot.core.storage.live_copy import open_copy
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.shared import start_failures
-from tests.core.members import finish
-from tests.core.state.test_fault_votes import BAD, NEW, OLD, broken, cluster, restart, settle
+from tests.support.core.members import finish
+from tests.unit.core.state.test_fault_votes import BAD, NEW, OLD, broken, cluster, restart, settle
 
 FAIL = [BAD, "fault", ["raise"]]
 """Succeeds with the machines NEW, and raises with OLD."""

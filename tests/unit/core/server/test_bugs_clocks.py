@@ -10,7 +10,7 @@ import pytest
 
 from folkmoot.core.server import server
 from folkmoot.system import clocks
-from tests.core.raft.single import Single
+from tests.support.raft.single import Single
 
 
 def clock_of(readings: dict[str, float]) -> Callable[[], float]:

@@ -23,8 +23,8 @@ from folkmoot.core.server.housekeeping import Housekeeping, Pace
 from folkmoot.core.snapshot.jobs import Roll, StorePort, Sweep
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.writer_thread import StorageWriter
-from tests.core.storage.history import Compactor, contents, equal
-from tests.core.storage.support import open_log
+from tests.support.storage.harness import open_log
+from tests.support.storage.history import Compactor, contents, equal
 
 CONFIG = StorageConfig(
     segment_bytes=4096, reserve_bytes=0, compaction_duty=1.0, compaction_bytes_per_s=1 << 40

@@ -12,8 +12,8 @@ from folkmoot.core.server import incoming_links
 from folkmoot.core.server.incoming_links import STRANGERS_MAX, IncomingLinks
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
-from tests.core.members import Members
-from tests.core.replica.serving.test_connection import FakeLink
+from tests.support.core.members import Members
+from tests.unit.core.replica.serving.test_connection import FakeLink
 
 HELLO = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "test")
 

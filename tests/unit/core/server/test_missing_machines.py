@@ -11,8 +11,8 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import MachineMissing
 from folkmoot.core.storage.known_faults import write_known_faults
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.members import REGISTRY, Members
-from tests.core.scratch import Scratch
+from tests.support.core.members import REGISTRY, Members
+from tests.support.core.scratch import Scratch
 
 BARE = Registry.of([*BUILTIN_MACHINES, Scratch])
 USED = [["s", "scratch", 1, {}], "add", [1]]

@@ -13,7 +13,7 @@ from folkmoot.core.server.progress_report import SAY_S, Progress, Reporter, of_s
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.stored_snapshot import file_names
 from folkmoot.node import Node
-from tests.core.members import STORAGE, Members, OneMember
+from tests.support.core.members import STORAGE, Members, OneMember
 
 RECEIVING = {
     "index": 170,

@@ -15,9 +15,9 @@ from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.scratch_copy import OverlayFiles
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.members import REGISTRY, STORAGE, Members, finish
-from tests.core.scratch import Log
-from tests.core.shelf import Shelf, Tally, Thing
+from tests.support.core.members import REGISTRY, STORAGE, Members, finish
+from tests.support.core.scratch import Log
+from tests.support.core.shelf import Shelf, Tally, Thing
 
 CONFIG = NodeConfig(storage=STORAGE)
 

@@ -26,8 +26,8 @@ from folkmoot.core.session.congestion import (
     window_after,
 )
 from folkmoot.core.session.pipeline import Command
-from tests.core.client.test_timeouts import in_virtual_time, world
-from tests.core.client_driver import Driver
+from tests.support.core.client_driver import Driver
+from tests.unit.core.client.test_timeouts import in_virtual_time, world
 
 KIB = 1 << 10
 

@@ -18,7 +18,7 @@ from folkmoot.core.session.addresses import NEVER, Addresses, Peer
 from folkmoot.core.session.queries import AdminRequest
 from folkmoot.core.types import Consistency
 from folkmoot.transport.codec import pack
-from tests.core.client_driver import CLUSTER, Driver
+from tests.support.core.client_driver import CLUSTER, Driver
 
 TWO = ("a:1", "b:1")
 MOST_S = 1.25

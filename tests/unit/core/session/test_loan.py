@@ -19,7 +19,7 @@ from folkmoot.core.session.pipeline import Command
 from folkmoot.core.session.queries import AdminRequest, Query
 from folkmoot.core.types import Consistency
 from folkmoot.transport.frame import encode_frame
-from tests.core.client_driver import Driver, decode_sent
+from tests.support.core.client_driver import Driver, decode_sent
 
 INDEX = 40
 CLAIM = CodecClaim("json")

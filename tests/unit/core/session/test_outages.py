@@ -4,7 +4,7 @@ import pytest
 
 from folkmoot.core.protocol.client_frames import FrameType, kept_frame
 from folkmoot.transport.frame import FrameReader
-from tests.core.client_driver import Driver
+from tests.support.core.client_driver import Driver
 
 
 def connected(*, is_holding=True, **told):

@@ -11,7 +11,7 @@ from folkmoot.core.errors import OtherCluster
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType
 from folkmoot.core.session.own_cluster import OwnCluster
 from folkmoot.core.session.queries import AdminRequest
-from tests.core.client_driver import CLUSTER, Driver
+from tests.support.core.client_driver import CLUSTER, Driver
 
 OTHER = b"another cluster"
 NOT_YOURS = (FrameType.REFUSED, "other_cluster", "the client belongs to cluster 01")

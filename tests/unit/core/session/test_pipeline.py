@@ -13,8 +13,8 @@ from folkmoot.core.protocol.client_frames import PART_BYTES
 from folkmoot.core.session.congestion import COMMAND_BYTES, GROWTH, PROBE_INTERVAL_S, WINDOW_BYTES
 from folkmoot.core.session.pipeline import Command, Pipeline, SentOperation
 from folkmoot.core.session.resources import Target, Targets
-from tests.core.client_driver import decode_sent
-from tests.core.session.test_requests import Withdraw
+from tests.support.core.client_driver import decode_sent
+from tests.unit.core.session.test_requests import Withdraw
 
 SIZE = 100
 """Bytes of each command in a frame, of which 2 are its head."""

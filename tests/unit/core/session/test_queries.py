@@ -11,7 +11,7 @@ from folkmoot.core.session.pipeline import Command, Pipeline, SentOperation
 from folkmoot.core.session.queries import AdminRequest, AdminRequests, Query, Reads
 from folkmoot.core.session.resources import Targets
 from folkmoot.core.types import Consistency
-from tests.core.client_driver import decode_sent
+from tests.support.core.client_driver import decode_sent
 
 
 def reads_of(count: int, limits: LimitsConfig | None = None, *, frame_bytes: int = 1024) -> Reads:

@@ -13,7 +13,7 @@ from folkmoot.core.protocol.codec_record import CODEC_KEY, DEFAULT_CODEC, CodecC
 from folkmoot.core.session import resources
 from folkmoot.core.session.resources import Target, Targets, check_name
 from folkmoot.transport.codec import unpack
-from tests.programs.blocking import at_point
+from tests.search.programs.blocking import at_point
 
 
 def opened(targets: Targets, name: str = "n", resource_id: int = 5) -> Target:

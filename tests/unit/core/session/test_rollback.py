@@ -8,7 +8,7 @@ import pytest
 import folkmoot
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.protocol.client_frames import FrameType
-from tests.core.client_driver import Driver
+from tests.support.core.client_driver import Driver
 
 
 def reconnected():

@@ -22,7 +22,7 @@ from folkmoot.core.session.queries import AdminRequest, Query
 from folkmoot.core.session.traffic import PAUSE_S
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.codec import pack
-from tests.core.client_driver import Driver
+from tests.support.core.client_driver import Driver
 
 COMMANDS, RESULTS = FrameType.COMMANDS, FrameType.RESULTS
 

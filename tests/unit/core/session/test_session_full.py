@@ -8,7 +8,7 @@ from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.codec import pack
-from tests.core.client_driver import Driver
+from tests.support.core.client_driver import Driver
 
 COMMANDS, READ, KEEP_ALIVE = FrameType.COMMANDS, FrameType.READ, FrameType.KEEP_ALIVE
 

@@ -28,7 +28,7 @@ from folkmoot.core.session.queries import AdminRequest
 from folkmoot.core.session.session import SessionClient
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.codec import pack
-from tests.core.client_driver import CLUSTER, Driver
+from tests.support.core.client_driver import CLUSTER, Driver
 
 KEEP_ALIVE = FrameType.KEEP_ALIVE
 

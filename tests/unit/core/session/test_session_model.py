@@ -34,8 +34,8 @@ from folkmoot.core.session.queries import Query
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.codec import pack
 from folkmoot.transport.frame import FrameReader
-from tests.core.client_driver import CLUSTER, Driver
-from tests.thorough import scaled
+from tests.support.core.client_driver import CLUSTER, Driver
+from tests.support.sampling import scaled
 
 TIMEOUT_S = 3.0
 WINDOW = 5

@@ -7,7 +7,7 @@ import pytest
 from folkmoot.core.config import ClientConfig, TlsConfig
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType
 from folkmoot.core.session.addresses import Addresses
-from tests.core.client_driver import Driver
+from tests.support.core.client_driver import Driver
 
 
 def after_late_answer(silence_s=0.7):

@@ -14,7 +14,7 @@ from folkmoot.core.session.queries import Query
 from folkmoot.core.session.resources import Target
 from folkmoot.core.session.traffic import PAUSE_S, Traffic
 from folkmoot.core.types import Consistency
-from tests.core.client_driver import Driver
+from tests.support.core.client_driver import Driver
 
 FRAME_BYTES = 4096
 ROOM_BYTES = FRAME_BYTES - 64

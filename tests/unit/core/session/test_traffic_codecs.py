@@ -14,7 +14,7 @@ from folkmoot.core.protocol.codec_record import (
 from folkmoot.core.session.codec_state import Encoding
 from folkmoot.core.session.pipeline import Command
 from folkmoot.core.types import Consistency
-from tests.core.client_driver import Driver
+from tests.support.core.client_driver import Driver
 
 LIMITS = {CODEC_KEY: 1, "frame_bytes_max": 4096}
 

@@ -29,7 +29,7 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.backup_file import Backup, BackupWriter
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.transport.frame import FrameReader
-from tests.core.members import REGISTRY, STORAGE, Members, OneMember, finish
+from tests.support.core.members import REGISTRY, STORAGE, Members, OneMember, finish
 
 
 class Link:

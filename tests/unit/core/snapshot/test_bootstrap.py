@@ -17,7 +17,7 @@ from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.scratch_copy import OverlayFiles
 from folkmoot.core.types import NodeId
-from tests.core.members import REGISTRY, STORAGE, Members, finish
+from tests.support.core.members import REGISTRY, STORAGE, Members, finish
 from website.tables import settings_page
 
 SMALL = LimitsConfig(value_bytes_max=100)

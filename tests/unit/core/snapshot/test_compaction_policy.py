@@ -20,7 +20,7 @@ from folkmoot.core.snapshot.jobs import Job, Roll, Sweep, Trim
 from folkmoot.core.snapshot.log_trimming import TRIM_S, LogTrimmer
 from folkmoot.core.snapshot.receiver import PAUSE_S
 from folkmoot.core.snapshot.sender import REST_S
-from tests.core.scratch import Client, Log
+from tests.support.core.scratch import Client, Log
 
 CONFIG = StorageConfig(
     segment_bytes=4096,

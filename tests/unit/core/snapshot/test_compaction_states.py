@@ -1,11 +1,11 @@
 """The phase table of compaction is complete, and only its owner applies it."""
 
 import ast
-from pathlib import Path
 
 import pytest
 
 from folkmoot.core.snapshot.compaction_states import IGNORED, STOPPED, TRANSITIONS, Input, Phase
+from tests import ROOT
 
 STEPS = {Input.AT_BOUNDARY, Input.NO_BOUNDARY, Input.RECLAIMABLE, Input.DATA_DELETED, Input.TIMER}
 FREEZE_RESULTS = {Input.SERIALIZED, Input.SAVE_FAILED}
@@ -56,7 +56,7 @@ def test_every_phase_ends_without_new_entries(phase):
 def test_no_other_class_assigns_to_the_policy():
     found = [
         f"{path.name}:{node.lineno}"
-        for path in (Path(__file__).parents[3] / "folkmoot/core").rglob("*.py")
+        for path in (ROOT / "folkmoot/core").rglob("*.py")
         if "compacti" in (source := path.read_text(encoding="utf-8"))
         for node in ast.walk(ast.parse(source))
         if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)

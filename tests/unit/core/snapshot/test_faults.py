@@ -41,9 +41,8 @@ from folkmoot.core.snapshot.trace import (
 from folkmoot.core.storage.stored_snapshot import file_names
 from folkmoot.transport.codec import unpack
 from folkmoot.transport.frame import FrameReader
-from tests.core.members import STORAGE, Members, OneMember, Wired
-from tests.core.replica.serving.test_connection import FakeLink
-from tests.core.transfers import (
+from tests.support.core.members import STORAGE, Members, OneMember, Wired
+from tests.support.core.transfers import (
     KEEPS_LITTLE,
     WHOLE_LOG,
     WINDOW_BYTES,
@@ -58,6 +57,7 @@ from tests.core.transfers import (
     used_bytes,
     world_of,
 )
+from tests.unit.core.replica.serving.test_connection import FakeLink
 
 
 @pytest.fixture(autouse=True)

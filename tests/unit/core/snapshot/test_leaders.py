@@ -21,8 +21,8 @@ from folkmoot.core.snapshot.trace import (
 )
 from folkmoot.core.storage import incoming_snapshot
 from folkmoot.core.types import NodeId
-from tests.core.members import STORAGE, Members, Wired
-from tests.core.transfers import (
+from tests.support.core.members import STORAGE, Members, Wired
+from tests.support.core.transfers import (
     CHUNK_BYTES,
     KEEPS_LITTLE,
     WHOLE_LOG,

@@ -12,8 +12,8 @@ from folkmoot.core.errors import StorageFull
 from folkmoot.core.snapshot.compaction_policy import RETRY_S
 from folkmoot.core.snapshot.log_trimming import TRIM_S
 from folkmoot.core.snapshot.trace import SnapshotTaken
-from tests.core.members import STORAGE, Members, OneMember
-from tests.core.transfers import isolated
+from tests.support.core.members import STORAGE, Members, OneMember
+from tests.support.core.transfers import isolated
 
 
 def log_bytes(one: OneMember) -> int:

@@ -8,7 +8,7 @@ from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.snapshot.compaction_policy import ROOM_S
 from folkmoot.core.snapshot.trace import SnapshotDelayed, SnapshotTaken
-from tests.core import members
+from tests.support.core import members
 
 SEGMENT = 16 << 10
 STORAGE = StorageConfig(

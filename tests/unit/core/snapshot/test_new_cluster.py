@@ -26,7 +26,7 @@ from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.restored_directory import FirstContent, write_directory
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
-from tests.core.members import CLUSTER_ID, REGISTRY, STORAGE, Members, finish
+from tests.support.core.members import CLUSTER_ID, REGISTRY, STORAGE, Members, finish
 
 LIMITS = LimitsConfig()
 COUNT = itertools.count()

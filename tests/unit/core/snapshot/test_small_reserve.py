@@ -6,7 +6,7 @@ import pytest
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.snapshot.compaction_policy import ROOM_S
 from folkmoot.core.storage.compaction import Compaction
-from tests.core.members import Members
+from tests.support.core.members import Members
 
 SEGMENT = 1 << 16
 STORAGE = StorageConfig(

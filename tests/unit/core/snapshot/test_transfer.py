@@ -16,8 +16,8 @@ from folkmoot.core.snapshot.frames import Ask, Chunk, is_snapshot
 from folkmoot.core.snapshot.trace import SnapshotDiscarded, SnapshotTaken
 from folkmoot.core.storage import incoming_snapshot
 from folkmoot.core.storage.memory import PowerCut
-from tests.core.members import STORAGE, Members, Wired
-from tests.core.transfers import (
+from tests.support.core.members import STORAGE, Members, Wired
+from tests.support.core.transfers import (
     Recorder,
     deliver,
     grown,
@@ -25,7 +25,7 @@ from tests.core.transfers import (
     set_chunk_bytes,
     world_of,
 )
-from tests.thorough import scaled
+from tests.support.sampling import scaled
 
 
 @pytest.fixture(autouse=True)

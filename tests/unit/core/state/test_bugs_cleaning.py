@@ -4,8 +4,8 @@ from random import Random
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.protocol.batch import decode_batch
-from tests.core.scratch import Client, Log, named
-from tests.core.snapshot_twin import SnapshotTwin, finish, restore
+from tests.support.core.scratch import Client, Log, named
+from tests.support.core.snapshot_twin import SnapshotTwin, finish, restore
 
 NEW = [named("new"), "who", []]
 

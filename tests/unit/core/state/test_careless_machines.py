@@ -13,9 +13,9 @@ from folkmoot.core.state.fault_votes import encode_findings
 from folkmoot.core.state.machine import Context, QueryContext, Registry, command, query
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.transport.codec import unpack
-from tests.core.careless import ANSWERED, FAULTS, HARMLESS, SLIPS, Careless
-from tests.core.scratch import Client, Log, Scratch, named
-from tests.core.shelf import Shelf
+from tests.support.core.careless import ANSWERED, FAULTS, HARMLESS, SLIPS, Careless
+from tests.support.core.scratch import Client, Log, Scratch, named
+from tests.support.core.shelf import Shelf
 
 SUM = named("sum")
 

@@ -7,7 +7,7 @@ from folkmoot.core.protocol.codec_record import CODEC_KEY
 from folkmoot.core.replica.maintenance.state_comparison import _digest
 from folkmoot.core.state.machine import Registry
 from folkmoot.primitives.maps.map_machine import ANY, MapMachine
-from tests.core.scratch import Log
+from tests.support.core.scratch import Log
 
 
 def new_log():

@@ -15,8 +15,8 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.state.deadlock import ALL_MAX
 from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.scratch import Client, Log
-from tests.thorough import scaled
+from tests.support.core.scratch import Client, Log
+from tests.support.sampling import scaled
 
 KINDS = {"a": "lock", "b": "lock", "c": "lock", "some": "semaphore", "book": "read_write_lock"}
 CONFIGS = {"some": {"permits": 3}}

@@ -25,9 +25,9 @@ from folkmoot.core.state.machine import Context, Registry, command
 from folkmoot.core.state.machine_faults import MachineFault, NotSaved, ResourceFailed
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack
-from tests.core.disks import leave_free
-from tests.core.members import STORAGE, Members
-from tests.core.scratch import Other, Scratch
+from tests.support.core.disks import leave_free
+from tests.support.core.members import STORAGE, Members
+from tests.support.core.scratch import Other, Scratch
 
 
 class Mended(Scratch):

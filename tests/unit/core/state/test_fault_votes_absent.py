@@ -21,8 +21,8 @@ from folkmoot.core.state.fault_votes import KEYS_MAX, SETTLED_MS, Findings, Repo
 from folkmoot.core.state.machine import Context, Registry, command
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.types import NodeId
-from tests.core.scratch import Scratch
-from tests.core.state.test_fault_votes import (
+from tests.support.core.scratch import Scratch
+from tests.unit.core.state.test_fault_votes import (
     BAD,
     FAULT,
     NEW,

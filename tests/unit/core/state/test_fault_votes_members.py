@@ -26,10 +26,11 @@ from folkmoot.core.state.fault_votes import (
 from folkmoot.core.state.machine_faults import MachineFault, Outvoted
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.types import NodeId
-from tests.core.members import Members
-from tests.core.raft.network import voters
-from tests.core.scratch import Scratch
-from tests.core.state.test_fault_votes import (
+from tests.support.core.members import Members
+from tests.support.core.scratch import Scratch
+from tests.support.raft.network import voters
+from tests.support.sampling import scaled
+from tests.unit.core.state.test_fault_votes import (
     BAD,
     FAULT,
     NEW,
@@ -42,7 +43,6 @@ from tests.core.state.test_fault_votes import (
     said,
     settle,
 )
-from tests.thorough import scaled
 
 
 def change(world: Members, voting: Collection[int], learning: Collection[int] = ()) -> None:

@@ -24,8 +24,8 @@ from folkmoot.core.state.machine import (
     query,
 )
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.scratch import Log, session_of
-from tests.tables import TABLES
+from tests.support.core.scratch import Log, session_of
+from tests.support.tables import TABLES
 
 
 @pytest.mark.parametrize("kind", BUILTIN_MACHINES, ids=lambda kind: kind.type_name)

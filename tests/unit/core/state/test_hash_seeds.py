@@ -10,7 +10,6 @@ import itertools
 import os
 import subprocess
 import sys
-from pathlib import Path
 from typing import Any
 
 import attrs
@@ -18,14 +17,15 @@ import attrs
 from folkmoot.core.protocol.batch import Kind, decode_batch
 from folkmoot.core.protocol.client_frames import decode_operations
 from folkmoot.primitives.maps.map_machine import MapMachine
-from tests.core.histories import KEYS, MACHINES, History
-from tests.thorough import scaled
+from tests import ROOT
+from tests.support.core.histories import KEYS, MACHINES, History
+from tests.support.sampling import scaled
 
 HISTORIES, BATCHES = scaled(5, 20), 30
 """Histories of each machine, and their length."""
 KINDS = [kind.type_name for kind in MACHINES]
-TELL = "from tests.core.state import test_hash_seeds as test; test.tell(*test.KINDS)"
-PLANT = "from tests.core.state import test_hash_seeds as test; test.plant(); test.tell('map')"
+TELL = "from tests.unit.core.state import test_hash_seeds as test; test.tell(*test.KINDS)"
+PLANT = "from tests.unit.core.state import test_hash_seeds as test; test.plant(); test.tell('map')"
 
 
 def tell(*kinds: str) -> None:
@@ -60,7 +60,7 @@ def differences(script: str) -> list[tuple[str, ...]]:
     runs = [
         subprocess.Popen(
             [sys.executable, "-c", script],
-            cwd=Path(__file__).parents[3],
+            cwd=ROOT,
             env=os.environ | {"PYTHONHASHSEED": seed},
             stdout=subprocess.PIPE,
             text=True,

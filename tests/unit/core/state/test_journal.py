@@ -9,7 +9,7 @@ from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.state import journal
 from folkmoot.core.state.journal import EndedSession, Journal, LossReport, decode_loss_report
 from folkmoot.transport.codec import pack
-from tests.cli.directories import small_cluster
+from tests.support.cli.directories import small_cluster
 
 
 def note(of: Journal, name: str, index: int) -> None:

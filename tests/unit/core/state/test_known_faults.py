@@ -17,9 +17,9 @@ from folkmoot.core.protocol.batch import Group, Kind, decode_batch
 from folkmoot.core.state.machine import Context, Registry, command
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, encode_keep_alive
-from tests.core.careless import FAULTS, Careless
-from tests.core.scratch import Client, Log, Scratch
-from tests.thorough import scaled
+from tests.support.core.careless import FAULTS, Careless
+from tests.support.core.scratch import Client, Log, Scratch
+from tests.support.sampling import scaled
 
 NARROW = LimitsConfig(session_window=8, session_events_max=16, kept_bytes_max=1 << 14)
 """So that sessions overflow: one by its events, all by what they keep together."""

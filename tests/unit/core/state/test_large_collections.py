@@ -8,17 +8,17 @@ from random import Random
 import pytest
 
 import folkmoot
-from benchmarks import pauses
-from benchmarks.sizes import State
+from benchmarks.scale import pauses
+from benchmarks.scale.sizes import State
 from folkmoot.core.server import garbage_collector
 from folkmoot.core.server.memory_upkeep import MemoryUpkeep
 from folkmoot.core.state import deadlines
 from folkmoot.core.state.deadlines import WALL, Deadlines, WallDeadline
 from folkmoot.core.util import disposal, sharded_dict, sorted_keys
 from folkmoot.views.diagnosis import of_sizes
-from tests import invariants, low_bounds
-from tests.core.histories import History
-from tests.thorough import scaled
+from tests.support import invariants, low_bounds
+from tests.support.core.histories import History
+from tests.support.sampling import scaled
 
 
 def lower(patch, size, shards=3):

@@ -10,7 +10,7 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import encode_restored, hash_secret
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.codec import pack
-from tests.core.scratch import Log, Scratch, named
+from tests.support.core.scratch import Log, Scratch, named
 
 SECRET = b"sixteen bytes!!!"
 LOST = "folkmoot.lease_lost"

@@ -9,7 +9,7 @@ from folkmoot.core.state import context
 from folkmoot.core.state.context import ASIDE_MAX, TOLD_MAX
 from folkmoot.core.state.machine import Context, Registry
 from folkmoot.core.state.sessions import encode_close
-from tests.core.scratch import Client, Log, Scratch, session_of
+from tests.support.core.scratch import Client, Log, Scratch, session_of
 
 COUNT = 12
 

@@ -22,7 +22,7 @@ from folkmoot.core.state.machine import (
     query,
 )
 from folkmoot.core.state.signature import Between, Size, rule_of
-from tests.core.scratch import Log
+from tests.support.core.scratch import Log
 
 
 class Base(Machine):

@@ -20,10 +20,10 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.client_frames import FrameType, encode_commands, error_fields
 from folkmoot.core.state.machine import Context, QueryContext, Registry, command, query
-from tests.core.replica.serving.test_hostile_frames import Caller
-from tests.core.scratch import Client, Log, Scratch, named
-from tests.fuzz.clients import pack
-from tests.fuzz.conversation import Conversation
+from tests.search.fuzz.clients import pack
+from tests.search.fuzz.conversation import Conversation
+from tests.support.core.scratch import Client, Log, Scratch, named
+from tests.unit.core.replica.serving.test_hostile_frames import Caller
 
 
 class Mute(Exception):
@@ -116,7 +116,7 @@ def test_a_command_that_a_machine_calls_early_is_not_sent_again_for_ever(
 ) -> None:
     """The server took it for its own refusal: it proposed the command again and again."""
     monkeypatch.setattr(Speaking, "error", SequenceGap("no", 1), raising=False)
-    monkeypatch.setattr("tests.fuzz.conversation.REGISTRY", Registry.of([Speaking]))
+    monkeypatch.setattr("tests.search.fuzz.conversation.REGISTRY", Registry.of([Speaking]))
     world = Conversation(0, count=1)
     world.members.start()
     world.members.elect()

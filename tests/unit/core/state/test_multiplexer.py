@@ -3,7 +3,6 @@
 import subprocess
 import sys
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,7 +20,8 @@ from folkmoot.core.state import context, entry_frame
 from folkmoot.core.state.apply_results import Applied
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, encode_open
-from tests.core.scratch import REGISTRY, Client, Log, named
+from tests import ROOT
+from tests.support.core.scratch import REGISTRY, Client, Log, named
 
 SUM = named("sum")
 
@@ -310,7 +310,7 @@ def test_the_digest_sees_every_part_of_the_state() -> None:
 
 SCENARIO = """
 import sys
-from tests.core.scratch import Log, named
+from tests.support.core.scratch import Log, named
 log = Log()
 clients = [log.client(f"client {number}", 50 + number) for number in range(12)]
 for number, client in enumerate(clients):
@@ -337,7 +337,7 @@ def test_bug_j1_the_order_of_hashes_decides_nothing() -> None:
     for seed in ("0", "1", "2"):
         run = subprocess.run(
             [sys.executable, "-c", SCENARIO],
-            cwd=Path(__file__).parents[3],
+            cwd=ROOT,
             env={"PYTHONHASHSEED": seed},
             capture_output=True,
             text=True,

@@ -16,8 +16,8 @@ from folkmoot.core.state.machine import Context, Machine, Registry, command
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.transport.codec import unpack
-from tests.core.scratch import SMALL, Client, Log, Other, Scratch, codes, named, session_of
-from tests.core.snapshot_twin import finish, restore
+from tests.support.core.scratch import SMALL, Client, Log, Other, Scratch, codes, named, session_of
+from tests.support.core.snapshot_twin import finish, restore
 
 
 def fault_of(log: Log, resource: int) -> Any:

@@ -15,10 +15,10 @@ from folkmoot.core.state.apply_results import Applied, Results
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, encode_expire, encode_keep_alive, encode_open
 from folkmoot.transport.codec import pack
-from tests.core.scratch import REGISTRY, named
-from tests.core.snapshot_twin import SnapshotTwin, finish, restore
-from tests.core.twin import Twin
-from tests.thorough import scaled
+from tests.support.core.scratch import REGISTRY, named
+from tests.support.core.snapshot_twin import SnapshotTwin, finish, restore
+from tests.support.core.twin import Twin
+from tests.support.sampling import scaled
 
 LIMITS = LimitsConfig(
     sessions_max=4,

@@ -10,7 +10,7 @@ from folkmoot.core.state.journal import EndedSession
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import hash_secret
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.scratch import Log
+from tests.support.core.scratch import Log
 
 SECRET = b"known to the heir"
 

@@ -1,6 +1,6 @@
 """Which sessions may have lost their clients, as machines are told."""
 
-from tests.core.members import Members
+from tests.support.core.members import Members
 
 
 def test_a_session_is_overdue_for_a_timeout_after_an_election_whatever_is_heard_of_it() -> None:

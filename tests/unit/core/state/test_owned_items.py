@@ -10,8 +10,8 @@ from folkmoot.core.errors import UsageError
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.owned_items import OwnedItems
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core import histories
-from tests.core.histories import History
+from tests.support.core import histories
+from tests.support.core.histories import History
 
 PROVEN = [kind for kind in BUILTIN_MACHINES if kind.is_proven]
 

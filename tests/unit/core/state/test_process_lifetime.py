@@ -14,9 +14,9 @@ from folkmoot.core.state.sessions import (
     encode_restored,
     hash_secret,
 )
-from tests import invariants
-from tests.core.scratch import Client
-from tests.core.state.test_leases import LOCK, holders, new_log
+from tests.support import invariants
+from tests.support.core.scratch import Client
+from tests.unit.core.state.test_leases import LOCK, holders, new_log
 
 DAY_MS = 86_400_000
 

@@ -8,9 +8,9 @@ from folkmoot.core.protocol.levels import PROGRAM
 from folkmoot.core.state import provisional
 from folkmoot.core.state.sessions import encode_open
 from folkmoot.transport.codec import pack
-from tests import invariants
-from tests.core.scratch import Client, named
-from tests.core.state.test_leases import holders, new_log, open_lease, scope
+from tests.support import invariants
+from tests.support.core.scratch import Client, named
+from tests.unit.core.state.test_leases import holders, new_log, open_lease, scope
 
 LOCK, OTHER = named("l", "lock", lock_delay_ms=5000), named("other", "lock")
 TIMEOUT_MS = 1000

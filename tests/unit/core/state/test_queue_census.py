@@ -8,8 +8,8 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.queue_census import COUNTS
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
-from tests.core.scratch import Log, Scratch, finish, named
-from tests.thorough import scaled
+from tests.support.core.scratch import Log, Scratch, finish, named
+from tests.support.sampling import scaled
 
 
 @pytest.fixture

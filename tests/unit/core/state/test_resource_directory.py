@@ -17,7 +17,7 @@ from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_directory import LIST_MAX, Directory
 from folkmoot.core.state.sessions import SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
-from tests.core.scratch import REGISTRY, Client, Log, named
+from tests.support.core.scratch import REGISTRY, Client, Log, named
 
 
 def rows(log: Log) -> list[list[Any]]:

@@ -21,10 +21,10 @@ from folkmoot.core.state.restore import ItemContext, Restore
 from folkmoot.core.state.snapshot_freeze import Changes, Freeze
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.transport.codec import pack, unpack
-from tests import low_bounds
-from tests.core.histories import LIMITS, MACHINES, OPERATIONS, REGISTRY, History, Server
-from tests.core.snapshot_twin import SnapshotTwin, restore
-from tests.thorough import scaled
+from tests.support import low_bounds
+from tests.support.core.histories import LIMITS, MACHINES, OPERATIONS, REGISTRY, History, Server
+from tests.support.core.snapshot_twin import SnapshotTwin, restore
+from tests.support.sampling import scaled
 
 BATCHES = 30
 SEEDS = 30
@@ -244,7 +244,7 @@ def unheld(patch: pytest.MonkeyPatch) -> None:
     original = TopicMachine.restore_remainder
     patch.setattr(TopicMachine, "restore_remainder", restore)
     # Among all the types, a restored topic with a lagging cursor is too rare to rely on.
-    patch.setattr("tests.core.histories.MACHINES", (TopicMachine,) * 3)
+    patch.setattr("tests.support.core.histories.MACHINES", (TopicMachine,) * 3)
 
 
 def nothing(*_: Any) -> None: ...

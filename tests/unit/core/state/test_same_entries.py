@@ -13,7 +13,7 @@ from folkmoot.core.config import LimitsConfig, replicated_limits
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.pins import applying, check, recorded
+from tests.support.core.pins import applying, check, recorded
 
 WHY = """
 These lines decide what an entry does, and entries are applied again: by a member that starts, and
@@ -24,7 +24,7 @@ something else: what was acknowledged would be lost, or members would differ.
 - Else leave the old command as it is, and add a new one, or a setting that defaults to the old way.
 - Only reads or speed depend on it: add its name to NO_ENTRIES, and delete its line.
 - A level of core/protocol/levels.py has risen, or nobody has such entries: delete the line by
-  hand, and run .venv/bin/pytest --rewrite tests/core/state/test_same_entries.py
+  hand, and run .venv/bin/pytest --rewrite tests/unit/core/state/test_same_entries.py
 """
 CONSTANT = re.compile(r"[\w.]+\.(?P<name>\w+) = (?P<value>\S+)")
 NO_ENTRIES = {

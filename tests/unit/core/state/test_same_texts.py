@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import pytest
 
 from folkmoot.core.errors import CommandError
-from tests.core import pins
+from tests.support.core import pins
 
 ADVICE = """
 Replicas compare these texts, and count their bytes against a session's limit. To show users better

@@ -24,9 +24,9 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, hash_secret
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core import pins
-from tests.core.scratch import Log
-from tests.upgrade import old_logs
+from tests.releases import old_logs
+from tests.support.core import pins
+from tests.support.core.scratch import Log
 
 ADVICE = """
 With another charge, a batch stops at another command, so replicas of two releases would differ.

@@ -10,7 +10,7 @@ from folkmoot.core.state.apply_results import Ended
 from folkmoot.core.state.session_limit import MANY, Places
 from folkmoot.core.state.sessions import Session, SessionTable, decode_open, encode_open
 from folkmoot.transport.codec import pack
-from tests.core.scratch import Client, Log
+from tests.support.core.scratch import Client, Log
 
 MOST = 40
 FREE = MOST // 4

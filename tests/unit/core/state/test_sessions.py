@@ -15,7 +15,7 @@ from folkmoot.core.state.sessions import (
     encode_keep_alive,
     encode_open,
 )
-from tests.core.scratch import SMALL, Client, Log, codes, named, session_of
+from tests.support.core.scratch import SMALL, Client, Log, codes, named, session_of
 
 SUM = named("sum")
 

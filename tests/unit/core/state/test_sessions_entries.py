@@ -13,7 +13,7 @@ from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.state.sessions import decode_keep_alive, decode_open, decode_session_id
 from folkmoot.transport.codec import pack
-from tests.core.scratch import Client, Log, codes, named, session_of
+from tests.support.core.scratch import Client, Log, codes, named, session_of
 
 SUM = named("sum")
 

@@ -12,7 +12,7 @@ from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
 from folkmoot.core.state.apply_results import Ended
 from folkmoot.core.state.events import KEPT, PendingEvents
 from folkmoot.transport.codec import unpack
-from tests.core.scratch import Client, Log, named
+from tests.support.core.scratch import Client, Log, named
 
 SUM = named("sum")
 MAX = 16

@@ -24,9 +24,10 @@ from folkmoot.core.errors import CommandError
 from folkmoot.core.state.apply_results import Applied, Results
 from folkmoot.core.state.sessions import encode_open
 from folkmoot.transport.codec import unpack
-from tests.core.scratch import Client, Log, named
+from tests import ROOT
+from tests.support.core.scratch import Client, Log, named
 
-SCRIPTS = sorted((Path(__file__).parents[2] / "scripts" / "sessions").glob("*.txt"))
+SCRIPTS = sorted((ROOT / "tests/data/scripts/sessions").glob("*.txt"))
 
 
 class Player:

@@ -17,9 +17,9 @@ from folkmoot.core.state.machine import Machine, Registry, RestoreContext
 from folkmoot.core.state.multiplexer import MachineFault, Multiplexer
 from folkmoot.core.state.sessions import encode_open, encode_restored
 from folkmoot.transport.codec import pack, unpack
-from tests.core.scratch import SMALL, Client, Log, Scratch, named, session_of
-from tests.core.shelf import Shelf, Tally
-from tests.core.snapshot_twin import SnapshotTwin, expected_records, finish, restore
+from tests.support.core.scratch import SMALL, Client, Log, Scratch, named, session_of
+from tests.support.core.shelf import Shelf, Tally
+from tests.support.core.snapshot_twin import SnapshotTwin, expected_records, finish, restore
 
 REGISTRY = Registry.of([Scratch, Shelf, Tally])
 

@@ -16,7 +16,7 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.transactions import EVENTS_MAX
 from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.scratch import SMALL, Client, Log, Scratch
+from tests.support.core.scratch import SMALL, Client, Log, Scratch
 
 
 class Stock(Machine):

@@ -7,7 +7,7 @@ import pytest
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.state import context
 from folkmoot.core.state.apply_results import Untaken
-from tests.core.scratch import Client, Log, session_of
+from tests.support.core.scratch import Client, Log, session_of
 
 KIB = b"x" * 1024
 LIMITS = LimitsConfig(kept_bytes_max=1 << 15)

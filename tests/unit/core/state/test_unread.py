@@ -11,8 +11,8 @@ from folkmoot.core.state import context, session_end
 from folkmoot.core.state.context import TOLD_MAX
 from folkmoot.core.state.machine import Context, Registry
 from folkmoot.core.state.sessions import encode_restored
-from tests.core.scratch import Client, Log, Scratch, session_of
-from tests.core.snapshot_twin import finish, restore
+from tests.support.core.scratch import Client, Log, Scratch, session_of
+from tests.support.core.snapshot_twin import finish, restore
 
 KIB = b"x" * 1024
 SMALL = LimitsConfig(kept_bytes_max=1 << 15)

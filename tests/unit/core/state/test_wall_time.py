@@ -5,7 +5,7 @@ import pytest
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.primitives.maps._expiry import EPOCH
 from folkmoot.primitives.maps._map_compaction import SETS
-from tests.core.histories import History
+from tests.support.core.histories import History
 
 UNIX_MS = 1_800_000_000_000
 TTL_POSITIONS = {**dict.fromkeys(SETS, 2), "set_many": 1, "touch": 1}

@@ -11,7 +11,7 @@ from folkmoot.core.state.context import TOLD_MAX
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import encode_close
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.scratch import Log, named
+from tests.support.core.scratch import Log, named
 
 
 def new_log() -> Log:

@@ -10,7 +10,7 @@ import pytest
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.scratch_copy import OverlayFiles
-from tests.core.storage.support import Disk
+from tests.support.storage.harness import Disk
 
 
 @pytest.fixture(params=["directory", "memory", "overlay"])

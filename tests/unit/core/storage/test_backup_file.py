@@ -5,7 +5,6 @@ import random
 import re
 import struct
 import zlib
-from pathlib import Path
 from random import Random
 
 import pytest
@@ -16,9 +15,10 @@ from folkmoot.core.storage.archive import Archive
 from folkmoot.core.storage.backup_file import Backup, BackupResource, BackupWriter, Description
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.transport.codec import pack
-from tests.core.storage.history import Compactor, Contents, History, contents, equal, small_steps
-from tests.core.storage.support import open_log
-from tests.core.storage.test_format import as_text
+from tests import ROOT
+from tests.support.storage.harness import open_log
+from tests.support.storage.history import Compactor, Contents, History, contents, equal, small_steps
+from tests.unit.core.storage.test_format import as_text
 
 RESOURCES = (BackupResource(3, "a", "map", 1, 7, 900), BackupResource(9, "b", "lock", 1, 0, 20))
 NAME, PARTIAL = "backup", "backup.partial"
@@ -187,7 +187,7 @@ def test_a_full_disk_is_told() -> None:
 
 def test_a_backup_of_version_1_is_read(rewrite: bool) -> None:
     """It was written once and is kept: whatever changes, backups of this version are readable."""
-    path = Path(__file__).parents[2] / "golden" / "backup" / "version-1.hex"
+    path = ROOT / "tests/data/golden/backup/version-1.hex"
     if rewrite:
         archive, _ = archived(seed=11)
         files = MemoryFiles()

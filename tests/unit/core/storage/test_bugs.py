@@ -17,7 +17,7 @@ from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES
 from folkmoot.core.types import NodeId
-from tests.core.storage.support import SMALL, Log, batch, batches, open_log
+from tests.support.storage.harness import SMALL, Log, batch, batches, open_log
 
 SEGMENT = "log/0000000001.seg"
 

@@ -14,10 +14,10 @@ import pytest
 
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
-from tests.core.storage.history import Compactor, contents, equal, small_steps
-from tests.core.storage.support import open_log
-from tests.core.storage.transfers import begun
-from tests.thorough import scaled
+from tests.support.sampling import scaled
+from tests.support.storage.harness import open_log
+from tests.support.storage.history import Compactor, contents, equal, small_steps
+from tests.support.storage.transfers import begun
 
 
 def reopened(files: MemoryFiles) -> LogStore:

@@ -12,9 +12,9 @@ from folkmoot.core.errors import StorageError
 from folkmoot.core.protocol.snapshot_data import Frozen
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.stored_snapshot import file_names
-from tests.core.storage.history import Compactor, Contents, contents, equal
-from tests.core.storage.support import Disk, open_log
-from tests.core.storage.transfers import Source, begun, install, receive
+from tests.support.storage.harness import Disk, open_log
+from tests.support.storage.history import Compactor, Contents, contents, equal
+from tests.support.storage.transfers import Source, begun, install, receive
 
 
 def compacting(disk: Disk, **options: Any) -> Compactor:

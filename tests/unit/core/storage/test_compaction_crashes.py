@@ -21,9 +21,9 @@ from folkmoot.core.protocol.snapshot_data import Frozen, Ledger
 from folkmoot.core.storage import compaction
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
-from tests.core.storage.history import Contents, contents, equal, small_steps, trim
-from tests.core.storage.support import open_log
-from tests.core.storage.transfers import Source, begun, install, receive
+from tests.support.storage.harness import open_log
+from tests.support.storage.history import Contents, contents, equal, small_steps, trim
+from tests.support.storage.transfers import Source, begun, install, receive
 
 End = Callable[[MemoryFiles, int], None]
 """Ends a process at the n-th operation; leaves the disk as its next one finds it."""
@@ -355,7 +355,7 @@ def test_a_transfer_comes_to_its_end(receiver: str) -> None:
 
 @pytest.mark.parametrize("end", ENDS)
 @pytest.mark.parametrize("receiver", RECEIVERS)
-@small_steps()  # tests/planted calls it without fixtures
+@small_steps()  # tests/search/planted calls it without fixtures
 def test_the_end_at_every_operation_of_a_transfer(receiver: str, end: str) -> None:
     at = 0
     while True:
@@ -412,7 +412,7 @@ def test_the_end_at_every_operation_of_a_restart_within_an_install(end: str) -> 
             return
 
 
-@small_steps()  # tests/planted calls it without fixtures
+@small_steps()  # tests/search/planted calls it without fixtures
 def test_what_a_failed_sync_left_in_memory_is_written_again() -> None:
     """A part that is seen after a failed sync is on no disk; a sync alone changes nothing."""
     seen = set()

@@ -25,9 +25,9 @@ from folkmoot.core.storage.archive import Archive
 from folkmoot.core.storage.compaction import Compaction
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.stored_snapshot import ItemsFile, file_names
-from tests.core.storage.history import Contents, History, contents, equal, small_steps, trim
-from tests.core.storage.support import open_log
-from tests.thorough import scaled
+from tests.support.sampling import scaled
+from tests.support.storage.harness import open_log
+from tests.support.storage.history import Contents, History, contents, equal, small_steps, trim
 
 SEEDS = st.integers(0, 1 << 32)
 SHARES = st.floats(0, 1)

@@ -11,7 +11,7 @@ from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
-from tests.core.storage.support import OWNER, SMALL, Disk, Log, batch, batches, open_log
+from tests.support.storage.harness import OWNER, SMALL, Disk, Log, batch, batches, open_log
 
 
 def test_a_new_log_is_empty_and_durable_in_full(disk: Disk) -> None:

@@ -14,7 +14,7 @@ from folkmoot.core.storage.examination import examine
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.segment import HEADER_BYTES
 from folkmoot.core.types import NodeId
-from tests.core.storage.support import Log, batches
+from tests.support.storage.harness import Log, batches
 
 SEALED, ACTIVE = "log/0000000001.seg", "log/0000000002.seg"
 WHOLE = batches(1, 14, size_bytes=300)

@@ -12,7 +12,7 @@ from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.types import NodeId
-from tests.core.storage.support import Log, batches
+from tests.support.storage.harness import Log, batches
 
 SURVIVE = (0.0, 1.0, 0.8, 0.5, 0.5, 0.5, 0.2)
 """The chance of each unsynced change to survive."""

@@ -15,7 +15,7 @@ import pytest
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import DirectoryLocked, StorageError, StorageFull
 from folkmoot.core.storage.files import SPARES, DirectoryFiles
-from tests.core.storage.support import OWNER, Log, batches, open_log
+from tests.support.storage.harness import OWNER, Log, batches, open_log
 
 HOLDER = """
 import sys

@@ -23,16 +23,17 @@ from folkmoot.core.storage.known_faults import write_known_faults
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, encode_record
-from tests.core.storage.history import Compactor, Contents, contents, equal
-from tests.core.storage.nonces import watched_nonces
-from tests.core.storage.support import Log, batch, batches, open_log
-from tests.core.storage.test_crash_points import FIRST, SCENARIOS, A, Step, check
-from tests.core.storage.transfers import Source, begun, install, receive
+from tests import ROOT
+from tests.support.storage.harness import Log, batch, batches, open_log
+from tests.support.storage.history import Compactor, Contents, contents, equal
+from tests.support.storage.nonces import watched_nonces
+from tests.support.storage.transfers import Source, begun, install, receive
+from tests.unit.core.storage.test_crash_points import FIRST, SCENARIOS, A, Step, check
 
 OLD_KEY, NEW_KEY = Key(b"o" * 32), Key(b"n" * 32)
 OLD, NEW, BOTH = Keyring([OLD_KEY]), Keyring([NEW_KEY]), Keyring([OLD_KEY, NEW_KEY])
 FAULT = Fault(3, 1, "on_deadline('planted')", "raised KeyError")
-GOLDEN = Path(__file__).parents[2] / "golden" / "encrypted.txt"
+GOLDEN = ROOT / "tests/data/golden/encrypted.txt"
 
 
 @pytest.fixture(autouse=True)

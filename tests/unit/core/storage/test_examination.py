@@ -14,8 +14,8 @@ from folkmoot.core.storage.examination import Examination, examine, size_bytes_o
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
-from tests.core.storage.history import Compactor, small_steps
-from tests.core.storage.support import OWNER, SMALL, batches, open_log
+from tests.support.storage.harness import OWNER, SMALL, batches, open_log
+from tests.support.storage.history import Compactor, small_steps
 
 
 def directory(*, is_closed: bool = True) -> MemoryFiles:

@@ -23,10 +23,11 @@ from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.recovery import highest_claim
 from folkmoot.core.storage.segment import decode_record, encode_record, read_batch, segment_name
 from folkmoot.transport.codec import pack
-from tests.core.storage.history import contents, trim
-from tests.core.storage.support import OWNER, SMALL, Log, batch, batches
+from tests import ROOT
+from tests.support.storage.harness import OWNER, SMALL, Log, batch, batches
+from tests.support.storage.history import contents, trim
 
-GOLDEN = Path(__file__).parents[2] / "golden" / "storage"
+GOLDEN = ROOT / "tests/data/golden/storage"
 
 
 def golden_disk() -> dict[str, bytes]:

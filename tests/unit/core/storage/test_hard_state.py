@@ -8,7 +8,7 @@ from folkmoot.core.errors import StorageError
 from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage.hard_state import NAME, SLOT_BYTES, HardStateFile
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
-from tests.core.storage.support import OWNER, lose_power
+from tests.support.storage.harness import OWNER, lose_power
 
 
 def created() -> tuple[MemoryFiles, HardStateFile]:

@@ -17,8 +17,8 @@ from folkmoot.core.protocol.batch import Batch, Group, Kind, encode_batch
 from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.types import NodeId
-from tests.core.storage.support import Log
-from tests.thorough import scaled
+from tests.support.sampling import scaled
+from tests.support.storage.harness import Log
 
 SEEDS = st.none() | st.integers(0, 1 << 32)
 

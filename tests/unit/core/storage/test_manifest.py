@@ -12,7 +12,7 @@ from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.storage import manifest
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry, decode_manifest, encode_manifest
 from folkmoot.core.storage.memory import MemoryFiles
-from tests.core.storage.support import OWNER, lose_power
+from tests.support.storage.harness import OWNER, lose_power
 
 EMPTY = Manifest(OWNER.directory_id, OWNER.node_id, b"", (SegmentEntry(1, 1),))
 HEAD_BYTES = {1: 64, 2: 128, 3: 144}

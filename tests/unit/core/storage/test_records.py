@@ -13,7 +13,7 @@ from folkmoot.core.storage.keyring import NO_KEYS
 from folkmoot.core.storage.manifest import SegmentEntry
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.segment import Segment, encode_record, goes_beyond, read_batch
-from tests.core.storage.support import OWNER, Log, batch, batches
+from tests.support.storage.harness import OWNER, Log, batch, batches
 
 SEGMENT = "log/0000000001.seg"
 

@@ -21,7 +21,7 @@ from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.recovery import discard_log, highest_claim, is_unused
 from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, encode_record, segment_name
 from folkmoot.core.types import NodeId
-from tests.core.storage.support import (
+from tests.support.storage.harness import (
     OWNER,
     SMALL,
     Log,
@@ -31,8 +31,8 @@ from tests.core.storage.support import (
     lose_power,
     open_log,
 )
-from tests.core.storage.test_compaction_crashes import Transfer
-from tests.core.storage.transfers import install, receive
+from tests.support.storage.transfers import install, receive
+from tests.unit.core.storage.test_compaction_crashes import Transfer
 
 MEMBER = attrs.evolve(OWNER, cluster_id=b"c" * 16, is_founded=True)
 NEWCOMER = attrs.evolve(MEMBER, directory_id=b"joined once more")

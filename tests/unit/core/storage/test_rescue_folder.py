@@ -14,7 +14,7 @@ from folkmoot.core.storage.keyring import Key, Keyring
 from folkmoot.core.storage.live_copy import open_copy, restore_points
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.rescue_folder import SMALL_PARTS_MAX
-from tests.core.members import REGISTRY, STORAGE, Members, finish
+from tests.support.core.members import REGISTRY, STORAGE, Members, finish
 
 CONFIG = attrs.evolve(STORAGE, segment_bytes=16 << 10, compaction_log_bytes=12 << 10)
 REACH_BYTES = 34 << 10

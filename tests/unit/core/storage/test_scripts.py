@@ -31,8 +31,9 @@ from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
+from tests import ROOT
 
-SCRIPTS = sorted((Path(__file__).parents[2] / "scripts" / "log").glob("*.txt"))
+SCRIPTS = sorted((ROOT / "tests/data/scripts/log").glob("*.txt"))
 IDENTITY = Identity(b"c" * 16, NodeId(1), b"bootstrap")
 
 

@@ -8,7 +8,7 @@ from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.recovery import open_directory
 from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, first_index_of, segment_name
-from tests.core.storage.support import OWNER, SMALL, Log, Watched, batch, batches, open_log
+from tests.support.storage.harness import OWNER, SMALL, Log, Watched, batch, batches, open_log
 
 FIRST = segment_name(1)
 RECORD = RECORD_BYTES + len(batch(1).data)

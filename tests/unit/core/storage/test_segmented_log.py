@@ -12,7 +12,7 @@ from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.recovery import open_directory
 from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, SUBDIR, segment_name
 from folkmoot.core.storage.segmented_log import Counters, NextSegment, SegmentedLog
-from tests.core.storage.support import (
+from tests.support.storage.harness import (
     OWNER,
     SMALL,
     Log,

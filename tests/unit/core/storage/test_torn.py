@@ -10,7 +10,7 @@ from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage import hard_state, manifest
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
-from tests.core.storage.support import SMALL, Log, batches
+from tests.support.storage.harness import SMALL, Log, batches
 
 SEGMENT = "log/0000000001.seg"
 DURABLE, UNSYNCED = batches(1, 3), batches(4, 6)

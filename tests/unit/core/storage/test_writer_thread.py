@@ -16,7 +16,7 @@ from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.writer_thread import StorageWriter
-from tests.core.storage.support import OWNER, SMALL, batch, batches, open_log
+from tests.support.storage.harness import OWNER, SMALL, batch, batches, open_log
 
 WAIT_S = 10.0
 

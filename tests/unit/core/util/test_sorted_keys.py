@@ -6,7 +6,7 @@ from hypothesis import given, settings
 
 from folkmoot.core.util import sorted_keys
 from folkmoot.core.util.sorted_keys import SortedKeys
-from tests.thorough import scaled
+from tests.support.sampling import scaled
 
 NAMES = st.integers(0, 40).map(lambda number: f"{number:02}")
 

@@ -10,7 +10,7 @@ from folkmoot.primitives.messaging import queue_machine, topic_machine
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.testing import MachineHarness
-from tests.history.workload import MACHINES
+from tests.support.history.workload import MACHINES
 
 pytestmark = pytest.mark.anyio
 SETTINGS = {

@@ -15,8 +15,8 @@ from folkmoot.primitives.base import grant_queue as _grant_queue
 from folkmoot.primitives.locking.read_write_lock_machine import ALL, ReadWriteLockMachine
 from folkmoot.primitives.locking.semaphore_machine import SemaphoreMachine
 from folkmoot.testing.machine import Event
-from tests.primitives.harness import Harness, Twins
-from tests.thorough import scaled
+from tests.support.primitives.harness import Harness, Twins
+from tests.support.sampling import scaled
 
 SESSIONS = st.integers(1, 3)
 Waiting = tuple[int, int, int, int | None]

@@ -18,7 +18,7 @@ from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.primitives.grants.guarded_grant import claim_of
 from folkmoot.testing import simulate
-from tests.refusals import refusing
+from tests.support.refusals import refusing
 
 CLAIMS = {
     "lock": lambda c, name, t: c.lock(name).hold(timeout=t),

@@ -24,7 +24,7 @@ from folkmoot.primitives.base.grant_queue import GrantQueue
 from folkmoot.primitives.coordination.election import Elected, Proclaimed, Term, Vacant
 from folkmoot.primitives.watching.watch import Resync
 from folkmoot.testing import Simulation, simulate
-from tests.primitives.rig import election, rig
+from tests.support.primitives.rig import election, rig
 
 pytestmark = pytest.mark.anyio
 

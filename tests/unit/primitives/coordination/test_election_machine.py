@@ -12,8 +12,8 @@ from folkmoot.core.errors import NotHeld
 from folkmoot.primitives.base.grant_queue import Claim, GrantQueue
 from folkmoot.primitives.coordination.election_machine import LISTED_BYTES_MAX, ElectionMachine
 from folkmoot.testing.machine import Event
-from tests.primitives.harness import Harness, Twins
-from tests.thorough import scaled
+from tests.support.primitives.harness import Harness, Twins
+from tests.support.sampling import scaled
 
 SESSIONS = st.integers(1, 3)
 

@@ -15,8 +15,8 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.primitives.data.counter import Counted, Counter, CounterMachine, Reading, Resync
-from tests.primitives.fake_resource import resource_of
-from tests.primitives.rig import Cluster, rig
+from tests.support.primitives.fake_resource import resource_of
+from tests.support.primitives.rig import Cluster, rig
 
 pytestmark = pytest.mark.anyio
 

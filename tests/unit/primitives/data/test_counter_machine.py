@@ -12,8 +12,8 @@ from folkmoot.primitives.base import waiting_machine as _waiting_machine
 from folkmoot.primitives.data.counter_machine import INT_MAX, INT_MIN, CounterMachine
 from folkmoot.primitives.watching import range_waiters as _range_waiters
 from folkmoot.testing.machine import Event
-from tests.primitives.harness import Harness
-from tests.thorough import scaled
+from tests.support.primitives.harness import Harness
+from tests.support.sampling import scaled
 
 NUMBERS = st.integers(-6, 6)
 SESSIONS = st.integers(1, 3)

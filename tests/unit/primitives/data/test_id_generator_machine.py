@@ -10,9 +10,9 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import encode_restored
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.data.id_generator_machine import IdGeneratorMachine
-from tests.core.scratch import Log
-from tests.core.state.test_transactions import together
-from tests.primitives.harness import Harness
+from tests.support.core.scratch import Log
+from tests.support.primitives.harness import Harness
+from tests.unit.core.state.test_transactions import together
 
 
 def test_each_generator_skips_ahead_once_in_each_epoch() -> None:

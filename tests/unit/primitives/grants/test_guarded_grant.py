@@ -19,7 +19,7 @@ from folkmoot.core.errors import (
 from folkmoot.core.session.requests import Ending
 from folkmoot.primitives.grants.guarded_grant import Grant
 from folkmoot.primitives.locking.lock import Lock
-from tests.primitives.rig import Cluster, holder_and_waiters, lock, rig
+from tests.support.primitives.rig import Cluster, holder_and_waiters, lock, rig
 
 pytestmark = pytest.mark.anyio
 

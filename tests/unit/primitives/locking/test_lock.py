@@ -25,7 +25,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.primitives.locking.lock import Granted, Lock, Lost, Released
 from folkmoot.primitives.watching.watch import Resync
-from tests.primitives.rig import holder_and_waiters, lock, rig
+from tests.support.primitives.rig import holder_and_waiters, lock, rig
 
 pytestmark = pytest.mark.anyio
 

@@ -12,8 +12,8 @@ from folkmoot.primitives.base import grant_queue as _grant_queue
 from folkmoot.primitives.base.grant_machine import PARTIES_LISTED_MAX
 from folkmoot.primitives.locking.lock_machine import LockMachine
 from folkmoot.testing.machine import Event
-from tests.primitives.harness import Harness, Twins
-from tests.thorough import scaled
+from tests.support.primitives.harness import Harness, Twins
+from tests.support.sampling import scaled
 
 SESSIONS = st.integers(1, 3)
 Claim = tuple[int, int]

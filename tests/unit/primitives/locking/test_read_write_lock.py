@@ -11,7 +11,7 @@ import folkmoot
 from folkmoot.core.client.client import Client
 from folkmoot.core.errors import LockLost, LockTimeout, UsageError
 from folkmoot.primitives.locking.read_write_lock import ReadWriteLock
-from tests.primitives.rig import kept, rig
+from tests.support.primitives.rig import kept, rig
 
 pytestmark = pytest.mark.anyio
 

@@ -25,8 +25,8 @@ from folkmoot.primitives.locking.semaphore import Semaphore
 from folkmoot.primitives.locking.semaphore_machine import SemaphoreMachine
 from folkmoot.primitives.maps.map import Map
 from folkmoot.primitives.watching.watch import Resync
-from tests.primitives.harness import Harness, Twins
-from tests.primitives.rig import kept, rig
+from tests.support.primitives.harness import Harness, Twins
+from tests.support.primitives.rig import kept, rig
 
 pytestmark = pytest.mark.anyio
 

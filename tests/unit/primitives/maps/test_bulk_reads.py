@@ -5,7 +5,7 @@ import pytest
 from folkmoot import Entry
 from folkmoot.core.client.client import ResourceHandle
 from folkmoot.primitives.maps import map_machine
-from tests.primitives.rig import rig
+from tests.support.primitives.rig import rig
 
 pytestmark = pytest.mark.anyio
 

@@ -9,7 +9,7 @@ import folkmoot
 from folkmoot.primitives.maps._expiry import EPOCH
 from folkmoot.primitives.maps.counter_map_machine import CounterMapMachine
 from folkmoot.testing import simulate
-from tests.primitives.harness import Harness
+from tests.support.primitives.harness import Harness
 
 pytestmark = pytest.mark.anyio
 VALUE, REORDERED = {"a": 1, "b": 2}, {"b": 2, "a": 1}

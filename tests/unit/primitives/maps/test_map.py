@@ -30,8 +30,8 @@ from folkmoot.primitives.maps._modify_turns import turn
 from folkmoot.primitives.maps.map import Changed, Deleted, Entry, Map, MapMachine, Resync
 from folkmoot.primitives.values.encoding import DecodeError, Undecodable
 from folkmoot.primitives.watching.subscription_table import PREFIX_LENGTH_MAX
-from tests.primitives.fake_resource import resource_of
-from tests.primitives.rig import rig
+from tests.support.primitives.fake_resource import resource_of
+from tests.support.primitives.rig import rig
 
 pytestmark = pytest.mark.anyio
 

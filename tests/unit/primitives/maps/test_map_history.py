@@ -13,9 +13,9 @@ from folkmoot.core.state.sessions import encode_restored
 from folkmoot.primitives.maps import map_history
 from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.testing import Simulation, virtual_time
-from tests.primitives.harness import Harness
-from tests.primitives.test_floods import new_log
-from tests.sim.checks.map_history import replay
+from tests.search.sim.checks.map_history import replay
+from tests.support.primitives.harness import Harness
+from tests.unit.primitives.test_floods import new_log
 
 pytestmark = pytest.mark.anyio
 

@@ -23,8 +23,8 @@ from folkmoot.primitives.watching.subscription_table import (
 )
 from folkmoot.testing.machine import Event
 from folkmoot.transport.codec import pack, unpack
-from tests.primitives.harness import Harness
-from tests.thorough import scaled
+from tests.support.primitives.harness import Harness
+from tests.support.sampling import scaled
 
 KEYS = st.sampled_from(["a", "a", "a", "aa", "aa", "", "ab", "b", "é", "\U0001f600"])
 VALUES = st.sampled_from([b"", b"1", b"2", bytes(60)])

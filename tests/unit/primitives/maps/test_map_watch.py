@@ -14,9 +14,9 @@ from folkmoot.primitives.maps import map_machine
 from folkmoot.primitives.maps.map import Changed, Deleted, Map
 from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.primitives.watching.watch import Resync
-from tests.primitives.fake_resource import FakeResource
-from tests.primitives.harness import Harness
-from tests.thorough import scaled
+from tests.support.primitives.fake_resource import FakeResource
+from tests.support.primitives.harness import Harness
+from tests.support.sampling import scaled
 
 NAMES = ["a", "aa", "ab", "b", "ba", "c", "d", "z"]
 KEYS = st.sampled_from(NAMES)

@@ -6,7 +6,7 @@ from folkmoot.core.errors import UsageError
 from folkmoot.core.state.machine import Context, command
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.maps.map_machine import MapMachine
-from tests.primitives.harness import play
+from tests.support.primitives.harness import play
 
 RENAME = "s1 set 'a', b'1'\ns1 rename 'a', 'b'\n"
 

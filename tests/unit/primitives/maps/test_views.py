@@ -13,7 +13,7 @@ import folkmoot
 from folkmoot.api.stored_values import record_codec
 from folkmoot.core.client.connections import Connection
 from folkmoot.testing import simulate
-from tests.thorough import scaled
+from tests.support.sampling import scaled
 
 
 @pytest.fixture

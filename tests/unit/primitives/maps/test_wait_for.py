@@ -4,7 +4,7 @@ import anyio
 import pytest
 
 import folkmoot
-from tests.primitives.rig import rig
+from tests.support.primitives.rig import rig
 
 pytestmark = pytest.mark.anyio
 

@@ -8,7 +8,7 @@ import pytest
 
 from folkmoot.primitives.base.grant_queue import GrantQueue
 from folkmoot.primitives.messaging._cursors import Cursor, Cursors
-from tests.thorough import scaled
+from tests.support.sampling import scaled
 
 
 def made(cursors: Cursors, name: str, acknowledged: int) -> Cursor:

@@ -7,7 +7,7 @@ import folkmoot
 from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.primitives.messaging import queue_machine
 from folkmoot.testing import MachineHarness
-from tests.upgrade.old_store import on_old_store
+from tests.releases.old_store import on_old_store
 
 
 def run(program):

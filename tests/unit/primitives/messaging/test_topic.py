@@ -20,7 +20,7 @@ from folkmoot.primitives.values.encoding import Undecodable
 from folkmoot.primitives.watching import subscription as _subscription
 from folkmoot.primitives.watching.subscription import Gap
 from folkmoot.primitives.watching.watch import Resync
-from tests.primitives.rig import lock, rig, topic
+from tests.support.primitives.rig import lock, rig, topic
 
 pytestmark = pytest.mark.anyio
 

@@ -14,8 +14,8 @@ from folkmoot.primitives.messaging import topic_machine
 from folkmoot.primitives.messaging._cursors import Cursor, Cursors
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.testing.machine import Event
-from tests.primitives.harness import Harness, Twins
-from tests.thorough import scaled
+from tests.support.primitives.harness import Harness, Twins
+from tests.support.sampling import scaled
 
 SESSIONS = st.integers(1, 3)
 NAMES = st.sampled_from(["a", "b"])

@@ -14,7 +14,7 @@ from folkmoot.core.client.resource import ResourceHandle
 from folkmoot.primitives.messaging import worker_pool
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import simulate
-from tests.polling import until
+from tests.support.polling import until
 
 
 @pytest.fixture

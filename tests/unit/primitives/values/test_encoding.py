@@ -24,6 +24,7 @@ from hypothesis import given
 
 from folkmoot.core.errors import TooLarge, UsageError
 from folkmoot.primitives.values.encoding import DecodeError, Values
+from tests import ROOT
 
 
 class Color(enum.Enum):
@@ -495,7 +496,7 @@ def test_data_names_no_class_and_brings_none_in() -> None:
         "assert 'cattrs' not in sys.modules;"
         "Values(int, bytes_max=lambda: 99); assert 'cattrs' in sys.modules"
     )
-    root = Path(__file__).parents[3]
+    root = ROOT
     subprocess.run([sys.executable, "-c", script], cwd=root, check=True)
 
 

@@ -11,7 +11,12 @@ import pytest
 import folkmoot
 from folkmoot.primitives.values import mixed_codecs
 from folkmoot.primitives.values.plain_values import unpack_value
-from tests.primitives.values.test_codec_record import Literals, in_one_tick, stored, two_clients
+from tests.unit.primitives.values.test_codec_record import (
+    Literals,
+    in_one_tick,
+    stored,
+    two_clients,
+)
 
 PLAIN = [5, 47, 48, 50, 57, 58, -1, 1.5, "5", "", None, True, [5], {"a": 50}]
 NOT_JSON = [b"\x00\xff", b"5", {"a": b""}, float("inf")]

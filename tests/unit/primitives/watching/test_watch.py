@@ -18,8 +18,8 @@ from folkmoot.primitives.data.counter import Counted, Counter, CounterMachine
 from folkmoot.primitives.maps.map import Changed, Map, MapMachine
 from folkmoot.primitives.watching import buffer_limits
 from folkmoot.primitives.watching.watch import Resync
-from tests.primitives.fake_resource import resource_of
-from tests.primitives.harness import Harness
+from tests.support.primitives.fake_resource import resource_of
+from tests.support.primitives.harness import Harness
 
 pytestmark = pytest.mark.anyio
 

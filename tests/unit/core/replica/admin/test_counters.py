@@ -6,8 +6,8 @@ import pytest
 
 from folkmoot.core.state.apply_results import Flooded
 from folkmoot.core.state.sessions import encode_close, encode_open
-from tests.core.members import Members
-from tests.core.scratch import SMALL, named
+from tests.support.core.members import Members
+from tests.support.core.scratch import SMALL, named
 
 
 def cluster(count: int) -> Members:

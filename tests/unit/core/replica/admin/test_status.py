@@ -6,7 +6,7 @@ import pytest
 
 from folkmoot.core.errors import Overloaded
 from folkmoot.core.replica.membership.changes import TRANSFER_REST
-from tests.core.members import Members
+from tests.support.core.members import Members
 
 
 def test_leadership_that_was_moved_stays_for_a_while() -> None:

@@ -19,8 +19,8 @@ from folkmoot.core.state.apply_results import Applied, Results, Untaken
 from folkmoot.core.state.sessions import encode_open
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
-from tests.core.members import STEP_S, STORAGE, Members
-from tests.core.replica.serving.test_backlog import ADD, Client
+from tests.support.core.members import STEP_S, STORAGE, Members
+from tests.unit.core.replica.serving.test_backlog import ADD, Client
 
 ROOMY = StorageConfig(segment_bytes=1 << 18, reserve_bytes=1 << 20)
 

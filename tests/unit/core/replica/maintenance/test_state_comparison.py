@@ -25,8 +25,8 @@ from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.primitives.messaging.topic_machine import TopicMachine
 from folkmoot.views.members import merge
 from folkmoot.views.problems import MEASURES, State, problems_of
-from tests.core.members import Members, Wired
-from tests.core.scratch import named
+from tests.support.core.members import Members, Wired
+from tests.support.core.scratch import named
 
 
 class Cell(Machine):

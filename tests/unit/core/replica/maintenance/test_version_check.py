@@ -6,8 +6,8 @@ from folkmoot.core.errors import ConfigError
 from folkmoot.core.replica.maintenance.state_comparison import ROUND_MS
 from folkmoot.core.replica.member_frames import DIGESTS_MAX, VERSION_DIGESTS
 from folkmoot.core.state.machine import Context, Machine, Registry, Retention, command
-from tests.core.members import Members
-from tests.core.scratch import named
+from tests.support.core.members import Members
+from tests.support.core.scratch import named
 
 
 class Account(Machine):

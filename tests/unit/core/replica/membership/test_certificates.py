@@ -9,8 +9,8 @@ import pytest
 from folkmoot.core.errors import ConfigError, NotAMember, RemoteProtocolError
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack
-from tests.core.members import Members
-from tests.core.replica.membership.test_handshake import hello
+from tests.support.core.members import Members
+from tests.unit.core.replica.membership.test_handshake import hello
 
 
 def certified() -> Members:

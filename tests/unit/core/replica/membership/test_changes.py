@@ -18,10 +18,10 @@ from folkmoot.core.replica.member_frames import FORWARD, decode_consensus
 from folkmoot.core.replica.membership.changes import GIVE_UP_S, TRANSFER_REST, MemberChanges
 from folkmoot.core.replica.membership.lifecycle import SPOKEN_TO_S
 from folkmoot.core.types import NodeId
-from tests.core.known import known_by
-from tests.core.members import REGISTRY, STEP_S, Members, OneMember, Wired
-from tests.core.replica.serving.test_backlog import Client
-from tests.core.transfers import grown, used_bytes
+from tests.support.core.known import known_by
+from tests.support.core.members import REGISTRY, STEP_S, Members, OneMember, Wired
+from tests.support.core.transfers import grown, used_bytes
+from tests.unit.core.replica.serving.test_backlog import Client
 
 
 def cluster(count: int = 3) -> Members:

@@ -18,7 +18,7 @@ from folkmoot.core.replica.membership.founding import (
 )
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.types import NodeId
-from tests.thorough import scaled
+from tests.support.sampling import scaled
 
 
 def listed(count: int) -> tuple[Member, ...]:

@@ -14,7 +14,7 @@ from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack
 from folkmoot.transport.frame import FrameReader
-from tests.core.members import Members, OneMember
+from tests.support.core.members import Members, OneMember
 
 
 def founded(**others: Any) -> Members:

@@ -19,7 +19,7 @@ from folkmoot.core.state.machine import Context, Machine, Registry, command
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.restore import encode_core
 from folkmoot.core.types import NodeId
-from tests.core.members import Members
+from tests.support.core.members import Members
 
 
 class Steps(Machine):

@@ -21,8 +21,8 @@ from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.resource_directory import shapes_of
 from folkmoot.core.state.signature import Count
 from folkmoot.core.types import NodeId
-from tests.core.members import Members
-from tests.core.scratch import Log, named
+from tests.support.core.members import Members
+from tests.support.core.scratch import Log, named
 
 SUM = named("s", "sum")
 

@@ -14,9 +14,16 @@ from folkmoot.transport.frame import FrameReader
 from folkmoot.views import diagnosis
 from folkmoot.views.members import merge
 from folkmoot.views.problems import MEASURES, State, problems_of
-from tests.core.members import STEP_S
-from tests.core.replica.membership.test_changes import begin, changes, cluster, news, present, votes
-from tests.core.replica.test_bugs_slow_disk import slow_down
+from tests.support.core.members import STEP_S
+from tests.unit.core.replica.membership.test_changes import (
+    begin,
+    changes,
+    cluster,
+    news,
+    present,
+    votes,
+)
+from tests.unit.core.replica.test_bugs_slow_disk import slow_down
 
 
 def hang(world, node_id):

@@ -13,9 +13,9 @@ from folkmoot.core.replica.admin.dispatch import ADMIN_OPERATIONS
 from folkmoot.core.state.access.policy import ACTIONS
 from folkmoot.core.state.sessions import hash_secret
 from folkmoot.core.types import NodeId
-from tests.core.scratch import named
-from tests.fuzz.clients import Client, pack
-from tests.fuzz.intruders import Intrusion
+from tests.search.fuzz.clients import Client, pack
+from tests.search.fuzz.intruders import Intrusion
+from tests.support.core.scratch import named
 
 DENIED, ANN, SECRET = "permission_denied", "client/ann", b"sixteen of bytes"
 MINE = named("mine", "map")

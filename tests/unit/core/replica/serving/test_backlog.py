@@ -23,8 +23,8 @@ from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.state import context, entry_frame
 from folkmoot.core.state.apply_results import Kept
 from folkmoot.transport.frame import Frame, FrameReader
-from tests.core.members import Members
-from tests.core.replica.serving.test_connection import FakeLink
+from tests.support.core.members import Members
+from tests.unit.core.replica.serving.test_connection import FakeLink
 
 ADD = [["n", "counter", 1, {}], "add", [1]]
 BIG = 500_000

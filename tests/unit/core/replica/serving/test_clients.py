@@ -25,9 +25,9 @@ from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.state.sessions import SessionTable
 from folkmoot.transport.codec import pack
 from folkmoot.transport.frame import FrameReader
-from tests.core.members import Members
-from tests.core.replica.serving.test_backlog import Client, Link, served
-from tests.core.replica.serving.test_connection import FakeLink
+from tests.support.core.members import Members
+from tests.unit.core.replica.serving.test_backlog import Client, Link, served
+from tests.unit.core.replica.serving.test_connection import FakeLink
 
 
 @attrs.define

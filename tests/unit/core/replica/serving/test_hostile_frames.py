@@ -10,8 +10,8 @@ from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol import client_frames as requests
 from folkmoot.core.protocol.batch import COMMANDS_HEADER
 from folkmoot.core.protocol.client_frames import FrameType, decode
-from tests.fuzz.clients import HELLO, Client, pack
-from tests.fuzz.conversation import Conversation
+from tests.search.fuzz.clients import HELLO, Client, pack
+from tests.search.fuzz.conversation import Conversation
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ from folkmoot.core.protocol.client_frames import FrameType, encode
 from folkmoot.core.replica.serving.output import TURN_S
 from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.transport.frame import FrameReader
-from tests.core.members import Members
-from tests.core.replica.serving.test_backlog import Client, served
+from tests.support.core.members import Members
+from tests.unit.core.replica.serving.test_backlog import Client, served
 
 MAP = ["m", "map", 1, {}]
 GET = [MAP, "get", ["k"]]

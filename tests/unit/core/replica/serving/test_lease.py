@@ -6,7 +6,7 @@ import pytest
 
 from folkmoot.core.config import RaftConfig
 from folkmoot.core.types import NodeId
-from tests.core.members import Members
+from tests.support.core.members import Members
 
 PATIENT, HASTY = RaftConfig(election_timeout_s=3.0), RaftConfig(election_timeout_s=0.5)
 

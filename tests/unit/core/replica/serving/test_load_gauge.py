@@ -3,8 +3,8 @@
 import pytest
 
 from folkmoot.core.protocol.client_frames import PROBE, FrameType, encode
-from tests.core.replica.serving.test_backlog import Client, served
-from tests.core.replica.serving.test_under_overload import put
+from tests.unit.core.replica.serving.test_backlog import Client, served
+from tests.unit.core.replica.serving.test_under_overload import put
 
 
 def is_flag_kept(client, number):

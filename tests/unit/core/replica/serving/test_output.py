@@ -19,8 +19,8 @@ from folkmoot.core.replica.serving.output import TURN_BYTES, TURN_S
 from folkmoot.core.snapshot import compaction_policy
 from folkmoot.core.state.machine import Context, Machine, QueryContext, Registry, command, query
 from folkmoot.transport.frame import Frame, FrameReader
-from tests.core.members import STORAGE, Members
-from tests.core.replica.serving.test_backlog import Client, Link, served
+from tests.support.core.members import STORAGE, Members
+from tests.unit.core.replica.serving.test_backlog import Client, Link, served
 
 MAP = ["m", "map", 1, {}]
 BIG = b"x" * 400_000

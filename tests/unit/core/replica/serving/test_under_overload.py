@@ -4,7 +4,7 @@ import pytest
 
 from folkmoot.core.protocol.client_frames import QUESTION, QUESTION_BODY, FrameType, encode
 from folkmoot.core.replica.serving.backlog import READ_AHEAD_BYTES, READ_AHEAD_FRAMES
-from tests.core.replica.serving.test_backlog import ADD, Client, served
+from tests.unit.core.replica.serving.test_backlog import ADD, Client, served
 
 
 def put(size_bytes):

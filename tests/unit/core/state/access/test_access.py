@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -19,12 +18,13 @@ from folkmoot.core.state.machine import Machine, Registry, command, declared_act
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.sessions import encode_open
 from folkmoot.primitives import BUILTIN_MACHINES
-from tests.core.scratch import Client, Log, Scratch, named
-from tests.core.state.test_transactions import Mended, Stock, codes, together
-from tests.tables import TABLES, drawn
+from tests import ROOT
+from tests.support.core.scratch import Client, Log, Scratch, named
+from tests.support.tables import TABLES, drawn
+from tests.unit.core.state.test_transactions import Mended, Stock, codes, together
 
 REGISTRY = Registry.of([*BUILTIN_MACHINES, Scratch, Stock])
-GOLDEN = Path(__file__).parents[3] / "golden" / "rights.txt"
+GOLDEN = ROOT / "tests/data/golden/rights.txt"
 ANN, DENIED, OVER = "client/ann", "permission_denied", "limit_exceeded"
 GIVEN_BY = {
     "read": {"read", "consume", "write", "lock", "admin"},

@@ -3,10 +3,10 @@
 import pytest
 
 from folkmoot.core.state.machine import Machine, command
-from tests.core.scratch import codes, named
-from tests.invariants import check
-from tests.thorough import scaled
-from tests.upgrade.quota_logs import IDENTITIES, QuotaLog, crowded, random_steps
+from tests.releases.quota_logs import IDENTITIES, QuotaLog, crowded, random_steps
+from tests.support.core.scratch import codes, named
+from tests.support.invariants import check
+from tests.support.sampling import scaled
 
 
 class Moody(Machine):

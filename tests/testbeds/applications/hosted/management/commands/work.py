@@ -6,7 +6,7 @@ import sys
 from django.core.management import BaseCommand
 
 from folkmoot.integrations.django import cluster
-from tests.applications.hosted import work
+from tests.testbeds.applications.hosted import work
 
 
 class Command(BaseCommand):

@@ -1,0 +1,1 @@
+"""Programs for building, checking and releasing Folkmoot. README.md lists them."""
