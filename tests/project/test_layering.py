@@ -16,6 +16,7 @@ import pytest
 
 from folkmoot._old_paths import NEW_PATHS
 from tests import ROOT
+from tests.support.sources import SOURCES
 
 PURE_PACKAGES = tuple(
     f"folkmoot.core.{name}"
@@ -42,20 +43,11 @@ CHOOSES_SHARDS = "folkmoot.core.util.sharded_dict", "hash"
 """The only exception. `test_large_collections.py` shows that no result depends on the shards."""
 
 
-def sources() -> dict[str, str]:
-    found = {}
-    for path in sorted((ROOT / "folkmoot").rglob("*.py")):
-        module = ".".join(path.relative_to(ROOT).with_suffix("").parts)
-        found[module.removesuffix(".__init__")] = path.read_text(encoding="utf-8")
-    return found
-
-
 def says_pure(tree: ast.Module) -> bool:
     lines = (ast.get_docstring(tree) or "").splitlines()
     return any(line.startswith("Pure:") for line in lines)
 
 
-SOURCES = sources()
 PURE = {
     module
     for module, source in SOURCES.items()

@@ -90,3 +90,7 @@ def on_old_store(program, *, level, servers=3):
     with pytest.MonkeyPatch.context() as patch:
         announce_level(patch, level)
         virtual_time.run(main)
+
+
+def level(replica):
+    return replica.raft.configuration.levels[PROGRAM]

@@ -8,11 +8,11 @@ import pytest
 
 import folkmoot
 from folkmoot.cli.local.ports import free_ports
-from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL, calls_of
+from folkmoot.core.protocol.levels import PROGRAM_LEVEL, calls_of
 from folkmoot.core.protocol.releases import AUTOMATIC_LEVEL, RELEASES
 from folkmoot.core.state.machine import needs_level
 from folkmoot.primitives.data.counter_machine import CounterMachine
-from tests.releases.old_store import announce_level
+from tests.releases.old_store import announce_level, level
 
 pytestmark = pytest.mark.anyio
 
@@ -99,10 +99,6 @@ async def old_store(directory, count):
     store = Store(directory, count)
     async with store.served(*["old"] * count):
         return store
-
-
-def level(replica):
-    return replica.raft.configuration.levels[PROGRAM]
 
 
 async def test_a_new_store_starts_at_the_newest_level(tmp_path):

@@ -10,7 +10,7 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.cli.local.processes import local_cluster
-from tests.releases.test_mixed_releases import old_environment  # noqa: F401 - a fixture
+from tests.releases.old_processes import old_environment  # noqa: F401 - a fixture
 from tests.support.gateway.harness import problem, process
 
 pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.timeout(180)]

@@ -2,7 +2,6 @@
 
 import json
 import os
-import signal
 from unittest import mock
 
 import anyio
@@ -11,10 +10,11 @@ from anyio.streams.buffered import BufferedByteReceiveStream
 
 import folkmoot
 from folkmoot.cli.local.processes import local_cluster
-from tests.releases.test_mixed_releases import (  # noqa: F401 - two fixtures
+from tests.releases.old_processes import (  # noqa: F401 - two fixtures
     anyio_backend,
     old_client,
     old_environment,
+    restart,
     running,
     transfer,
     wait_caught_up,
@@ -53,12 +53,6 @@ async def first_lease(cluster):
                 return await cluster.lease(600)
             except folkmoot.BadCommand:
                 await anyio.sleep(0.1)
-
-
-async def restart(server):
-    server.signal(signal.SIGTERM)
-    assert await anyio.to_thread.run_sync(server.process.wait, 30) == 0
-    server.start()
 
 
 async def test_leases_are_refused_until_the_last_server_is_upgraded(old_environment):  # noqa: F811

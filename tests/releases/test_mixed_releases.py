@@ -3,9 +3,7 @@
 import json
 import os
 import signal
-import subprocess
-import sys
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from unittest import mock
 
 import anyio
@@ -13,12 +11,20 @@ import pytest
 from anyio.streams.buffered import BufferedByteReceiveStream
 
 import folkmoot
-from folkmoot.cli.common.members import ask_member, look
 from folkmoot.cli.local.processes import local_cluster
-from tests import ROOT
 from tests.releases import old_data
-from tests.releases.archives import HERE, extract, recorded_as
+from tests.releases.archives import extract, recorded_as
+from tests.releases.old_processes import (
+    anyio_backend,
+    old_client,
+    old_environment,
+    running,
+    transfer,
+    wait_caught_up,
+)
 from tests.support.sampling import scaled
+
+__all__ = ["anyio_backend", "old_environment"]  # fixtures
 
 pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.anyio, pytest.mark.timeout(180)]
 
@@ -27,72 +33,9 @@ OLDEST_AND_NEWEST = [RELEASES[0], RELEASES[-1]]
 BEFORE_0_4 = {"b5d269ed"}
 
 
-@pytest.fixture(scope="module")
-def anyio_backend():
-    return "asyncio"
-
-
 @pytest.fixture(scope="module", params=RELEASES if scaled(0, 1) else [*RELEASES[:2], RELEASES[-1]])
 def release(request):
     return request.param
-
-
-@pytest.fixture(scope="module")
-def old_environment(release, tmp_path_factory):
-    """Return an environment in which Python imports the release."""
-    if not (ROOT / ".git").exists():
-        pytest.skip("needs a Git clone")
-    archive = subprocess.run(["git", "archive", release, "folkmoot"], cwd=ROOT, capture_output=True)
-    assert archive.returncode == 0, f"{archive.stderr}: run `git fetch --unshallow`"
-    directory = tmp_path_factory.mktemp(release)
-    subprocess.run(["tar", "x", "-C", directory], input=archive.stdout, check=True)
-    environment = {**os.environ, "PYTHONPATH": str(directory)}
-    command = [sys.executable, "-P", "-c", "import folkmoot; print(folkmoot.__file__)"]
-    assert subprocess.check_output(command, env=environment, text=True).startswith(str(directory))
-    return environment
-
-
-def old_client(program, url):
-    return [sys.executable, str(HERE / "old_client.py"), program, url]
-
-
-@asynccontextmanager
-async def running(command, environment):
-    async with await anyio.open_process(command, env=environment, stderr=None) as process:
-        try:
-            yield process
-        except BaseException:
-            if process.returncode is None:
-                process.kill()
-            raise
-    assert process.returncode == 0
-
-
-async def wait_caught_up(servers):
-    """Wait until every member has applied what the most advanced one has now."""
-    await servers.wait_ready(30)
-    goal = None
-    with anyio.fail_after(30):
-        while True:
-            members = (await look(servers.addresses, timeout_s=5)).members
-            if all(one.status for one in members):
-                applied = [one.status["applied_index"] for one in members]
-                goal = goal or max(applied)
-                if min(applied) >= goal:
-                    return
-            await anyio.sleep(0.1)
-
-
-async def transfer(servers, node_id):
-    with anyio.fail_after(30):
-        while True:
-            leader = (await look(servers.addresses, timeout_s=5)).leader
-            if leader is not None:
-                if leader.node_id == node_id:
-                    return
-                with suppress(folkmoot.FolkmootError):  # a transfer or an election is under way
-                    await ask_member(leader, "transfer_leader", node_id, timeout_s=5)
-            await anyio.sleep(0.1)
 
 
 async def add_ttl(server):

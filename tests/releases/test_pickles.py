@@ -15,7 +15,7 @@ from folkmoot.core import config
 from folkmoot.primitives.base.proxy import Proxy
 from tests.releases import pickles
 from tests.releases.archives import RECORDED, recorded_as
-from tests.releases.test_mixed_releases import old_environment  # noqa: F401 - a fixture
+from tests.releases.old_processes import old_environment  # noqa: F401 - a fixture
 from tests.support.sampling import scaled
 
 PREVIOUS = ["8f0109d0", "77bfce76", "af726ab3"]

@@ -24,16 +24,16 @@ from folkmoot.shared.control import query
 from folkmoot.shared.layout import Layout
 from tests import ROOT
 from tests.releases.archives import HERE
-from tests.releases.old_store import announce_level
-from tests.releases.test_leases_after_upgrade import restart
-from tests.releases.test_mixed_releases import (
+from tests.releases.old_processes import (
     anyio_backend,  # noqa: F401 - two fixtures
     old_client,
     old_environment,  # noqa: F401 - two fixtures
+    restart,
     running,
     transfer,
     wait_caught_up,
 )
+from tests.releases.old_store import announce_level
 from tests.support.sampling import scaled
 
 pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.anyio, pytest.mark.timeout(300)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
@@ -10,10 +10,8 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from tests.support.core.lone_node import LoneNode, over_tcp
-from tests.support.sync.threads import Threaded, stop_threads
-from tests.unit.api.test_cluster import Shop
-
-Join = Callable[[], Any]
+from tests.support.core.sample_machines import Shop
+from tests.support.sync.threads import Join, Threaded, stop_threads
 
 
 @pytest.fixture(params=["tasks", "threads"])

@@ -9,9 +9,9 @@ import attrs
 import pytest
 
 import folkmoot
-from tests.contracts.conformance.conftest import Join
 from tests.support.core.lone_node import LoneNode
-from tests.unit.api.test_cluster import Shop
+from tests.support.core.sample_machines import Shop
+from tests.support.sync.threads import Join
 
 pytestmark = pytest.mark.anyio
 

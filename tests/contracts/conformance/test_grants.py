@@ -10,8 +10,8 @@ import pytest
 from anyio.lowlevel import checkpoint
 
 import folkmoot
-from tests.contracts.conformance.conftest import Join
 from tests.support.core.lone_node import LoneNode
+from tests.support.sync.threads import Join
 
 pytestmark = pytest.mark.anyio
 

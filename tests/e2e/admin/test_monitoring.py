@@ -7,9 +7,8 @@ import re
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection, HTTPSConnection
 from typing import Any
 from urllib.parse import quote
@@ -19,12 +18,12 @@ import pytest
 import yaml  # noqa: TID251 - the files of Prometheus
 
 import folkmoot.sync
-from folkmoot.cli.common.members import look
 from folkmoot.cli.local.processes import LocalCluster, LocalServer, free_ports, local_cluster
 from folkmoot.settings import certificates
 from folkmoot.transport.credentials import Credentials
-from tests.e2e.security.test_cli_secure import run
-from tests.unit.admin.test_metrics import FILES, needs_prometheus
+from tests.support.alerts import FILES, needs_prometheus
+from tests.support.cli.secure import run
+from tests.support.monitoring import is_whole, until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(180)]
 
@@ -43,11 +42,6 @@ def cluster() -> Iterator[LocalCluster]:
         yield found
 
 
-def is_whole(cluster: LocalCluster) -> bool:
-    view = anyio.run(lambda: look(cluster.addresses, timeout_s=2))
-    return all(one.role in ("leader", "follower") and one.lag == 0 for one in view.members)
-
-
 def address_of(cluster: LocalCluster, node_id: int) -> str:
     return str(re.findall(r"https://(\S+)", cluster.server(node_id).log_path.read_text())[0])
 
@@ -60,15 +54,6 @@ def get(cluster: LocalCluster, path: str, name: str = "", token: str = "") -> tu
         connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
         answer = connection.getresponse()
         return answer.status, answer.read().decode()
-
-
-def until(find: Callable[[], object], wanted: object = True) -> None:
-    found, ends_at = None, time.monotonic() + 40
-    while found != wanted:
-        assert time.monotonic() < ends_at, found
-        time.sleep(0.1)
-        with suppress(OSError):  # it does not listen yet
-            found = find()
 
 
 def test_who_is_told_what(cluster: LocalCluster) -> None:

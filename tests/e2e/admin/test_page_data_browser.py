@@ -4,16 +4,18 @@ import pytest
 from playwright.sync_api import expect
 
 import folkmoot.sync
-from tests.e2e.admin import test_page
-from tests.e2e.admin.test_page import HOSTILE, PICTURES
+from tests.support.browser import HOSTILE, PICTURES, needs_chromium, scene
+
+__all__ = ["scene"]  # fixtures
 
 pytestmark = [
-    *test_page.pytestmark,
+    pytest.mark.e2e,
+    pytest.mark.timeout(180),
+    needs_chromium,
     pytest.mark.slow,
     # Playwright's sync API keeps a suspended event loop in this thread.
     pytest.mark.filterwarnings("ignore:folkmoot.sync blocks the event loop"),
 ]
-scene = test_page.scene
 
 
 @pytest.fixture

@@ -11,24 +11,10 @@ import pytest
 import folkmoot
 from folkmoot.cli.contents.resources import describe
 from folkmoot.testing import Servers, three_servers
+from tests.support.primitives.every_primitive import use_all
 from tests.support.tables import TABLES
 
 pytestmark = [pytest.mark.anyio, pytest.mark.e2e, pytest.mark.timeout(120)]
-
-
-async def use_all(cluster: Any, other: Any, *, before: Any = lambda kind: None) -> None:
-    for kind, table in TABLES.items():
-        assert table.use is not None
-        await anyio.to_thread.run_sync(before, kind)
-        try:
-            with anyio.fail_after(40):
-                await table.use(cluster, other)
-        except BaseException as error:
-            error.add_note(f"with the primitive {kind!r}")
-            raise
-        if kind != list(TABLES)[-1]:  # names are taken once
-            for resource in await cluster.resources():
-                await cluster.delete(resource.name)
 
 
 @pytest.fixture

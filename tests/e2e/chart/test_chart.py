@@ -5,19 +5,17 @@ import re
 import shutil
 import subprocess
 import sys
-from functools import cache
 from pathlib import Path
 
 import pytest
 
 from folkmoot.settings.config_sources import from_assignments
-from tests.unit.admin.test_metrics import RULES, STORIES, needs_prometheus, promtool
+from tests.e2e.chart.rendering import PRODUCTION, WORKLOADS, render
+from tests.support.alerts import RULES, STORIES, needs_prometheus, promtool
 from tools import chart
 from tools import deploy_files as files
 
 pytestmark = [pytest.mark.e2e, chart.needs_helm]
-render = cache(chart.render)
-PRODUCTION = f"--values={chart.PRODUCTION}"
 PROFILES = {
     "production": [PRODUCTION],
     "minimal": [
@@ -42,7 +40,6 @@ PROFILES = {
         "--set=gateway.enabled=true,gateway.allowedHosts={a.test},gateway.service.annotations.a=b",
     ],
 }
-WORKLOADS = {"StatefulSet", "Job", "CronJob", "Deployment"}
 CUSTOM_KINDS = {"Certificate", "Issuer", "ServiceMonitor", "PrometheusRule"}
 
 

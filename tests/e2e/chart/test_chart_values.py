@@ -7,7 +7,7 @@ import pytest
 
 from folkmoot.core.errors import ConfigError
 from folkmoot.settings.config_sources import SETTINGS, TABLES, from_text
-from tests.e2e.chart.test_chart import PRODUCTION, WORKLOADS, render
+from tests.e2e.chart.rendering import PRODUCTION, WORKLOADS, render
 from tools import chart
 from tools import deploy_files as files
 

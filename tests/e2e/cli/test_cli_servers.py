@@ -8,11 +8,9 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 import termios
-import time
 import tomllib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -26,23 +24,9 @@ from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.local.processes import free_ports, plan, write_layout
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.transport.refusal_log import LINES_MAX
+from tests.support.cli.program import PROGRAM, run, until
 
 pytestmark = pytest.mark.e2e
-
-PROGRAM = [sys.executable, "-m", "folkmoot.cli"]
-
-
-def run(*arguments: str, timeout_s: float = 30) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([*PROGRAM, *arguments], capture_output=True, text=True, timeout=timeout_s)
-
-
-def until(holds: Callable[[], Any], timeout_s: float = 20) -> Any:
-    """Wait until it holds; return what it returned."""
-    end = time.monotonic() + timeout_s
-    while not (found := holds()):
-        assert time.monotonic() < end, "it did not come to hold"
-        time.sleep(0.05)
-    return found
 
 
 def is_running(pid: int) -> bool:

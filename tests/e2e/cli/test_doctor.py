@@ -23,8 +23,8 @@ from folkmoot.core.protocol import client_frames
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, query
 from folkmoot.settings import certificates
 from tests import ROOT
-from tests.e2e.admin.test_monitoring import is_whole, until
-from tests.e2e.security.test_cli_secure import run
+from tests.support.cli.secure import run
+from tests.support.monitoring import is_whole, until
 
 pytestmark = pytest.mark.e2e
 

@@ -2,125 +2,41 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, suppress
-from typing import Any
 from unittest import mock
 
 import anyio
 import attrs
 import pytest
-from anyio.abc import TaskGroup, TaskStatus
 
-from folkmoot.core.client.client import Client
-from folkmoot.core.config import ClientConfig, JoinConfig, Member, NodeConfig, RaftConfig
-from folkmoot.core.errors import ConfigError, FolkmootError, NotAMember, StorageError
+from folkmoot.core.config import JoinConfig, Member, NodeConfig
+from folkmoot.core.errors import ConfigError, NotAMember, StorageError
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState
-from folkmoot.core.replica.membership import changes
 from folkmoot.core.server import joining
-from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.hard_state import HardStateFile
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
 from folkmoot.node import Node
 from folkmoot.primitives.data.counter import Counter
 from folkmoot.transport.codec import pack
-from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
-from tests.unit.core.replica.maintenance.test_version_check import Account, Swapped
+from folkmoot.transport.memory import MemoryTransport
+from tests.support.core.sample_machines import Account, Swapped
+from tests.support.nodes import (
+    QUICK,
+    Machines,
+    abandon,
+    config_of,
+    has_settled,
+    machines,
+    remove,
+    until,
+    voters,
+)
+
+__all__ = ["machines"]  # fixtures
 
 pytestmark = pytest.mark.anyio
-QUICK = RaftConfig(heartbeat_s=0.02, election_timeout_s=0.1)
-
-
-def config_of(number: int, join: JoinConfig) -> NodeConfig:
-    peer, client = f"m{number}:1", f"m{number}:2"
-    return NodeConfig(peer_address=peer, client_address=client, join=join, raft=QUICK)
-
-
-class Machines:
-    """A machine for each server, with a disk and a network between them."""
-
-    def __init__(self, stack: AsyncExitStack, tasks: TaskGroup) -> None:
-        self.network = MemoryNetwork()
-        self.stack = stack
-        self.tasks = tasks
-        self.disks: dict[int, Files] = {}
-        self.scopes: dict[int, anyio.CancelScope] = {}
-        self.custom: list[Any] = []
-        """The state machines of the servers that start next."""
-
-    async def start(self, number: int, join: str = "", disk: int = 0, **joining: object) -> Node:
-        """Start the server of a machine, on its disk or on that of another one."""
-        self.disks[number] = self.disks.get(disk or number, MemoryFiles())
-        wanted = JoinConfig(addresses=join, **joining)  # type: ignore[arg-type]
-        node: Node = await self.tasks.start(self._run, number, config_of(number, wanted))
-        return node
-
-    async def _run(self, number: int, config: NodeConfig, *, task_status: TaskStatus[Node]) -> None:
-        files, self.scopes[number] = self.disks[number], anyio.CancelScope()
-        async with MemoryTransport(self.network, f"m{number}") as transport:
-            with suppress(NotAMember), self.scopes[number]:
-                async with Node(
-                    config, machines=self.custom, transport=transport, files=files
-                ) as node:
-                    task_status.started(node)
-                    await node.wait_stopped()
-        del self.scopes[number]
-
-    async def stop(self, *numbers: int) -> None:
-        for number in numbers:
-            self.scopes[number].cancel()
-        await until(lambda: not self.scopes.keys() & {*numbers})
-
-    async def client(self, *numbers: int, **config: Any) -> Client:
-        transport = await self.stack.enter_async_context(MemoryTransport(self.network, "client"))
-        addresses = [f"m{number}:2" for number in numbers]
-        client = Client(addresses, transport, ClientConfig(**config))
-        return await self.stack.enter_async_context(client)
-
-
-@pytest.fixture
-async def machines() -> AsyncIterator[Machines]:
-    async with anyio.create_task_group() as tasks:
-        async with AsyncExitStack() as stack:
-            yield Machines(stack, tasks)
-        tasks.cancel_scope.cancel()
-
-
-async def until(holds: Callable[[], object]) -> None:
-    with anyio.fail_after(20):
-        while not holds():  # noqa: ASYNC110 - of several servers, none of which tells
-            await anyio.sleep(0.01)
-
-
-def remove(nodes: list[Node], node_id: int) -> bool:
-    """Ask whoever leads to remove a member; say whether it was begun."""
-    for replica in (node.server.replica for node in nodes):
-        with suppress(FolkmootError):
-            index = replica.raft.configuration.index
-            change = replica.member_changes.remove(
-                replica.local.clock(), node_id, index, is_forced=False
-            )
-            return change is not None
-    return False
-
-
-async def abandon(leader: Node) -> None:
-    """Let the leader run out of patience with the joining member 2."""
-    with mock.patch.object(changes, "GIVE_UP_S", 0.0):
-        await until(lambda: 2 in leader.server.replica.raft.committed_configuration.abandoned)
-
-
-def voters(node: Node) -> list[int]:
-    return [one["node_id"] for one in node.status()["members"] if one["voter"]]
-
-
-def has_settled(node: Node, wanted: list[int]) -> bool:
-    """Whether a change is over, as far as this server knows."""
-    state = node.status()["configuration"]
-    return voters(node) == wanted and state["committed"] and not state["joint"]
 
 
 async def test_a_cluster_grows_from_one_and_moves_to_other_machines(machines: Machines) -> None:

@@ -6,7 +6,7 @@ import pytest
 from folkmoot.core.config import Member, NodeConfig
 from folkmoot.core.replica.membership import lifecycle
 from folkmoot.core.storage.memory import MemoryFiles
-from tests.e2e.cluster.test_changing_members import QUICK, has_settled, machines, remove, until
+from tests.support.nodes import QUICK, has_settled, machines, remove, until
 
 __all__ = ["machines"]
 pytestmark = pytest.mark.anyio

@@ -17,7 +17,7 @@ import folkmoot
 from folkmoot.api.url import addresses_of
 from folkmoot.cli.common.members import look
 from folkmoot.cli.local.processes import free_ports
-from tests.e2e.cli.test_cli_servers import PROGRAM, run, until
+from tests.support.cli.program import PROGRAM, run, until
 
 pytestmark = pytest.mark.e2e
 

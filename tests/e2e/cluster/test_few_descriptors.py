@@ -13,7 +13,7 @@ import pytest
 import folkmoot
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
-from tests.e2e.cli.test_cli_servers import PROGRAM, until
+from tests.support.cli.program import PROGRAM, until
 
 pytestmark = pytest.mark.e2e
 

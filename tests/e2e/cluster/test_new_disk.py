@@ -8,7 +8,7 @@ import anyio
 import pytest
 
 from folkmoot.cli.local.processes import local_cluster
-from tests.e2e.admin.test_monitoring import is_whole, until
+from tests.support.monitoring import is_whole, until
 
 pytestmark = pytest.mark.e2e
 

@@ -20,7 +20,7 @@ from folkmoot.cli.local.processes import plan
 from folkmoot.core.config import JoinConfig
 from folkmoot.core.errors import ConnectionLost, OtherCluster
 from folkmoot.core.server import joining
-from tests.unit.cli.common.test_members import answer
+from tests.support.cli.fakes import answer
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 

@@ -14,7 +14,7 @@ from folkmoot.core.storage.log_store import LogStore
 from folkmoot.node import Node
 from folkmoot.primitives.data.counter import Counter
 from folkmoot.transport.memory import MemoryTransport
-from tests.e2e.cluster.test_changing_members import (
+from tests.support.nodes import (
     abandon,
     config_of,
     has_settled,

@@ -15,7 +15,7 @@ from folkmoot.cli import app
 from folkmoot.cli.local.processes import local_cluster
 from folkmoot.cli.operate import member
 from folkmoot.settings import certificates
-from tests.e2e.security.test_cli_secure import PROGRAM, run
+from tests.support.cli.secure import PROGRAM, run
 
 pytestmark = [pytest.mark.e2e, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
 

@@ -10,8 +10,8 @@ import pytest
 
 import folkmoot
 from folkmoot.cli.local.processes import free_ports
-from tests.project.docs.test_snippets import pages
 from tests.support.core.lone_node import over_tcp
+from tests.support.snippets import pages
 
 pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
 

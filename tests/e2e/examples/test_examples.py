@@ -12,16 +12,14 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import anyio
 import pytest
 
 from folkmoot.cli.local.processes import local_cluster, plan
-from tests import ROOT
+from tests.support.examples import EXAMPLES, lines_of
 
-EXAMPLES = ROOT / "examples"
 PRINTS = {
     "charge_once": [
         r"worker-\d charged 2025-001",
@@ -168,24 +166,6 @@ def test_the_readmes_three_run_against_real_servers() -> None:
         assert "charged" not in again, "the map remembers what the process does not"
         assert "3 receipts" in again
         anyio.run(servers.stop)
-
-
-@contextmanager
-def lines_of(url: str, *command: str) -> Iterator[tuple[subprocess.Popen[str], Iterator[str]]]:
-    """A program that runs on, and what it prints, line by line."""
-    process = subprocess.Popen(
-        [sys.executable, "-u", "-W", "error", *command],
-        env={**os.environ, "FOLKMOOT_URL": url},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-    )
-    assert process.stdout is not None
-    try:
-        yield process, iter(process.stdout)
-    finally:
-        process.kill()
-        process.communicate()
 
 
 def wait_for(lines: Iterator[str], pattern: str) -> re.Match[str]:

@@ -10,7 +10,7 @@ import anyio
 import pytest
 
 from folkmoot.cli.local.processes import free_ports, local_cluster
-from tests.e2e.examples.test_frameworks import Program, ask, until
+from tests.support.examples import Program, ask, until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(120)]
 

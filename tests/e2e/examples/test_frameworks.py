@@ -2,18 +2,11 @@
 
 from __future__ import annotations
 
-import json
-import os
 import re
-import signal
-import subprocess
-import sys
 import time
-import urllib.error
-import urllib.request
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -21,44 +14,11 @@ import pytest
 import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.testing import Servers
-from tests import ROOT
+from tests.support.examples import UWSGI, Program, ask, until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(120)]
 
-UWSGI = str(Path(sys.executable).parent / "uwsgi")
 GUNICORN = ("gunicorn", "--preload", "--workers=3", "--threads=4", "--log-level=warning")
-
-
-class Program:
-    """A program that runs, with what it has printed so far."""
-
-    def __init__(self, directory: Path, command: tuple[str, ...]) -> None:
-        self._output = directory / f"{time.monotonic_ns()}.log"
-        with self._output.open("wb") as output:
-            self.process = subprocess.Popen(
-                command if command[0] == UWSGI else [sys.executable, "-m", *command],
-                stdout=output,
-                stderr=subprocess.STDOUT,
-                start_new_session=True,
-                cwd=ROOT,
-                env={**os.environ, "BROKER_FOLDER": str(directory / "broker")},
-            )
-
-    @property
-    def output(self) -> str:
-        return self._output.read_text()
-
-    def end(self) -> None:
-        """Ask it to end, and do not wait for long: a worker of Celery takes its time."""
-        self.process.terminate()
-        with suppress(subprocess.TimeoutExpired):
-            self.process.wait(2)
-        self.kill()
-
-    def kill(self) -> None:
-        with suppress(ProcessLookupError):
-            os.killpg(self.process.pid, signal.SIGKILL)
-        self.process.wait()
 
 
 Start = Callable[..., Program]
@@ -75,24 +35,6 @@ def start(tmp_path: Path, folkmoot_servers: Servers) -> Iterator[Start]:
             return program
 
         yield begin
-
-
-def until(is_so: Callable[[], object], program: Program, within_s: float = 40.0) -> None:
-    """Wait until something is so; else show what the program has printed."""
-    limit = time.monotonic() + within_s
-    while not is_so():
-        assert time.monotonic() < limit, program.output
-        time.sleep(0.05)
-
-
-def ask(url: str, method: str = "GET") -> dict[str, object] | None:
-    """Return what a service answers; None where it does not, or says that it cannot now."""
-    try:
-        with urllib.request.urlopen(urllib.request.Request(url, method=method), timeout=20) as got:
-            found: dict[str, object] = json.load(got)
-            return found
-    except (urllib.error.URLError, ConnectionError, TimeoutError):
-        return None
 
 
 @contextmanager

@@ -12,8 +12,8 @@ import pytest
 import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
 from tests import ROOT
-from tests.e2e.examples.test_frameworks import UWSGI, Program, ask, until
-from tests.project.docs.test_snippets import GUIDE_URL, programs
+from tests.support.examples import UWSGI, Program, ask, until
+from tests.support.snippets import GUIDE_URL, programs
 
 pytestmark = [
     pytest.mark.e2e,

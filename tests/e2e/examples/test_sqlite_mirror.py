@@ -12,7 +12,7 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.testing import three_servers
-from tests.e2e.examples.test_examples import EXAMPLES, lines_of
+from tests.support.examples import EXAMPLES, lines_of
 
 
 def write_until(stop, cluster):

@@ -17,6 +17,7 @@ from folkmoot.core.protocol.batch import COMMANDS_HEADER
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.replica.membership import lifecycle as standing
 from folkmoot.node import Node
+from tests.support.core.sample_machines import Novelty
 from tests.support.wire import Raw, connect, frame, members, three_nodes
 
 pytestmark = [pytest.mark.faults, pytest.mark.anyio]
@@ -214,22 +215,6 @@ async def test_an_error_that_a_machine_keeps_holds_nothing_once_it_is_logged(
         await cluster.map("m").set("k", 1)
         assert "raise KEPT" in caplog.text
         assert KEPT.__traceback__ is None
-
-
-class Novelty(folkmoot.Machine):
-    """A machine that only one of the members was started with so far."""
-
-    type_name = "test.novelty"
-
-    @folkmoot.command
-    def use(self, context: folkmoot.Context) -> int:
-        return context.index
-
-    def snapshot(self) -> None:
-        return None
-
-    def restore(self, data: None) -> None:
-        pass
 
 
 async def test_a_type_that_one_member_alone_knows_stops_none_of_them() -> None:

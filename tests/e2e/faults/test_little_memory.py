@@ -14,7 +14,7 @@ import pytest
 import folkmoot
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.errors import StorageFull
-from tests.e2e.cli.test_cli_servers import PROGRAM
+from tests.support.cli.program import PROGRAM
 
 pytestmark = [
     pytest.mark.faults,

@@ -14,7 +14,7 @@ from folkmoot.cli import app
 from folkmoot.core.state.machine_faults import MachineMissing, Outvoted
 from folkmoot.core.storage.known_faults import NAME
 from folkmoot.node import Node
-from tests.e2e.faults.test_bad_input import Novelty
+from tests.support.core.sample_machines import Novelty
 from tests.support.wire import members
 
 pytestmark = [pytest.mark.anyio, pytest.mark.faults]

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
-import io
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,10 +13,10 @@ from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.members import ask
 from folkmoot.cli.local.processes import TLS_VARIABLE, LocalCluster, local_cluster, plan
+from tests.support.cli.secure import run, running
 
 pytestmark = pytest.mark.e2e
 
-PROGRAM = sys.executable, "-m", "folkmoot"
 LINES = [
     "set m k v; get m k; keys m; items m; watch m --initial --count 1; ls; inspect m; del m k",
     "counter c add 1; resource delete c; pub t hello; group g; registry r; latch l set 1",
@@ -39,32 +36,6 @@ def cluster() -> Iterator[LocalCluster]:
         found.start()
         anyio.run(found.wait_ready, 20)
         yield found
-
-
-def run(url: str, line: str, code: int = 0, **environment: str) -> str:
-    """Run a command: in this process, which is quicker, unless it would change the process."""
-    words, said = ["--url", url, *line.split()], io.StringIO()
-    with pytest.MonkeyPatch.context() as patch:
-        for name, value in environment.items():
-            patch.setenv(name, value)
-        if {"--", "server", "bench", "watch", "export"} & {*words}:
-            done = subprocess.run([*PROGRAM, *words], input="", capture_output=True, text=True)
-            found, text = done.returncode, done.stdout + done.stderr
-        else:
-            with contextlib.redirect_stdout(said), contextlib.redirect_stderr(said):
-                found, text = app.run(words), said.getvalue()
-    assert found == code, f"{line}: {text}"
-    return text
-
-
-@contextlib.contextmanager
-def running(url: str, *words: str) -> Iterator[subprocess.Popen[str]]:
-    command = [*PROGRAM, "--url", url, *words]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            yield process
-        finally:
-            process.terminate()
 
 
 def first_line(process: subprocess.Popen[str]) -> str:

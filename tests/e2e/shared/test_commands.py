@@ -15,7 +15,7 @@ from folkmoot.cli.local.processes import free_ports
 from folkmoot.cli.storage.log import is_running
 from folkmoot.shared.control import query
 from tests import ROOT
-from tests.e2e.shared.conftest import wait_until
+from tests.support.shared import standalone, wait_until
 
 
 @pytest.mark.parametrize(
@@ -65,12 +65,6 @@ def test_unlock_prints_a_sentence_only_on_a_terminal(shared, capsys, monkeypatch
             assert run(["--url", shared.url, "unlock", name]) == 0
             assert capsys.readouterr().out == expected.format(held.token)
             monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-
-
-def standalone(shared):
-    client, peer = (f"127.0.0.1:{port}" for port in free_ports(2))
-    flags = "--set", f"client_listen={client}", "--set", f"peer_listen={peer}"
-    return client, ("server", "--data-dir", shared.path, *flags)
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from folkmoot.cli.app import run
-from tests.e2e.shared.conftest import wait_until
+from tests.support.shared import wait_until
 
 OWN_PAGE = {"X-Folkmoot-Action": "1"}
 
@@ -74,7 +74,7 @@ def test_a_browser_edits_data_and_breaks_a_lock(shared, tmp_path):
     # The quick suite imports this file without Playwright.
     from playwright.sync_api import expect, sync_playwright
 
-    from tests.e2e.admin.test_page import CHROMIUM
+    from tests.support.browser import CHROMIUM
 
     if CHROMIUM is None:
         pytest.skip("apt install chromium")

@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from tests import ROOT
-from tests.e2e.shared.conftest import wait_until
+from tests.support.shared import wait_until
 
 pytestmark = pytest.mark.slow
 

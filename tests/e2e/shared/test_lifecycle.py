@@ -14,9 +14,9 @@ import pytest
 import folkmoot.sync
 from folkmoot.shared import directory
 from folkmoot.shared.control import ServerInfo, query
-from tests.e2e.api.test_every_primitive import use_all
-from tests.e2e.shared.conftest import wait_until
 from tests.e2e.shared.machines import Other, Tally
+from tests.support.primitives.every_primitive import use_all
+from tests.support.shared import can_lock, wait_until
 
 HOLDER = """
 import folkmoot.sync, os, sys
@@ -34,14 +34,6 @@ def start_holder(shared, *arguments, timeout="600"):
     child = shared.start("-c", HOLDER, *arguments, FOLKMOOT_CLIENT_SESSION_TIMEOUT_S=timeout)
     assert child.stdout.readline() == "holding\n"
     return child
-
-
-def can_lock(cluster, timeout=10):
-    try:
-        with cluster.lock("held").hold(timeout=timeout):
-            return True
-    except folkmoot.LockTimeout:
-        return False
 
 
 @pytest.mark.anyio

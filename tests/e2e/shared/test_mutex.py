@@ -9,7 +9,7 @@ from concurrent.futures import ProcessPoolExecutor
 import pytest
 
 import folkmoot.sync
-from tests.e2e.shared.test_lifecycle import can_lock
+from tests.support.shared import can_lock
 
 pytestmark = pytest.mark.slow
 

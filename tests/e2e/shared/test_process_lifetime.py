@@ -15,10 +15,9 @@ import folkmoot.sync
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.system import file_proof
 from folkmoot.system.process_proof import PROOF_FILE
-from tests.e2e.shared.conftest import wait_until
-from tests.e2e.shared.test_lifecycle import can_lock
 from tests.releases.archives import extract
 from tests.releases.old_data import Tally
+from tests.support.shared import can_lock, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
 

@@ -10,8 +10,7 @@ import pytest
 import folkmoot.sync
 from folkmoot.core.errors import StorageError, Unavailable
 from folkmoot.system import receipts
-from tests.e2e.shared.conftest import wait_until
-from tests.e2e.shared.test_commands import standalone
+from tests.support.shared import standalone, wait_until
 
 pytestmark = [
     pytest.mark.slow,

@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 from folkmoot.core.errors import ConditionFailed
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, frees_if, query
-from tests.unit.core.state.test_machine import Unsure
+from tests.support.core.sample_machines import Unsure
 
 
 class Clumsy(Machine):

@@ -28,8 +28,8 @@ from folkmoot.transport.codec import pack
 from tests.search.inputs.samples import FAULT, recording
 from tests.search.inputs.target import Unusable, rows, target
 from tests.support.core.members import REGISTRY, STORAGE, finish
+from tests.support.storage.golden import golden_compacted_disk, golden_disk
 from tests.support.storage.harness import Log, batches
-from tests.unit.core.storage.test_format import golden_compacted_disk, golden_disk
 
 KEY = Key(bytes(range(32)))
 KEYRING = Keyring([KEY])

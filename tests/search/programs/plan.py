@@ -89,3 +89,15 @@ class Plan:
         """Whether any of these mishaps may strike."""
         named = (one for kind in kinds for one in ([kind] if isinstance(kind, str) else kind))
         return any(one in self.mishaps for one in named)
+
+
+BUSY = Plan(
+    steps=(),
+    mishaps=(),
+    processes=2,
+    tasks=3,
+    rounds=2,
+    mishap_part=0.3,
+    keeps_proxies=True,
+    outbox_max=ROOMY,
+)

@@ -8,9 +8,8 @@ import pytest
 
 from folkmoot.primitives.grants.drain import CLOSE, HAND_OVER, drain
 from tests.search.programs import blocking, blocking_endings
-from tests.search.programs.plan import NESTED
+from tests.search.programs.plan import BUSY, NESTED
 from tests.search.programs.run import Wrong, run
-from tests.search.programs.test_programs import BUSY
 
 pytestmark = pytest.mark.slow
 

@@ -17,20 +17,9 @@ from folkmoot.primitives.messaging.queue import Task
 from folkmoot.primitives.watching.subscription import Subscription
 from folkmoot.primitives.watching.watch import Watch
 from tests.search.programs.__main__ import main
-from tests.search.programs.plan import ROOMY, Plan
+from tests.search.programs.plan import BUSY
 from tests.search.programs.run import Wrong, run
 from tests.search.programs.steps import USES
-
-BUSY = Plan(
-    steps=(),
-    mishaps=(),
-    processes=2,
-    tasks=3,
-    rounds=2,
-    mishap_part=0.3,
-    keeps_proxies=True,
-    outbox_max=ROOMY,
-)
 
 
 @pytest.mark.parametrize("step", USES)

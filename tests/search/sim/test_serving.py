@@ -17,25 +17,23 @@ import pytest
 
 from folkmoot.core.types import ConnectionState
 from tests.search.sim.client import SimClient
-from tests.search.sim.member import Member
 from tests.search.sim.options import Options
 from tests.search.sim.scripts import both, catch, parts
+from tests.search.sim.serving import (
+    BUSY,
+    CUT_AT_S,
+    LASTS_S,
+    cut_off_from_the_members,
+    vanish,
+    vanishes,
+)
 from tests.search.sim.simulation import Simulation, simulate
 from tests.support.sampling import scaled
 
 pytestmark = pytest.mark.sim
 
-CUT_AT_S, LASTS_S = 3.0, 10.0
 LOOK_S = 0.02
 LONGEST_S = 2.0
-BUSY = Options(
-    duration_s=CUT_AT_S + LASTS_S,
-    session_timeout_s=5.0,
-    prefer_leader=1.0,
-    work_rate=60.0,
-    burst=1,
-)
-"""Clients that would notice each moment in which they are not served."""
 
 
 def out_of_a_clients_reach(world: Simulation) -> None:
@@ -57,32 +55,14 @@ def only_one_server_in_reach(world: Simulation) -> None:
         world.network.block({("c0", name), (name, "c0")})
 
 
-def cut_off_from_the_members(world: Simulation) -> None:
-    """All clients reach the leader, which reaches no other server."""
-    leader, others = parts(world)
-    world.network.block(way for one in others for way in both(leader, one))
-
-
 def stands_still(world: Simulation) -> None:
     """The leader's process is stopped; its machine takes whatever is sent."""
     parts(world)[0].pause()
 
 
-def vanishes(world: Simulation) -> None:
-    """The leader's machine is gone: nothing is answered, not even that it is gone."""
-    vanish(world, parts(world)[0])
-
-
 def goes_silent(world: Simulation) -> None:
     """Every connection stops delivering, and new ones work."""
     world.nemesis.silence([one for member in world.up for one in member.connections])
-
-
-def vanish(world: Simulation, member: Member) -> None:
-    """A server's machine is gone."""
-    others = [one.name for one in world.members.values() if one is not member]
-    names = [*others, *(client.name for client in world.clients.values())]
-    world.network.block(way for name in names for way in ((name, member.name), (member.name, name)))
 
 
 @attrs.define

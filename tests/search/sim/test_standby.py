@@ -5,8 +5,8 @@ import pytest
 
 from folkmoot.core.session.addresses import Addresses
 from tests.search.sim.scripts import parts
+from tests.search.sim.serving import BUSY, cut_off_from_the_members, vanishes
 from tests.search.sim.simulation import simulate
-from tests.search.sim.test_serving import BUSY, cut_off_from_the_members, vanishes
 
 pytestmark = [pytest.mark.sim, pytest.mark.slow]
 

@@ -7,7 +7,7 @@ import attrs
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.client_frames import FrameType, encode
 from tests.support.core.members import Members
-from tests.unit.core.replica.serving.test_backlog import Client
+from tests.support.replica.links import Client
 
 SEGMENT = 16 << 10
 STORAGE = StorageConfig(

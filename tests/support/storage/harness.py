@@ -93,3 +93,15 @@ class Log:
 
     def all(self) -> list[Batch]:
         return list(self.store.batches())
+
+
+class WatchedFiles(MemoryFiles):
+    """Writes down what is done, in order."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.done: list[tuple[str, str]] = []
+
+    def _step(self, operation: str, name: str) -> None:
+        super()._step(operation, name)
+        self.done.append((operation, name))

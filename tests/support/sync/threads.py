@@ -163,3 +163,6 @@ class Threaded:
 
     def __repr__(self) -> str:
         return repr(self._value)
+
+
+Join = Callable[[], Any]

@@ -7,7 +7,7 @@ from folkmoot.admin import metrics, page_data
 from folkmoot.admin.questions import Caller, Conversation
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.primitives.grants.lease import create_lease, state_of
-from tests.unit.admin.test_page_data import ask, client, node
+from tests.support.console import ask, client, node
 
 __all__ = ["client", "node"]
 pytestmark = pytest.mark.anyio

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import AsyncIterator
 from typing import Any
 
-import anyio
 import attrs
 import pytest
 
 import folkmoot
-from folkmoot.admin import AdminApp, page_data
+from folkmoot.admin import page_data
 from folkmoot.admin.questions import Caller, Conversation
 from folkmoot.cli.operate.check import with_limits
 from folkmoot.core.client.client import Client
@@ -23,48 +20,18 @@ from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.views.members import merge as real_merge
 from folkmoot.views.problems import State
 from folkmoot.views.queues import check_queues
-from tests.releases.test_finishing import announce_level, level
+from tests.releases.old_store import announce_level, level
+from tests.support.console import OWN, ask, client, node
+
+__all__ = ["client", "node"]  # fixtures
 
 pytestmark = pytest.mark.anyio
 
-OWN = {b"x-folkmoot-action": b"1"}
 CONFIGS = {
     "rate_limiter": {"rate": 1, "per_ms": 1000, "burst": 1},
     "barrier": {"parties": 2},
     "double_barrier": {"parties": 2},
 }
-
-
-@pytest.fixture
-async def node(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[folkmoot.Node]:
-    monkeypatch.setattr("folkmoot.admin.app.PAGE_TIMEOUT_S", 1000)
-    admin = folkmoot.AdminConfig(anonymous_actions=True)
-    async with folkmoot.Node(folkmoot.NodeConfig(admin=admin)) as found:
-        yield found
-
-
-@pytest.fixture
-async def client(node: folkmoot.Node) -> AsyncIterator[Client]:
-    async with Client(
-        [node.client_address],
-        node.transport,
-        folkmoot.ClientConfig(name="ann", session_timeout_s=600),
-    ) as one:
-        await one.wait_ready()
-        yield one
-
-
-async def ask(node: folkmoot.Node, line: str, status: int = 200, headers: Any = OWN) -> Any:
-    method, target = line.split()
-    path, _, query = target.partition("?")
-    scope = {"type": "http", "method": method, "path": path, "query_string": query.encode()}
-    send, sent = anyio.create_memory_object_stream[Any](2)
-    with send, sent:
-        await AdminApp(node)(scope | {"headers": headers.items()}, sent.receive, send.send)
-        head, body = sent.receive_nowait(), sent.receive_nowait()["body"].decode()
-    assert head["status"] == status, body
-    assert b"frame-ancestors 'none'" in dict(head["headers"])[b"content-security-policy"]
-    return json.loads(body) if status == 200 else body
 
 
 async def test_every_type_is_shown_and_no_value(node: folkmoot.Node, client: Client) -> None:

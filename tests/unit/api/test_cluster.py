@@ -6,7 +6,7 @@ import asyncio
 import errno
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated, Any, ClassVar
+from typing import Any
 
 import anyio
 import pytest
@@ -17,9 +17,10 @@ from folkmoot.api.cluster import Cluster
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, query
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.types import ConnectionState
+from tests.support.core.clients import in_virtual_time, world
 from tests.support.core.lone_node import over_tcp
+from tests.support.core.sample_machines import Shop
 from tests.support.wire import three_nodes
-from tests.unit.core.client.test_timeouts import in_virtual_time, world
 
 
 class Greeter(Machine):
@@ -45,36 +46,6 @@ class Greeter(Machine):
 
     def restore(self, data: list[str]) -> None:
         self.names = list(data)
-
-
-class OutOfStockError(folkmoot.CommandError):
-    """A user's own refusal."""
-
-    code = "out_of_stock"
-
-
-class Shop(Machine):
-    """A user's own machine that takes a configuration and refuses commands."""
-
-    type_name = "example.shop"
-    configuration: ClassVar = {"stock": Annotated[int, folkmoot.Between(1, 1000)]}
-
-    def __init__(self, config: Mapping[str, Any]) -> None:
-        super().__init__(config)
-        self.stock: int = config["stock"]
-
-    @command
-    def reserve(self, context: Context, amount: int) -> int:
-        if amount > self.stock:
-            raise OutOfStockError(f"{self.stock} left", self.stock)
-        self.stock -= amount
-        return self.stock
-
-    def snapshot(self) -> int:
-        return self.stock
-
-    def restore(self, data: int) -> None:
-        self.stock = data
 
 
 # what is made

@@ -17,7 +17,7 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.testing import Simulation, simulate
 from tests.support.core.lone_node import over_tcp
 from tests.support.primitives.rig import rig
-from tests.unit.core.state.test_transactions import Stock
+from tests.support.state.transactions import Stock
 
 pytestmark = pytest.mark.anyio
 

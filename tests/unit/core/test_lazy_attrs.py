@@ -16,7 +16,7 @@ import pytest
 from folkmoot.core import lazy_attrs
 from folkmoot.core.lazy_attrs import Deferred
 from tests import ROOT
-from tests.project.test_layering import SOURCES
+from tests.support.sources import SOURCES
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from folkmoot.cli import app
-from tests.unit.history.test_models import told
+from tests.support.history.stories import told
 
 GOOD = told("map: good\na: set('<k>', 'x') -> 5\nb: read get('<k>') -> 'x'")
 BAD = GOOD.replace('"output": "x"', '"output": null')

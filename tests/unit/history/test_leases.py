@@ -10,9 +10,9 @@ from folkmoot.history.checking import check
 from folkmoot.history.reading import read
 from folkmoot.history.search import Verdict
 from folkmoot.testing import simulate
+from tests.search.programs.plan import BUSY
 from tests.search.programs.run import run
-from tests.search.programs.test_programs import BUSY
-from tests.unit.history.test_recorder import passed, path  # noqa: F401 - a fixture
+from tests.support.history.recording import passed, path  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixture
 

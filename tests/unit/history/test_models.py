@@ -3,12 +3,8 @@
 from __future__ import annotations
 
 import inspect
-import json
 import re
-from ast import literal_eval
-from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -19,6 +15,7 @@ from folkmoot.history.models.commands import COMMANDS
 from folkmoot.history.reading import read
 from folkmoot.history.search import Verdict
 from folkmoot.primitives.base.grant_queue import GrantQueue
+from tests.support.history.stories import CHOICE, told, verdicts
 from tests.support.history.workload import MACHINES, record
 
 STORIES = Path(__file__).with_name("stories.txt").read_text().strip().split("\n\n")[1:]
@@ -29,42 +26,6 @@ IGNORED = {
     *(f"{kind}.folkmoot_configure" for kind in MODELS if MODELS[kind] is MODELS["map"]),
 }
 """Commands that need no case: they change nothing that the model keeps."""
-CHOICE = re.compile(r"\{\{(.*?) \|\| (.*?)\}\}")
-STEP = re.compile(r"(\w): (read )?(\w+)(?:\((.*)\))?(?: fence (\d+))? -> (?:!(\w+) )?(.*)")
-
-
-def lines_of(story: str) -> Iterator[dict[str, Any]]:
-    title, *steps = story.splitlines()
-    kind, _, config = title.rpartition(": ")[0].partition(" ")
-    for client in "abc":
-        about = {"format": 1, "name": client, "cluster": "c", "clock": "c", "unix_time": 0}
-        yield {"kind": "client", "client": client, "time": 0, **about}
-    for number, step in enumerate(steps, 1):
-        found = STEP.fullmatch(step)
-        assert found, step
-        client, is_read, name, args, token, error, output = found.groups()
-        line = {"client": client, "id": number, "index": 1000 + number, "session": ord(client)}
-        line |= {"type": kind, "resource": "r", "config": literal_eval(config or "{}")}
-        line |= {"input": [name, *literal_eval(f"[{args}]")], "resource_id": 1000}
-        line |= {"began": 10 * number, "time": 10 * number + 1, "consistency": "linearizable"}
-        if token:
-            line |= {"type": "map", "resource_id": 1001, "fence": [1000, int(token)]}
-        ending = "read" if is_read else "event" if name == "event" else "return"
-        if ending == "return":
-            yield line | {"kind": "call"}
-        if output != "?":
-            refusal = {"error": error} if error else {}
-            yield line | {"kind": ending, "output": literal_eval(output)} | refusal
-
-
-def told(story: str, wrong_at: int | None = None) -> str:
-    """Return the history of a story, with the wrong side of the choice at that offset."""
-    chosen = CHOICE.sub(lambda choice: choice[2 if choice.start() == wrong_at else 1], story)
-    return "".join(json.dumps(line) + "\n" for line in lines_of(chosen))
-
-
-def verdicts(path: Path) -> set[Verdict]:
-    return {check(read([path]), in_log_order=strict).verdict for strict in (True, False)}
 
 
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.partition("\n")[0])

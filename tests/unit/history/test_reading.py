@@ -14,7 +14,7 @@ from folkmoot.history.calls import FENCED
 from folkmoot.history.reading import read
 from folkmoot.history.search import Verdict
 from folkmoot.testing import Simulation, simulate
-from tests.unit.history.test_models import lines_of, verdicts
+from tests.support.history.stories import lines_of, verdicts
 
 
 def judged(folder: Path, lines: list[dict[str, Any]]) -> set[Verdict]:

@@ -14,25 +14,15 @@ import pytest
 import folkmoot
 from folkmoot.history import recorder
 from folkmoot.history.calls import DELETED
-from folkmoot.history.checking import Report, check
+from folkmoot.history.checking import check
 from folkmoot.history.models import MODELS
 from folkmoot.history.reading import read
 from folkmoot.history.search import Verdict
 from folkmoot.testing import Simulation, simulate
+from tests.support.history.recording import passed, path
 from tests.support.tables import TABLES
 
-
-@pytest.fixture
-def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.setenv("FOLKMOOT_HISTORY", str(tmp_path / "history"))
-    return tmp_path / "history"
-
-
-def passed(path: Path) -> Report:
-    report = check(read([path]))
-    assert [[one.title, *one.sentences()] for one in report.findings] == []
-    assert report.verdict is Verdict.LINEARIZABLE
-    return report
+__all__ = ["path"]  # fixtures
 
 
 @pytest.mark.parametrize("kind", sorted(TABLES.keys() - {"schedule"}))  # it needs the time of day

@@ -8,7 +8,7 @@ from folkmoot.history.checking import check
 from folkmoot.history.models.maps import by_key
 from folkmoot.history.reading import read
 from folkmoot.history.search import Verdict
-from tests.unit.history.test_models import told
+from tests.support.history.stories import told
 
 
 def history_of(path, steps, *, is_new=False):

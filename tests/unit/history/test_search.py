@@ -9,9 +9,10 @@ from random import Random
 
 import pytest
 
-from folkmoot.history.calls import NEVER, Call
+from folkmoot.history.calls import NEVER
 from folkmoot.history.models.part import becomes, equals
 from folkmoot.history.search import NODE_BYTES, Operation, Rule, Verdict, search
+from tests.support.history.stories import operation
 
 
 def swap(state: int, old: int, new: int) -> Iterator[int]:
@@ -25,11 +26,6 @@ def add(state: int, amount: int) -> Iterator[int]:
 
 def may_become(state: int, new: int) -> Iterator[int]:
     yield from (state, new)
-
-
-def operation(began: float, ended: float, rule: Rule, *args: int, index: int = 0) -> Operation:
-    call = Call("c", rule.__name__, args, began, ended, index=index, is_read=rule is equals)
-    return Operation(call, rule, args)
 
 
 def drawn(random: Random) -> list[Operation]:

@@ -6,7 +6,7 @@ import sys
 
 from folkmoot.history.models.part import becomes, equals
 from folkmoot.history.search import NODE_BYTES, Verdict, search
-from tests.unit.history.test_search import operation
+from tests.support.history.stories import operation
 
 
 def test_a_state_counts_towards_the_limit_on_memory() -> None:

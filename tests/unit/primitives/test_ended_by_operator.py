@@ -9,7 +9,7 @@ import folkmoot
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.testing import simulate
-from tests.unit.core.replica.serving.test_access_control import ANN, SECRET, Caller, cluster
+from tests.support.replica.access import ANN, SECRET, Caller, cluster
 
 
 def test_holder_waiters_and_log_name_the_operator(caplog):

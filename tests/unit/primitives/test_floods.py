@@ -12,11 +12,7 @@ from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.watching.subscription_table import MISSED
 from folkmoot.transport.codec import unpack
 from tests.support.core.scratch import Client, Log
-from tests.unit.core.state.test_transactions import together
-
-
-def new_log() -> Log:
-    return Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES))
+from tests.support.state.transactions import new_log, together
 
 
 def kinds(log: Log, client: Client) -> list[str]:

@@ -8,13 +8,7 @@ import pytest
 
 import folkmoot
 from folkmoot.testing import simulate
-from tests.unit.primitives.test_nothing_left_behind import run
-
-
-def pause(cluster):
-    """Advance the client's clock past the session timeout, without a turn of its loop."""
-    now = cluster.client._now
-    cluster.client._now = lambda: now() + 7
+from tests.support.primitives.simulated import pause, run
 
 
 async def add_in_transaction(cluster):

@@ -9,7 +9,7 @@ from folkmoot.primitives.coordination.registry_machine import RegistryMachine
 from folkmoot.primitives.data import multi_map_machine
 from folkmoot.primitives.maps.map_entries import read_entries
 from folkmoot.primitives.maps.map_machine import MapMachine
-from tests.unit.primitives.test_nothing_left_behind import run
+from tests.support.primitives.simulated import run
 
 
 def test_a_path_that_is_too_long_leaves_no_parents():

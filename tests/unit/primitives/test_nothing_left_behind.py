@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import nullcontext, suppress
 from functools import partial
 from itertools import count
@@ -19,20 +19,7 @@ from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.entry_frame import EntryFrame
 from folkmoot.core.state.signature import INDEX_MAX
 from folkmoot.testing import Simulation, simulate
-
-Program = Callable[[folkmoot.Cluster, folkmoot.Cluster], Awaitable[None]]
-
-
-def run(program: Program) -> None:
-    """Run a program of two clients in virtual time."""
-
-    async def main(simulation: Simulation) -> None:
-        async with folkmoot.open(name="a") as a, folkmoot.open(name="b") as b:
-            await a.map("warm").set("a", 1)
-            await b.map("warm").set("b", 1)
-            await program(a, b)
-
-    simulate(main, seed=1)
+from tests.support.primitives.simulated import run
 
 
 @pytest.mark.parametrize("among_others", [False, True])

@@ -12,8 +12,8 @@ import pytest
 import folkmoot
 from folkmoot.primitives.coordination.barrier_machine import BarrierMachine
 from folkmoot.testing import Simulation, simulate
+from tests.support.primitives.simulated import run
 from tests.support.refusals import refusing, refusing_once
-from tests.unit.primitives.test_nothing_left_behind import run
 
 REFUSED_S = 0.03
 """The refusal has arrived by then, and the command has not been sent again."""

@@ -8,7 +8,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from tests.unit.primitives.test_hosts import pause
+from tests.support.primitives.simulated import pause
 
 
 @pytest.fixture

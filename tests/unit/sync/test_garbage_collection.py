@@ -9,9 +9,9 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.sync import thread
-from tests.e2e.shared.conftest import wait_until
+from tests.support.shared import wait_until
+from tests.support.sync.interruptions import elsewhere
 from tests.support.sync.logs import logged
-from tests.unit.sync.test_mutex import elsewhere
 
 
 @pytest.fixture

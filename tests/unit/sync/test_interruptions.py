@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import dis
 import gc
 import itertools
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from types import FrameType
@@ -24,6 +22,7 @@ import folkmoot.sync
 from folkmoot.core.session.requests import Ending
 from folkmoot.sync import statement, thread
 from folkmoot.sync.generated import Cluster
+from tests.support.sync.interruptions import SoftTimeLimit, is_a_moment, started
 
 WITHIN_S = 5
 
@@ -34,20 +33,6 @@ def cluster() -> Iterator[Cluster]:
         yield cluster
     while gc.collect():  # what the frames of its errors have kept is not for the next test
         pass
-
-
-def started(function: Callable[[], object]) -> Future[object]:
-    """Call it in a thread that the tests do not wait for, should it hang."""
-    future: Future[object] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(function())
-        except BaseException as error:  # noqa: BLE001 - for who waits
-            future.set_exception(error)
-
-    threading.Thread(target=run, daemon=True).start()
-    return future
 
 
 def revoke(grant: folkmoot.sync.Grant) -> None:
@@ -233,24 +218,6 @@ def test_a_job_that_has_ended_is_not_kept(cluster: Cluster) -> None:
         jobs.run(job, ends_on_error=True)
     cluster.election("e").run(lambda term: None)
     assert not cluster.session().cluster.client.guarding
-
-
-class SoftTimeLimit(Exception):
-    """What a signal's handler raises."""
-
-
-def is_a_moment(frame: FrameType, event: str) -> bool:
-    """Whether Python runs a signal's handler here: where a function begins, and after one that is
-    in C or was called with `*args`. What finalizers and generators raise, it may print and drop.
-    """
-    code, caller = frame.f_code, frame.f_back
-    if code.co_name in ("__del__", "<genexpr>", "remove", "_remove"):
-        return False
-    if code.co_qualname == "finalize.__call__":
-        return False
-    if event == "return" and caller is not None:
-        return dis.opname[caller.f_code.co_code[caller.f_lasti]] == "CALL_FUNCTION_EX"
-    return event in ("call", "c_return")
 
 
 def strike(function: Callable[[], object], moment: int) -> SoftTimeLimit | None:

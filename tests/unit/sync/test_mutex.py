@@ -3,24 +3,19 @@
 import gc
 import signal
 import threading
-from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pytest
 
 import folkmoot.sync
-from tests.e2e.shared.conftest import wait_until
+from tests.support.shared import wait_until
+from tests.support.sync.interruptions import elsewhere
 
 
 @pytest.fixture
 def cluster():
     with folkmoot.sync.open("memory://") as cluster:
         yield cluster
-
-
-def elsewhere(function, *args):
-    with ThreadPoolExecutor(1) as pool:
-        return pool.submit(function, *args).result()
 
 
 def test_a_mutex_and_a_lock_of_one_name_exclude_each_other(cluster):

@@ -10,8 +10,8 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from tests.e2e.shared.conftest import wait_until
-from tests.unit.sync.test_interruptions import SoftTimeLimit, is_a_moment, started
+from tests.support.shared import wait_until
+from tests.support.sync.interruptions import SoftTimeLimit, is_a_moment, started
 
 pytestmark = pytest.mark.slow
 WITHIN_S = 8

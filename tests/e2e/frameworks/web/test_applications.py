@@ -19,12 +19,12 @@ from websockets.sync.client import connect
 import folkmoot.sync
 from folkmoot.cli.local.ports import free_ports
 from folkmoot.integrations.channels import ChannelLayer
-from tests.e2e.admin.test_page import CHROMIUM
-from tests.e2e.examples.test_frameworks import Program
 from tests.e2e.frameworks.web import limited_apps
-from tests.e2e.shared.conftest import Shared
+from tests.support.browser import CHROMIUM
+from tests.support.examples import Program
 from tests.support.polling import wait_until
 from tests.support.sampling import scaled
+from tests.support.shared import Shared
 
 pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
 

@@ -3,7 +3,7 @@
 from folkmoot.cli import app
 from folkmoot.cli.common.exits import Absent, ExitCode, failure_of
 from folkmoot.core.errors import ConnectionLost
-from tests.unit.cli.storage.test_keyring import plant, run
+from tests.support.cli.in_process import plant, run
 
 
 def test_option_after_cron_expression(capsys):

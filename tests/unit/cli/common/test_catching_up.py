@@ -12,8 +12,7 @@ from folkmoot.cli.common.progress_bar import Bars
 from folkmoot.cli.operate.status import COLUMNS, render, rows
 from folkmoot.core.server.progress_report import Progress
 from folkmoot.views.members import ClusterView, merge, share_of, snapshot_of, words
-from tests.unit.cli.common.test_members import MEMBERS, answer
-from tests.unit.cli.common.test_progress_bar import Terminal
+from tests.support.cli.fakes import MEMBERS, Terminal, answer
 
 OWN = {
     "index": 170,

@@ -4,11 +4,7 @@ import io
 from collections.abc import Generator
 
 from folkmoot.cli.common.progress_bar import SAY_S, ProgressLine
-
-
-class Terminal(io.StringIO):
-    def isatty(self) -> bool:
-        return True
+from tests.support.cli.fakes import Terminal
 
 
 def told(file: io.StringIO, *, is_quiet: bool = False, unit: str = "bytes") -> str:

@@ -7,7 +7,7 @@ from rich.console import Console, RenderableType
 
 from folkmoot.cli.common.tables import FittingTable
 from folkmoot.cli.operate.status import render
-from tests.unit.cli.common.test_members import answer, view
+from tests.support.cli.fakes import answer, view
 
 
 def drawn(what: RenderableType, width: int) -> list[str]:

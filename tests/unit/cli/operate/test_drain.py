@@ -10,8 +10,7 @@ from folkmoot.core.errors import BadCommand, Unavailable
 from folkmoot.testing import simulate
 from folkmoot.views.members import merge
 from tests.support.core.members import STEP_S
-from tests.unit.core.replica.membership.test_changes import cluster
-from tests.unit.core.replica.membership.test_progress import fill, followers, hang, view
+from tests.support.replica.membership import cluster, fill, followers, hang, view
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import time
 import pytest
 
 import folkmoot
-from tests.unit.cli.storage.test_keyring import run
+from tests.support.cli.in_process import run
 
 EXCLUSIVE = ["lock x", "lock x --write", "elect x", "semaphore x"]
 

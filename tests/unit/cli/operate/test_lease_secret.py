@@ -20,7 +20,7 @@ from folkmoot.cli import app
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.config import AuditConfig
 from folkmoot.core.state.access.policy import LOCAL
-from tests.unit.admin.test_page_data import ask
+from tests.support.console import ask
 
 ONLINE = """
     lock x --lease ID | lock x --lease env true | elect e --lease ID | semaphore s --lease ID

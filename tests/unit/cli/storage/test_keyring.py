@@ -9,35 +9,17 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import anyio
 import pytest
 
-import folkmoot
-from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.storage.keyring import _alone_with
 from folkmoot.cli.storage.snapshot_save import SaveTarget
 from folkmoot.core.errors import ConfigError, StorageError
 from folkmoot.core.storage.keyring import Keyring
+from tests.support.cli.in_process import plant, run
 
 VARIABLE = "FOLKMOOT_STORAGE_KEYRING"
 Capture = pytest.CaptureFixture[str]
-
-
-def run(line: str) -> int:
-    return app.run(line.split())
-
-
-def plant(directory: str) -> object:
-    """Write a value; return what was there before."""
-
-    async def work() -> object:
-        async with folkmoot.open(Path(directory)) as cluster:
-            before = await cluster.map("planted-name").get("planted-key")
-            await cluster.map("planted-name").set("planted-key", "planted-value")
-            return before
-
-    return anyio.run(work)
 
 
 def readable() -> list[Path]:

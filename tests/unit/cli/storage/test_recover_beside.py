@@ -14,7 +14,7 @@ from folkmoot.core.errors import DirectoryLocked
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.primitives.maps.map_machine import MapMachine
-from tests.unit.cli.storage.test_keyring import plant, run
+from tests.support.cli.in_process import plant, run
 
 RECOVER = "recover data --force-new-cluster --yes --address a:1,a:2"
 

@@ -9,8 +9,7 @@ import gc
 import os
 import threading
 import warnings
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Callable
 from typing import Any
 
 import anyio
@@ -33,20 +32,11 @@ from folkmoot.core.errors import (
 from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
+from tests.support.core.clients import counter, pair
 from tests.support.core.lone_node import LoneNode, in_memory
 
 pytestmark = pytest.mark.anyio
-Pair = tuple[Client, LoneNode]
 AT_ONCE = ClientConfig(reconnect_delay_s=0.0, reconnect_delay_max_s=0.0)
-
-
-@asynccontextmanager
-async def pair(config: ClientConfig | None = None, **settings: Any) -> AsyncIterator[Pair]:
-    async with (
-        in_memory(**settings) as (server, near),
-        Client(server.addresses, near, config) as client,
-    ):
-        yield client, server
 
 
 async def until(condition: Callable[[], bool]) -> None:
@@ -72,10 +62,6 @@ class Ear:
 
     def on_lost(self, cause: str, index: int) -> None:
         self.heard.append(("lost", cause))
-
-
-def counter(client: Client, name: str = "n") -> ResourceHandle:
-    return client.resource(name, "counter")
 
 
 def value_of(server: LoneNode, name: str = "n") -> int:

@@ -15,7 +15,7 @@ from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.session.queries import Query
 from folkmoot.core.types import Consistency
 from tests.support.core.client_driver import Driver
-from tests.unit.core.client.test_client import counter, pair
+from tests.support.core.clients import counter, pair
 
 COMMANDS, READ = FrameType.COMMANDS, FrameType.READ
 

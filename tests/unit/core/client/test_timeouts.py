@@ -5,9 +5,7 @@ The session timeout is 3 s: the local deadline lies 2.7 s after the last acknowl
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from typing import Any
 
 import anyio
 import pytest
@@ -21,19 +19,8 @@ from folkmoot.core.session.timeouts import Timeouts
 from folkmoot.core.types import ConnectionState
 from folkmoot.node import Node
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
-from tests.support.core.lone_node import STORAGE, LoneNode, in_memory, member_on
-
-CONFIG = ClientConfig(session_timeout_s=3.0)
-World = tuple[Client, LoneNode, MemoryNetwork]
-
-
-@asynccontextmanager
-async def world(config: ClientConfig = CONFIG, **settings: Any) -> AsyncIterator[World]:
-    async with (
-        in_memory(**settings) as (server, near),
-        Client(server.addresses, near, config) as client,
-    ):
-        yield client, server, near.network
+from tests.support.core.clients import CONFIG, in_virtual_time, world
+from tests.support.core.lone_node import STORAGE, in_memory, member_on
 
 
 @asynccontextmanager
@@ -51,14 +38,6 @@ async def three_members(config: ClientConfig = CONFIG):
         await anyio.sleep(5)  # for the election
         async with Client([one.client_address for one in members], near, config) as client:
             yield client, nodes, network
-
-
-def in_virtual_time(test: Callable[[], Awaitable[None]]) -> Callable[[], None]:
-    def run() -> None:
-        trio.run(test, clock=trio.testing.MockClock(autojump_threshold=0))
-
-    run.__name__ = test.__name__
-    return run
 
 
 class Guard:

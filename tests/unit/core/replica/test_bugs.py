@@ -11,8 +11,7 @@ from folkmoot.core.protocol.client_frames import FrameType, encode
 from folkmoot.core.replica.maintenance.state_comparison import ROUND_MS
 from folkmoot.core.replica.member_frames import FORWARD, encode_forward
 from tests.support.core.members import Members, Wired
-from tests.unit.core.replica.serving.test_backlog import ADD, Client
-from tests.unit.core.replica.test_forwarding import follower_with_clients
+from tests.support.replica.links import ADD, Client, follower_with_clients
 
 GET = [ADD[0], "get", []]
 

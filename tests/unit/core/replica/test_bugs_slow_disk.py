@@ -6,28 +6,10 @@ import math
 
 import pytest
 
-from folkmoot.core.raft import Write
 from folkmoot.core.state.sessions import encode_open
-from tests.support.core.members import Members, OneMember
-from tests.unit.core.replica.serving.test_backlog import ADD
-from tests.unit.core.replica.test_forwarding import follower_with_clients
-
-
-def slow_down(member: OneMember, sync_s: float) -> None:
-    """Let each sync take so long. Writes that arrive meanwhile wait for the next one."""
-    syncing: list[Write] = []
-    done_at = 0.0
-
-    def write() -> None:
-        nonlocal syncing, done_at
-        now, desk = member.world.now, member.desk
-        if syncing and now >= done_at:
-            member.replica.durable(desk.store.commit(syncing), now)
-            syncing = []
-        if not syncing:
-            syncing, desk.writes, done_at = desk.writes, [], now + sync_s
-
-    member.write = write  # type: ignore[method-assign]
+from tests.support.core.members import Members
+from tests.support.replica.links import ADD, follower_with_clients
+from tests.support.replica.membership import slow_down
 
 
 def test_bug_f8_a_dead_session_expires_although_the_leaders_disk_hangs() -> None:

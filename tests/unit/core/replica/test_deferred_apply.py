@@ -6,7 +6,7 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.replica.replica import DEFER_ENTRIES, DEFER_S
 from folkmoot.core.state.sessions import encode_open
 from tests.support.core.members import Members
-from tests.unit.core.replica.serving.test_backlog import Client
+from tests.support.replica.links import Client
 
 
 @pytest.fixture

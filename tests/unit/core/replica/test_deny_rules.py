@@ -3,8 +3,8 @@
 import pytest
 
 from tests.search.fuzz.intruders import ROOT
-from tests.unit.core.replica.serving.test_access_control import ANN, Caller, cluster
-from tests.unit.core.state.access.test_access import World
+from tests.support.replica.access import ANN, Caller, cluster
+from tests.support.state.access import World
 
 
 @pytest.mark.parametrize(

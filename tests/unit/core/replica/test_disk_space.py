@@ -30,7 +30,7 @@ from tests.support.core.disks import (
     status,
 )
 from tests.support.core.members import Members
-from tests.unit.core.replica.serving.test_backlog import Client
+from tests.support.replica.links import Client
 
 
 def with_full_follower():

@@ -17,18 +17,9 @@ from folkmoot.core.server.peer import PEER_FRAME_BYTES_MAX
 from folkmoot.core.state.sessions import encode_open
 from folkmoot.core.types import NodeId
 from tests.support.core.members import Members, Wired
-from tests.unit.core.replica.serving.test_backlog import ADD, Client
+from tests.support.replica.links import ADD, Client, follower_with_clients
 
 VALUE = b"x" * 100_000
-
-
-def follower_with_clients(count: int, **limits: int) -> tuple[Members, NodeId, list[Client]]:
-    """Three members, and clients of one that does not lead."""
-    world = Members(limits=LimitsConfig(**limits))
-    world.start()
-    world.elect()
-    follower = next(node_id for node_id in world.members if node_id != world.leader_id)
-    return world, NodeId(follower), [Client(world, follower) for _ in range(count)]
 
 
 def put(client: Client, count: int, value: bytes = VALUE) -> None:

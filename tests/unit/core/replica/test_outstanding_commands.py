@@ -8,16 +8,11 @@ from folkmoot.core.replica.outstanding_commands import (
     UNDER_WAY_BYTES,
     OutstandingCommands,
 )
+from tests.support.replica.links import opened
 
 
 def commands(count: int = 1) -> Group:
     return Group(Kind.COMMANDS, count, b"x" * 10)
-
-
-def opened() -> OutstandingCommands:
-    outstanding = OutstandingCommands(bytes_max=1000, session_bytes_max=1000, retry_s=1.0)
-    outstanding.attach(7, 1)
-    return outstanding
 
 
 def test_what_arrived_is_routed_once() -> None:

@@ -17,9 +17,7 @@ from folkmoot.core.replica.outstanding_commands import (
 )
 from folkmoot.core.state.machine import Context, Registry, command
 from tests.support.core.members import Members
-from tests.unit.core.replica.serving.test_backlog import Client
-from tests.unit.core.replica.serving.test_output import Slow
-from tests.unit.core.replica.test_outstanding_commands import opened
+from tests.support.replica.links import Client, Slow, opened
 
 PER_BATCH = round(BATCH_S / 0.01)
 

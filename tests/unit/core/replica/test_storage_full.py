@@ -28,7 +28,7 @@ from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
 from tests.support.core.disks import leave_free
 from tests.support.core.members import STORAGE, Members
-from tests.unit.core.replica.serving.test_backlog import Client
+from tests.support.replica.links import Client
 
 LEADER, OTHER = NodeId(1), NodeId(2)
 SHORT = Shortage(LEADER, 900, 1000)

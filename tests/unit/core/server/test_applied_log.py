@@ -20,7 +20,7 @@ from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.shared import start_failures
 from tests.support.core.members import finish
-from tests.unit.core.state.test_fault_votes import BAD, NEW, OLD, broken, cluster, restart, settle
+from tests.support.state.fault_votes import BAD, NEW, OLD, broken, cluster, restart, settle
 
 FAIL = [BAD, "fault", ["raise"]]
 """Succeeds with the machines NEW, and raises with OLD."""

@@ -14,7 +14,7 @@ from folkmoot.core.storage.writer_thread import StorageWriter
 from folkmoot.core.types import STALL_S
 from folkmoot.core.util.recent import RECENT_S
 from folkmoot.views.problems import MEASURES, State
-from tests.unit.core.storage.test_writer_thread import OWNER, SMALL
+from tests.support.storage.harness import OWNER, SMALL
 
 WAIT_S = 10
 

@@ -13,7 +13,7 @@ from folkmoot.core.server.incoming_links import STRANGERS_MAX, IncomingLinks
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import Members
-from tests.unit.core.replica.serving.test_connection import FakeLink
+from tests.support.replica.links import FakeLink
 
 HELLO = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "test")
 

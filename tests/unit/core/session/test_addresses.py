@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import MutableSequence
 from random import Random
 from typing import Any
 
@@ -10,41 +9,8 @@ import pytest
 
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import PermissionDenied, RemoteProtocolError
-from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION
 from folkmoot.core.session.addresses import NEVER, Addresses, Peer
-
-
-class Loaded(Random):
-    """Always draws the same share of a range, and has addresses tried in their own order."""
-
-    share = 0.0
-
-    def random(self) -> float:
-        return self.share
-
-    def shuffle(self, x: MutableSequence[Any]) -> None:
-        x.reverse()
-
-
-def addresses_of(given: str = "a", share: float = 1.0, **settings: Any) -> Addresses:
-    """Each letter is an address. By default every random wait is the longest."""
-    rng = Loaded()
-    rng.share = share
-    return Addresses(list(given), ClientConfig(**settings), rng)
-
-
-def welcome(addresses: Addresses, peer: Peer, **told: Any) -> Peer:
-    """The server says that it is node 9, and knows no leader."""
-    peer.is_connected = True
-    addresses.welcomed(peer, 0.0, PROTOCOL_VERSION, b"ours", 9, 0, "", told)
-    return peer
-
-
-def served(addresses: Addresses, **told: Any) -> Peer:
-    """The next server carries the session, from time 0 on."""
-    peer = welcome(addresses, addresses.next(), **told)
-    addresses.ready(peer, 0.0)
-    return peer
+from tests.support.core.session_parts import addresses_of, served, welcome
 
 
 def fail(addresses: Addresses, count: int = 1, *, connects: bool = False) -> str:

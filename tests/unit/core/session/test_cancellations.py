@@ -8,7 +8,7 @@ from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.session import cancellations
 from folkmoot.core.session.pipeline import Command
 from tests.support.core.client_driver import Driver
-from tests.unit.core.client.test_timeouts import in_virtual_time, world
+from tests.support.core.clients import in_virtual_time, world
 
 SUPPORTED = {"cancel": True}
 

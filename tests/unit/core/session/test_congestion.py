@@ -27,7 +27,8 @@ from folkmoot.core.session.congestion import (
 )
 from folkmoot.core.session.pipeline import Command
 from tests.support.core.client_driver import Driver
-from tests.unit.core.client.test_timeouts import in_virtual_time, world
+from tests.support.core.clients import in_virtual_time, world
+from tests.support.core.session_parts import answer_all
 
 KIB = 1 << 10
 
@@ -58,14 +59,6 @@ def with_backlog(count: int) -> Driver:
         client.issue(target, "add", b"x" * (1010 - COMMAND_BYTES))
     client.turn()
     return client
-
-
-def answer_all(client: Driver, after_s: float) -> int:
-    """Answer what is in flight; return how many commands are in flight then."""
-    pipeline = client.core.pipeline
-    client.now += after_s
-    client.results(pipeline.low_water + 1, 1000, *[None] * len(pipeline.in_flight))
-    return len(pipeline.in_flight)
 
 
 def test_a_client_begins_with_little_and_follows_the_pace_of_the_answers() -> None:

@@ -5,7 +5,7 @@ import pytest
 from folkmoot.core.protocol.client_frames import PROBE, FrameType
 from folkmoot.core.session.congestion import WINDOW_BYTES
 from tests.support.core.client_driver import Driver
-from tests.unit.core.session.test_congestion import answer_all
+from tests.support.core.session_parts import answer_all
 
 
 def slowed_client(limits):

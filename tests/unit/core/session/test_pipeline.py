@@ -12,29 +12,9 @@ from folkmoot.core.errors import ConditionFailed, RemoteProtocolError, ResourceD
 from folkmoot.core.protocol.client_frames import PART_BYTES
 from folkmoot.core.session.congestion import COMMAND_BYTES, GROWTH, PROBE_INTERVAL_S, WINDOW_BYTES
 from folkmoot.core.session.pipeline import Command, Pipeline, SentOperation
-from folkmoot.core.session.resources import Target, Targets
+from folkmoot.core.session.resources import Targets
 from tests.support.core.client_driver import decode_sent
-from tests.unit.core.session.test_requests import Withdraw
-
-SIZE = 100
-"""Bytes of each command in a frame, of which 2 are its head."""
-MUCH = 1 << 20
-
-
-def pipeline_of(window_bytes: int = MUCH, frame_bytes: int = MUCH, **limits: Any) -> Pipeline:
-    return Pipeline(window_bytes, frame_bytes, LimitsConfig(**limits))
-
-
-def unopened() -> Target:
-    return Targets().make("n", "counter", 1, {})
-
-
-def commands(names: str, target: Target | None = None) -> list[Command]:
-    """One for each letter."""
-    if target is None:
-        target = unopened()
-        target.learn(5)
-    return [Command(target, name, (b"x" * (SIZE - 7),)) for name in names]
+from tests.support.core.session_parts import MUCH, SIZE, Withdraw, commands, pipeline_of, unopened
 
 
 def issue(pipeline: Pipeline, words: str) -> None:

@@ -9,10 +9,7 @@ from folkmoot.core.session.pipeline import Command, Pipeline
 from folkmoot.core.session.requests import Ending, Request, RequestTable
 from folkmoot.core.session.resources import Target
 from folkmoot.transport.codec import unpack
-
-
-class Withdraw(Command):
-    keeps_place = True
+from tests.support.core.session_parts import Withdraw
 
 
 class Ask(Request):

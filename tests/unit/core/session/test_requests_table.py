@@ -6,7 +6,7 @@ from folkmoot.core.errors import ClosedError, Overloaded, ResourceDeleted, Sessi
 from folkmoot.core.session.effects import StateChange
 from folkmoot.core.session.requests import CLOSED, EXPIRED, Ending, Request, RequestTable
 from folkmoot.core.types import ConnectionState
-from tests.unit.core.session.test_pipeline import commands, pipeline_of
+from tests.support.core.session_parts import commands, pipeline_of
 
 
 class Row(Request):

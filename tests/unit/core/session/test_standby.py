@@ -8,7 +8,7 @@ from folkmoot.core.session.addresses import NEVER
 from folkmoot.core.session.standby import Standby
 from folkmoot.transport.codec import pack
 from tests.support.core.client_driver import Driver
-from tests.unit.core.session.test_addresses import addresses_of, served
+from tests.support.core.session_parts import addresses_of, served
 
 
 def settled(directory="certs", **told):

@@ -57,7 +57,7 @@ from tests.support.core.transfers import (
     used_bytes,
     world_of,
 )
-from tests.unit.core.replica.serving.test_connection import FakeLink
+from tests.support.replica.links import FakeLink
 
 
 @pytest.fixture(autouse=True)

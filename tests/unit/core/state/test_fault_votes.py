@@ -9,7 +9,6 @@ import attrs
 import pytest
 
 from folkmoot.core.errors import ConfigError, RemoteProtocolError
-from folkmoot.core.protocol.batch import Kind
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.replica.member_frames import FORWARD
 from folkmoot.core.state.apply_results import Applied, Found
@@ -21,22 +20,28 @@ from folkmoot.core.state.fault_votes import (
     decode_findings,
     encode_findings,
 )
-from folkmoot.core.state.machine import Context, Registry, command
+from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import MachineFault, NotSaved, ResourceFailed
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack
 from tests.support.core.disks import leave_free
 from tests.support.core.members import STORAGE, Members
 from tests.support.core.scratch import Other, Scratch
-
-
-class Mended(Scratch):
-    """The next version of the machine: it counts where the old one failed."""
-
-    @command
-    def fault(self, context: Context, how: str) -> int:
-        self.total += 1
-        return self.total
+from tests.support.state.fault_votes import (
+    BAD,
+    FAULT,
+    NEW,
+    OLD,
+    QUORUMS,
+    SOUND,
+    Mended,
+    broken,
+    cluster,
+    failed,
+    restart,
+    said,
+    settle,
+)
 
 
 class Unsaved(Mended):
@@ -49,51 +54,6 @@ class Unsaved(Mended):
 class Calm(Mended):
     def on_deadline(self, context: Any, key: str) -> None:
         self.total += 1
-
-
-OLD, NEW = Registry.of([Scratch]), Registry.of([Mended])
-BAD = ["bad", "scratch", 1, {}]
-
-
-def cluster(count: int = 3) -> Members:
-    world = Members(count, registry=OLD)
-    world.start()
-    world.open()
-    return world
-
-
-def broken(world: Members) -> list[list[str]]:
-    """Which resources are broken, on each member that is up."""
-    directories = [one.replica.multiplexer.directory for one in world.up]
-    return [[resource.name for resource in one.broken.values()] for one in directories]
-
-
-def said(world: Members) -> list[tuple[int, list[tuple[int, str]]]]:
-    """All that members have said in the leader's log."""
-    found = [
-        decode_findings(group.payload)
-        for batch in world.leader.desk.store.batches()
-        for group in batch.groups
-        if group.kind == Kind.FINDINGS
-    ]
-    return sorted(
-        (one.node_id, [(fault.index, fault.error) for fault in one.faults]) for one in found
-    )
-
-
-def restart(world: Members, node_id: int, registry: Registry | None = None) -> None:
-    world[node_id].kill()
-    if registry is not None:
-        world.registries[node_id] = registry
-    world.start(node_id)
-
-
-def settle(world: Members) -> None:
-    """Wait until all agree, and know it."""
-    world.until(
-        lambda: world.are_equal() and not any(one.replica.findings.is_open for one in world.up)
-    )
-    world.settle()
 
 
 @pytest.mark.parametrize("count", [1, 3])
@@ -387,9 +347,6 @@ def test_a_low_disk_retries_a_failed_freeze_as_its_log_grows():
 
 # -- what is said ---------------------------------------------------------------------------------
 
-FAULT, SOUND = Fault(17, 5, "'set'", "raised KeyError"), Fault(17, 5, "", "")
-QUORUMS = [frozenset(map(NodeId, (1, 2, 3)))]
-
 
 def test_a_majority_of_the_voters_that_found_the_same_is_a_verdict() -> None:
     reports = Reports()
@@ -412,10 +369,6 @@ def test_half_of_the_voters_are_no_majority() -> None:
     for node_id in (1, 2):
         reports.take(Found(node_id, [FAULT], []), [QUORUMS[0] | {NodeId(4)}])
     assert reports.faults() == []
-
-
-def failed(fault: Fault) -> Applied:
-    return Applied(failed=[ResourceFailed("map 'm'", fault, None)])
 
 
 def test_a_verdict_is_awaited_only_while_there_can_be_one() -> None:

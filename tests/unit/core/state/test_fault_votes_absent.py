@@ -22,7 +22,7 @@ from folkmoot.core.state.machine import Context, Registry, command
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.types import NodeId
 from tests.support.core.scratch import Scratch
-from tests.unit.core.state.test_fault_votes import (
+from tests.support.state.fault_votes import (
     BAD,
     FAULT,
     NEW,

@@ -30,7 +30,7 @@ from tests.support.core.members import Members
 from tests.support.core.scratch import Scratch
 from tests.support.raft.network import voters
 from tests.support.sampling import scaled
-from tests.unit.core.state.test_fault_votes import (
+from tests.support.state.fault_votes import (
     BAD,
     FAULT,
     NEW,

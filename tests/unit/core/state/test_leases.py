@@ -4,25 +4,13 @@ import pytest
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.protocol.batch import Group, Kind
-from folkmoot.core.protocol.levels import PROGRAM
 from folkmoot.core.state.leases import table as leases
-from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import encode_restored, hash_secret
-from folkmoot.primitives import BUILTIN_MACHINES
-from folkmoot.transport.codec import pack
-from tests.support.core.scratch import Log, Scratch, named
+from tests.support.core.scratch import named
+from tests.support.state.leases import LOCK, SECRET, holders, new_log, open_lease, scope
 
-SECRET = b"sixteen bytes!!!"
 LOST = "folkmoot.lease_lost"
-LOCK = named("l", "lock")
 BOOT = b"boot-a".ljust(16)
-
-
-def new_log(level=4, limits=None):
-    log = Log(limits or LimitsConfig(), Registry.of([*BUILTIN_MACHINES, Scratch]))
-    log.initialize()
-    log.batch(Group(Kind.CONFIGURATION, 1, pack({"levels": {PROGRAM: level}})))
-    return log
 
 
 @pytest.fixture
@@ -30,20 +18,8 @@ def log():
     return new_log()
 
 
-def open_lease(client, ttl_ms=10_000):
-    return client.do(0, "open_lease", hash_secret(SECRET), ttl_ms, "job")
-
-
-def scope(lease, attempt=0, secret=SECRET):
-    return [None, None, lease, secret, attempt]
-
-
 def remaining(client, lease):
     return client.do(0, "inspect_lease", fence=scope(lease))[0]
-
-
-def holders(log, lock=LOCK):
-    return [one[1] for one in log.query(lock, "describe")["holders"]]
 
 
 def anchor(log, anchor_ms, boot=BOOT):

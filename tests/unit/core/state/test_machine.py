@@ -1,6 +1,6 @@
 """What the machine contract checks before any machine runs."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from enum import StrEnum
 from functools import wraps
@@ -22,6 +22,7 @@ from folkmoot.core.state.machine import (
     query,
 )
 from folkmoot.core.state.signature import Between, Size, rule_of
+from tests.support.core.sample_machines import Unsure
 from tests.support.core.scratch import Log
 
 
@@ -117,18 +118,6 @@ def test_a_bound_holds_for_the_members_of_a_union_that_it_is_for() -> None:
     for annotation in (Annotated[str, Between(0, 9)], Annotated[None, Size(1)]):
         with pytest.raises(UsageError, match="says nothing about values of these types"):
             rule_of(annotation)
-
-
-class Unsure:
-    """A bound of somebody's own, with a bug."""
-
-    def under(self, limits: LimitsConfig) -> Callable[[Any], str | None]:
-        def check(value: Any) -> str | None:
-            if value == 7:
-                raise MemoryError
-            return None if 1 / value > 0 else "is negative"
-
-        return check
 
 
 def test_what_a_bound_or_a_condition_raises_refuses_the_command() -> None:

@@ -23,7 +23,7 @@ from folkmoot.core.state.machine import Context, QueryContext, Registry, command
 from tests.search.fuzz.clients import pack
 from tests.search.fuzz.conversation import Conversation
 from tests.support.core.scratch import Client, Log, Scratch, named
-from tests.unit.core.replica.serving.test_hostile_frames import Caller
+from tests.support.replica.raw_caller import Caller
 
 
 class Mute(Exception):

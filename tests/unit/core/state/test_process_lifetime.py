@@ -16,7 +16,7 @@ from folkmoot.core.state.sessions import (
 )
 from tests.support import invariants
 from tests.support.core.scratch import Client
-from tests.unit.core.state.test_leases import LOCK, holders, new_log
+from tests.support.state.leases import LOCK, holders, new_log
 
 DAY_MS = 86_400_000
 

@@ -10,7 +10,7 @@ from folkmoot.core.state.sessions import encode_open
 from folkmoot.transport.codec import pack
 from tests.support import invariants
 from tests.support.core.scratch import Client, named
-from tests.unit.core.state.test_leases import holders, new_log, open_lease, scope
+from tests.support.state.leases import holders, new_log, open_lease, scope
 
 LOCK, OTHER = named("l", "lock", lock_delay_ms=5000), named("other", "lock")
 TIMEOUT_MS = 1000

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.core.state.test_leases import new_log, open_lease, scope
+from tests.support.state.leases import new_log, open_lease, scope
 
 
 @pytest.mark.parametrize("is_closed", [False, True])

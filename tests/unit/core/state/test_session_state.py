@@ -4,7 +4,7 @@ import attrs
 import pytest
 
 from folkmoot.core.state.sessions import Results
-from tests.unit.core.state.test_sessions_parts import session
+from tests.support.core.session_parts import session
 
 
 def test_the_newest_results_are_cut_by_index_and_by_acknowledgement():

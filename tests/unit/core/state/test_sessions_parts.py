@@ -18,6 +18,7 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.session_end import as_many_as_fit
 from folkmoot.core.state.sessions import Results, Session, SessionTable
 from folkmoot.transport.codec import pack, unpack
+from tests.support.core.session_parts import session
 
 Event = tuple[int, bytes, int]
 EVENTS = [(2, b"a1", 7), (4, b"a2", KEPT), (6, b"a3", 7), (6, b"a4", 7), (6, b"b5", KEPT)]
@@ -72,10 +73,6 @@ def test_after_a_drop_the_chain_begins_at_what_was_acknowledged() -> None:
 def test_columns_of_unequal_length_are_not_restored() -> None:
     with pytest.raises(ValueError, match="shorter"):
         PendingEvents().restore([0, 0, [1], [], [], []], {})
-
-
-def session(number: int = 1, timeout_ms: int = 1000) -> Session:
-    return Session(number, bytes([number]), timeout_ms, "client", 5, 5)
 
 
 def test_kept_answers_are_found_by_sequence_and_cut_by_index() -> None:

@@ -16,9 +16,9 @@ from folkmoot.core.storage.backup_file import Backup, BackupResource, BackupWrit
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.transport.codec import pack
 from tests import ROOT
+from tests.support.storage.golden import as_text
 from tests.support.storage.harness import open_log
 from tests.support.storage.history import Compactor, Contents, History, contents, equal, small_steps
-from tests.unit.core.storage.test_format import as_text
 
 RESOURCES = (BackupResource(3, "a", "map", 1, 7, 900), BackupResource(9, "b", "lock", 1, 0, 20))
 NAME, PARTIAL = "backup", "backup.partial"

@@ -17,21 +17,9 @@ from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES
 from folkmoot.core.types import NodeId
-from tests.support.storage.harness import SMALL, Log, batch, batches, open_log
+from tests.support.storage.harness import SMALL, Log, WatchedFiles, batch, batches, open_log
 
 SEGMENT = "log/0000000001.seg"
-
-
-class WatchedFiles(MemoryFiles):
-    """Writes down what is done, in order."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.done: list[tuple[str, str]] = []
-
-    def _step(self, operation: str, name: str) -> None:
-        super()._step(operation, name)
-        self.done.append((operation, name))
 
 
 def test_bug_a2_a_term_is_durable_before_its_entries_are_written() -> None:

@@ -18,10 +18,9 @@ from folkmoot.core.protocol.log_write import LogPoint, Write
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.segmented_log import SMALL_SEGMENTS_MAX
-from tests.support.storage.harness import SMALL, open_log
+from tests.support.storage.harness import SMALL, WatchedFiles, open_log
 from tests.support.storage.history import Compactor, contents, equal
 from tests.support.storage.transfers import Source, begun, install, receive
-from tests.unit.core.storage.test_bugs import WatchedFiles
 
 
 def disk_of(compactor: Compactor) -> MemoryFiles:

@@ -22,8 +22,16 @@ from folkmoot.core.storage import compaction
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from tests.support.storage.harness import open_log
-from tests.support.storage.history import Contents, contents, equal, small_steps, trim
-from tests.support.storage.transfers import Source, begun, install, receive
+from tests.support.storage.history import contents, equal, small_steps, trim
+from tests.support.storage.transfers import (
+    RECEIVERS,
+    Transfer,
+    begun,
+    disk_of,
+    install,
+    receive,
+    snapshot_of,
+)
 
 End = Callable[[MemoryFiles, int], None]
 """Ends a process at the n-th operation; leaves the disk as its next one finds it."""
@@ -50,15 +58,6 @@ FAILING = ("create", "extend", "write", "truncate", "sync", "rename", "unlink", 
 def _many_blocks() -> Iterator[None]:
     with small_steps():
         yield
-
-
-def disk_of(store: LogStore) -> MemoryFiles:
-    assert isinstance(store._files, MemoryFiles)
-    return store._files
-
-
-def snapshot_of(store: LogStore) -> Contents:
-    return contents(store.snapshot.read_back())
 
 
 def listed(store: LogStore) -> None:
@@ -261,84 +260,6 @@ def test_a_full_disk_ends_a_compaction_and_nothing_else() -> None:
 
 
 # -- a transfer --------------------------------------------------------------------------------
-
-
-def fresh() -> LogStore:
-    """A member that has joined and has nothing."""
-    return begun(1).store
-
-
-def lagging() -> LogStore:
-    """One that has a snapshot of its own, and a log that goes on differently from the leader's."""
-    compactor = begun(2, keys=10, record_bytes=600)
-    compactor.write(6)
-    compactor.compact()
-    compactor.write(6)
-    return compactor.store
-
-
-def ahead() -> LogStore:
-    """One whose log is longer than the snapshot that it is sent, and wrong."""
-    compactor = begun(3, keys=10)
-    compactor.write(80)
-    return compactor.store
-
-
-RECEIVERS = {"fresh": fresh, "lagging": lagging, "ahead": ahead}
-SOURCES: dict[int, Source] = {}
-
-
-def source() -> Source:
-    """Made once: it is only read."""
-    if not SOURCES:
-        with small_steps():
-            SOURCES[0] = Source.made(11)
-    return SOURCES[0]
-
-
-class Transfer:
-    """One whole transfer, and what the receiver had before."""
-
-    def __init__(self, receiver: str) -> None:
-        self.source = source()
-        self.store = RECEIVERS[receiver]()
-        self.files = disk_of(self.store)
-        self.old = snapshot_of(self.store) if self.store.compaction.index else None
-        self.old_index = self.store.compaction.index
-        self.batches = list(self.store.batches())
-        self.whole: set[int] = set()
-        self.is_installed = False
-
-    def run(self) -> None:
-        receive(self.store.incoming, self.source, 700, self.whole.add)
-        install(self.store, self.source, 1000)
-        self.is_installed = True
-
-    def check(self) -> None:
-        """All old, or all new; what was whole is not asked for again; and it comes to its end."""
-        store = open_log(self.files)
-        index = store.compaction.index
-        if index == self.old_index:
-            assert not self.is_installed, "an install that was durable is undone"
-            assert (snapshot_of(store) if index else None) == self.old
-            assert list(store.batches()) == self.batches
-            assert store.start.index <= index
-            asked = receive(store.incoming, self.source, 4000)
-            assert not self.whole & set(asked.bytes), "asked for again"
-            install(store, self.source, 1)
-        self.check_new(store)
-        store.close()
-        self.check_new(open_log(self.files))
-
-    def check_new(self, store: LogStore) -> None:
-        index = self.source.index
-        assert store.compaction == store.start == self.source.archive.table.point
-        assert store.epoch == self.source.archive.table.epoch
-        assert equal(snapshot_of(store), self.source.expected)
-        assert [one.first_index for one in store.batches()] in ([], [index + 1])
-        assert store.durable_index == store.last_index >= index
-        assert store.incoming.table is None
-        assert disk_of(store).list("incoming") == []
 
 
 @pytest.mark.parametrize("receiver", RECEIVERS)

@@ -24,11 +24,11 @@ from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, encode_record
 from tests import ROOT
+from tests.support.storage.crash_points import FIRST, SCENARIOS, A, Step, check
 from tests.support.storage.harness import Log, batch, batches, open_log
 from tests.support.storage.history import Compactor, Contents, contents, equal
 from tests.support.storage.nonces import watched_nonces
 from tests.support.storage.transfers import Source, begun, install, receive
-from tests.unit.core.storage.test_crash_points import FIRST, SCENARIOS, A, Step, check
 
 OLD_KEY, NEW_KEY = Key(b"o" * 32), Key(b"n" * 32)
 OLD, NEW, BOTH = Keyring([OLD_KEY]), Keyring([NEW_KEY]), Keyring([OLD_KEY, NEW_KEY])

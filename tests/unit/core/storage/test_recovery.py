@@ -31,8 +31,7 @@ from tests.support.storage.harness import (
     lose_power,
     open_log,
 )
-from tests.support.storage.transfers import install, receive
-from tests.unit.core.storage.test_compaction_crashes import Transfer
+from tests.support.storage.transfers import Transfer, install, receive
 
 MEMBER = attrs.evolve(OWNER, cluster_id=b"c" * 16, is_founded=True)
 NEWCOMER = attrs.evolve(MEMBER, directory_id=b"joined once more")

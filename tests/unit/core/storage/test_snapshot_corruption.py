@@ -32,10 +32,10 @@ from folkmoot.core.storage.snapshot_blocks import (
 from folkmoot.core.storage.snapshot_file import HEADER_BYTES, SnapshotFileWriter, file_name
 from folkmoot.core.storage.stored_snapshot import ItemsFile, StoredSnapshot
 from folkmoot.transport.codec import pack
+from tests.support.storage.golden import COMPACTED, golden_compacted_disk
 from tests.support.storage.harness import OWNER, open_log
 from tests.support.storage.history import Contents, contents, equal
 from tests.support.storage.transfers import Source, receive
-from tests.unit.core.storage.test_format import COMPACTED, golden_compacted_disk
 
 DISK = golden_compacted_disk()
 NAMES = sorted(name for name in DISK if name.startswith("prefix/"))

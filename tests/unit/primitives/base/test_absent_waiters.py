@@ -12,8 +12,8 @@ from folkmoot.core.replica.serving import sessions
 from folkmoot.core.state import machine
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.testing import simulate
+from tests.support.history.recording import passed, path  # noqa: F401 - a fixture
 from tests.support.sampling import scaled
-from tests.unit.history.test_recorder import passed, path  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - the fixture
 

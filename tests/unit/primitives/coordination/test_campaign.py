@@ -5,7 +5,7 @@ import pytest
 
 import folkmoot
 from folkmoot import ClosedError, ElectionTimeout, Fenced, LeaseLost, NotHeld, UsageError
-from tests.unit.primitives.grants.test_leases import lose_session, simulated
+from tests.support.primitives.leases import lose_session, simulated
 
 
 def recorded(cluster, events, name, **options):

@@ -8,7 +8,7 @@ import pytest
 
 import folkmoot
 from folkmoot.primitives.coordination import registry
-from tests.unit.primitives.test_nothing_left_behind import run
+from tests.support.primitives.simulated import run
 
 
 async def address(services: folkmoot.Registry, service: str) -> str:

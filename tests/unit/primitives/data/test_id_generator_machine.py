@@ -12,7 +12,7 @@ from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.data.id_generator_machine import IdGeneratorMachine
 from tests.support.core.scratch import Log
 from tests.support.primitives.harness import Harness
-from tests.unit.core.state.test_transactions import together
+from tests.support.state.transactions import together
 
 
 def test_each_generator_skips_ahead_once_in_each_epoch() -> None:

@@ -15,8 +15,8 @@ from folkmoot.core.errors import (
     UsageError,
     WouldBlock,
 )
+from tests.support.core.clients import in_virtual_time, world
 from tests.support.primitives.rig import election, holder_and_waiters, lock, rig
-from tests.unit.core.client.test_timeouts import in_virtual_time, world
 
 
 @pytest.mark.anyio

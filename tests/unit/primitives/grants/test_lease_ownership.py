@@ -8,7 +8,7 @@ import pytest
 
 import folkmoot
 from folkmoot import Instance, LeaseLost, LockTimeout, NotHeld, UsageError, kit
-from tests.unit.primitives.grants.test_leases import is_free, lose_session, simulated
+from tests.support.primitives.leases import is_free, lose_session, simulated
 
 KEYS = {
     "set": (lambda c, **o: c.set("x").add("a", **o), lambda c: c.set("x").contains("a")),

@@ -1,7 +1,6 @@
 """Leases through the async API, against three simulated servers."""
 
 import functools
-import inspect
 import pickle  # noqa: TID251 - a lease must refuse it
 
 import anyio
@@ -9,28 +8,7 @@ import pytest
 
 import folkmoot
 from folkmoot import LeaseLost, LockLost, LockTimeout, UsageError
-from folkmoot.testing import simulate
-
-
-def simulated(test):
-    """Run `test(simulation, a, b, **parameters)` with two clusters of one simulated process."""
-
-    @functools.wraps(test)
-    def run(**parameters):
-        async def program(simulation):
-            async with folkmoot.open(name="a") as a, folkmoot.open(name="b") as b:
-                await test(simulation, a, b, **parameters)
-
-        async def main(simulation):
-            await simulation.start(program, simulation, name="app")
-
-        simulate(main, seed=1)
-
-    signature = inspect.signature(test)
-    run.__signature__ = signature.replace(parameters=list(signature.parameters.values())[3:])
-    del run.__wrapped__
-    return run
-
+from tests.support.primitives.leases import is_free, lose_session, simulated
 
 EXCLUSIVE = {
     "lock": lambda cluster: cluster.lock("x").acquire,
@@ -38,17 +16,6 @@ EXCLUSIVE = {
     "election": lambda cluster: cluster.election("x").acquire,
 }
 exclusive = pytest.mark.parametrize("acquire", EXCLUSIVE.values(), ids=EXCLUSIVE)
-
-
-async def is_free(cluster, name="x"):
-    return (await cluster.lock(name).describe()).holder is None
-
-
-async def lose_session(admin, cluster):
-    session = cluster.client.session_id
-    await admin.client.directory.command("end_session", session)
-    await anyio.sleep(1)
-    assert cluster.client.session_id not in (0, session)
 
 
 @exclusive

@@ -15,7 +15,7 @@ from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.testing import Simulation, virtual_time
 from tests.search.sim.checks.map_history import replay
 from tests.support.primitives.harness import Harness
-from tests.unit.primitives.test_floods import new_log
+from tests.support.state.transactions import new_log
 
 pytestmark = pytest.mark.anyio
 

@@ -6,8 +6,8 @@ from random import Random
 
 import anyio
 
+from tests.support.core.clients import in_virtual_time
 from tests.support.primitives.rig import Cluster, rig
-from tests.unit.core.client.test_timeouts import in_virtual_time
 
 CLIENTS, EACH = 20, 10
 

@@ -1,6 +1,5 @@
 """Proxies record their codec, and those without one follow the record."""
 
-import ast
 import dataclasses
 from unittest.mock import Mock
 
@@ -13,37 +12,12 @@ from folkmoot.core.state import machine
 from folkmoot.history.checking import check
 from folkmoot.history.reading import read
 from folkmoot.testing import simulate
-
-
-def two_clients(program):
-    """Run a test in virtual time with the clients `app` and `other`."""
-
-    async def main(simulation):
-        async with folkmoot.open() as app, folkmoot.open() as other:
-            with anyio.fail_after(60):
-                await program(app, other)
-
-    def test():
-        simulate(main, seed=1)
-
-    return test
-
-
-async def stored(cluster, name):
-    return dict(await cluster.map(name, codec="bytes").items())
+from tests.support.primitives.codecs import Literals, in_one_tick, stored, two_clients
 
 
 @dataclasses.dataclass
 class Blob:
     data: bytes
-
-
-class Literals:
-    def encode(self, value):
-        return repr(value).encode()
-
-    def decode(self, data):
-        return ast.literal_eval(data.decode())
 
 
 @two_clients
@@ -217,23 +191,6 @@ async def test_concurrent_first_writes_keep_their_order(app, other):
         for _ in range(59):
             tasks.start_soon(append)
     assert await app.list("l", codec="json").all() == [*range(60)]
-
-
-async def in_one_tick(*calls):
-    """Start the coroutines in order, and return their results."""
-    results, pending = [None] * len(calls), enumerate(calls)
-
-    async def run():
-        position, call = next(pending)
-        try:
-            results[position] = await call
-        except folkmoot.FolkmootError as error:
-            results[position] = error
-
-    async with anyio.create_task_group() as tasks:
-        for _ in calls:
-            tasks.start_soon(run)
-    return results
 
 
 @two_clients

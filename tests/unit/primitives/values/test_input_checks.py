@@ -6,7 +6,7 @@ import pytest
 
 import folkmoot
 from folkmoot import UsageError
-from tests.unit.primitives.values.test_codec_record import two_clients
+from tests.support.primitives.codecs import two_clients
 
 
 class Key(Enum):

@@ -11,7 +11,7 @@ import pytest
 import folkmoot
 from folkmoot.primitives.values import mixed_codecs
 from folkmoot.primitives.values.plain_values import unpack_value
-from tests.unit.primitives.values.test_codec_record import (
+from tests.support.primitives.codecs import (
     Literals,
     in_one_tick,
     stored,

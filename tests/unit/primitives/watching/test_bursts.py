@@ -13,8 +13,8 @@ from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.primitives.watching import buffer_limits
 from folkmoot.primitives.watching.subscription import Gap
 from folkmoot.testing import simulate
+from tests.support.primitives.simulated import run
 from tests.support.sampling import scaled
-from tests.unit.primitives.test_nothing_left_behind import run
 
 
 def keys(count):

@@ -10,7 +10,7 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.primitives.watching.subscription import Gap
 from folkmoot.testing import simulate
-from tests.unit.primitives.test_nothing_left_behind import run
+from tests.support.primitives.simulated import run
 
 VIEWS = {
     "map": (lambda c, x: c.map("r").set(x, 1), list),

@@ -16,8 +16,8 @@ from folkmoot.core.errors import StorageFull
 from folkmoot.primitives.data.tree_machine import TreeMachine
 from folkmoot.primitives.watching.reader import BUFFERING, TRANSITIONS, Input, Phase
 from folkmoot.testing import MachineHarness, Simulation, simulate
+from tests.support.primitives.simulated import run
 from tests.support.sampling import scaled
-from tests.unit.primitives.test_nothing_left_behind import run
 
 KEYS = "abcdefghijklmnopqrst"
 

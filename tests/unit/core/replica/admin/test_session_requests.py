@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from folkmoot.core.replica.admin import session_requests as session_listing
-from tests.unit.core.replica.serving.test_backlog import ADD, Client, served
+from tests.support.replica.links import ADD, Client, served
 
 
 def test_sessions_are_listed_with_what_they_own_as_far_as_the_answer_has_room(

@@ -20,7 +20,7 @@ from folkmoot.core.state.sessions import encode_open
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import STEP_S, STORAGE, Members
-from tests.unit.core.replica.serving.test_backlog import ADD, Client
+from tests.support.replica.links import ADD, Client
 
 ROOMY = StorageConfig(segment_bytes=1 << 18, reserve_bytes=1 << 20)
 

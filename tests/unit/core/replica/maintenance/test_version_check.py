@@ -7,22 +7,8 @@ from folkmoot.core.replica.maintenance.state_comparison import ROUND_MS
 from folkmoot.core.replica.member_frames import DIGESTS_MAX, VERSION_DIGESTS
 from folkmoot.core.state.machine import Context, Machine, Registry, Retention, command
 from tests.support.core.members import Members
+from tests.support.core.sample_machines import Account, Swapped
 from tests.support.core.scratch import named
-
-
-class Account(Machine):
-    type_name = "account"
-    paid = owed = 0
-
-    @command
-    def pay(self, context: Context, amount: int, note: str = "") -> None:
-        self.paid += amount
-
-    def snapshot(self):
-        return [self.paid, self.owed]
-
-    def restore(self, data):
-        self.paid, self.owed = data
 
 
 class Gated(Account):
@@ -46,18 +32,6 @@ class Gated(Account):
     def restore(self, data):
         self.is_new = isinstance(data, dict)
         super().restore([data["paid"], 0] if self.is_new else data)
-
-
-class Swapped(Account):
-    """The older version would read this snapshot without an error."""
-
-    type_version = 2
-
-    def snapshot(self):
-        return [self.owed, self.paid]
-
-    def restore(self, data):
-        self.owed, self.paid = data
 
 
 class Counted(Account):

@@ -10,7 +10,7 @@ from folkmoot.core.errors import ConfigError, NotAMember, RemoteProtocolError
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack
 from tests.support.core.members import Members
-from tests.unit.core.replica.membership.test_handshake import hello
+from tests.support.replica.membership import hello
 
 
 def certified() -> Members:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from itertools import pairwise, repeat
 from typing import Any
 
@@ -11,50 +10,18 @@ import pytest
 
 from folkmoot.core.errors import BadCommand, ConditionFailed, NotLeader, Unavailable, UsageError
 from folkmoot.core.protocol.client_frames import FrameType
-from folkmoot.core.raft import Configuration, Role
+from folkmoot.core.raft import Role
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.raft.messages import VoteRequest
 from folkmoot.core.replica.member_frames import FORWARD, decode_consensus
-from folkmoot.core.replica.membership.changes import GIVE_UP_S, TRANSFER_REST, MemberChanges
+from folkmoot.core.replica.membership.changes import GIVE_UP_S, TRANSFER_REST
 from folkmoot.core.replica.membership.lifecycle import SPOKEN_TO_S
 from folkmoot.core.types import NodeId
 from tests.support.core.known import known_by
 from tests.support.core.members import REGISTRY, STEP_S, Members, OneMember, Wired
 from tests.support.core.transfers import grown, used_bytes
-from tests.unit.core.replica.serving.test_backlog import Client
-
-
-def cluster(count: int = 3) -> Members:
-    world = Members(count)
-    world.start()
-    world.open()
-    for at in range(30):
-        world.put(f"k{at}", "." * 50)
-    return world
-
-
-def changes(world: Members) -> MemberChanges:
-    return world.elect().replica.member_changes
-
-
-def present(world: Members) -> Configuration:
-    return world.elect().replica.raft.configuration
-
-
-def votes(world: Members, *node_ids: int) -> bool:
-    found = world.elect().replica.raft
-    is_committed = found.commit_index >= found.configuration.index
-    return is_committed and found.configuration.voters == {*node_ids}
-
-
-def begin(world: Members, ask: Callable[[], int | None]) -> None:
-    """Ask for a change until it is begun."""
-    while ask() is None:
-        world.step()
-
-
-def news(world: Members) -> list[str]:
-    return [text for _, _, text in changes(world).news]
+from tests.support.replica.links import Client
+from tests.support.replica.membership import begin, changes, cluster, news, present, votes
 
 
 def reason(member: OneMember) -> str:

@@ -15,6 +15,7 @@ from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack
 from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import Members, OneMember
+from tests.support.replica.membership import hello
 
 
 def founded(**others: Any) -> Members:
@@ -24,14 +25,6 @@ def founded(**others: Any) -> Members:
     world.start()
     world.elect()
     return world
-
-
-def hello(world: Members, sender: int, to: int = 1) -> list[Any]:
-    """What a member says first."""
-    ((_, _, body),) = FrameReader(1 << 20).feed(
-        world[sender].replica.peer_handshake.hello(NodeId(to))
-    )
-    return decode(FrameType.HELLO, body)
 
 
 def refusal(world: Members, fields: list[Any]) -> FolkmootError:

@@ -23,6 +23,7 @@ from folkmoot.core.state.signature import Count
 from folkmoot.core.types import NodeId
 from tests.support.core.members import Members
 from tests.support.core.scratch import Log, named
+from tests.support.replica.membership import of_three
 
 SUM = named("s", "sum")
 
@@ -333,19 +334,6 @@ def test_a_broken_resource_is_asked_nothing_that_a_sound_one_could_not_answer() 
     assert client.do(resource_id, "fail")[0] == "resource_broken"
     operations: list[Any] = [[resource_id, "nonsense", []], [resource_id, "add", [[5]]]]
     assert list(doubts(operations, log.mux, MemberTypes())) == [0]
-
-
-def configuration(count: int) -> Configuration:
-    return Configuration.bootstrap(Members(count).configs)
-
-
-def of_three(log: Log, in_force: Registry | None = None) -> MemberTypes:
-    """What a server with the machines of `log` knows of two others."""
-    members = MemberTypes(log.mux.directory.calls())
-    calls = calls_of(shapes_of(in_force.machines)) if in_force else {}
-    present = attrs.evolve(configuration(3), calls=calls)
-    members.follow(NodeId(1), present, present)
-    return members
 
 
 def told(registry: Registry) -> dict[str, Any]:

@@ -7,57 +7,25 @@ import pytest
 
 from folkmoot.admin.metrics import _of_members
 from folkmoot.core.errors import Unavailable
-from folkmoot.core.raft.messages import Append
-from folkmoot.core.replica.member_frames import FORWARD, decode_consensus, encode_consensus
 from folkmoot.core.replica.member_progress import MemberRecovered, MemberStalled
-from folkmoot.transport.frame import FrameReader
 from folkmoot.views import diagnosis
-from folkmoot.views.members import merge
 from folkmoot.views.problems import MEASURES, State, problems_of
 from tests.support.core.members import STEP_S
-from tests.unit.core.replica.membership.test_changes import (
+from tests.support.replica.membership import (
     begin,
     changes,
     cluster,
+    fill,
+    followers,
+    hang,
     news,
     present,
+    slow_down,
+    view,
     votes,
 )
-from tests.unit.core.replica.test_bugs_slow_disk import slow_down
-
-
-def hang(world, node_id):
-    """Stop a member's syncs. Returns a function that resumes them."""
-    world[node_id].write = lambda: None
-    return lambda: delattr(world[node_id], "write")
-
-
-def fill(world, node_id):
-    """Have a member treat every append as a heartbeat. Returns a function that ends this."""
-
-    def without_entries(one):
-        if one.target == node_id and one.frame_type < FORWARD:
-            message = decode_consensus(one.frame_type, one.body)
-            if isinstance(message, Append):
-                frame = encode_consensus(attrs.evolve(message, batches=()))
-                ((_, _, body),) = FrameReader(1 << 20).feed(frame)
-                return [attrs.evolve(one, body=body)]
-        return [one]
-
-    world.pass_on = without_entries
-    return lambda: setattr(world, "pass_on", lambda one: [one])
-
 
 faults = pytest.mark.parametrize("fault", [hang, fill])
-
-
-def followers(world):
-    return [n for n in world.members if n != world.leader_id]
-
-
-def view(world):
-    said = [(f"c{one.node_id}:1", one.replica.report.status(world.now)) for one in world.up]
-    return merge(world.leader.replica.report.status(world.now)["members"], said)
 
 
 def problems(world):

@@ -16,7 +16,7 @@ from folkmoot.core.state.resource_types import CONFIG_BYTES_MAX
 from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.scratch import Client, Log
-from tests.unit.core.replica.membership.test_machine_versions import configuration, of_three
+from tests.support.replica.membership import configuration, of_three
 
 LIMITS = LimitsConfig(key_bytes_max=10, value_bytes_max=100, name_bytes_max=20)
 MAP, LOCK = ["m", "map", 1, {}], ["l", "lock", 1, {}]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-from typing import Any
 
 import pytest
 
@@ -12,9 +11,7 @@ from folkmoot.core.protocol.client_frames import (
     PROTOCOL_VERSION,
     RESUMED,
     FrameType,
-    decode,
     encode,
-    encode_commands,
 )
 from folkmoot.core.replica.applier import APPLY_ENTRIES_PER_TURN
 from folkmoot.core.replica.serving.backlog import SHARE, TURN, TURN_S
@@ -22,90 +19,11 @@ from folkmoot.core.replica.serving.command_gate import ACKNOWLEDGE_S
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.state import context, entry_frame
 from folkmoot.core.state.apply_results import Kept
-from folkmoot.transport.frame import Frame, FrameReader
 from tests.support.core.members import Members
-from tests.unit.core.replica.serving.test_connection import FakeLink
+from tests.support.replica.links import ADD, Client, Link, served
 
-ADD = [["n", "counter", 1, {}], "add", [1]]
 BIG = 500_000
 WINDOW_BYTES = LimitsConfig().session_window_bytes
-
-
-class Link(FakeLink):
-    """A link that may be closed."""
-
-    reason = ""
-
-    def close(self, reason: str = "") -> None:
-        self.reason = reason
-
-    def abort(self, reason: str) -> None:
-        self.reason = f"aborted: {reason}"
-
-
-class Client:
-    """A client by hand, on a connection to one member."""
-
-    def __init__(
-        self, world: Members, node_id: int = 1, origin: str = "", *, opens: bool = True
-    ) -> None:
-        self.world = world
-        member = world[node_id]
-        self.clients = member.replica.clients
-        self.link = Link()
-        self.connection = ClientConnection(self.link, self.clients.answers.unflushed, origin)
-        member.replica.add_connection(self.connection)
-        self.sequence = self.low_water = 0
-        self.tell(encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "by hand"))
-        if not opens:
-            return
-        secret = b"secret %9d" % len(self.clients.table.connections)
-        self.tell(encode(FrameType.OPEN_SESSION, secret, 1000_000, "by hand"))
-        world.until(lambda: self.heard(FrameType.SESSION))
-        self.session_id = self.heard(FrameType.SESSION)[0][0]
-
-    def tell(self, data: bytes) -> None:
-        """What one receive brings."""
-        self.clients.backlog.add(self.connection, FrameReader(1 << 20).feed(data))
-
-    def commands(self, *operations: Any) -> Frame:
-        body = encode_commands(
-            self.session_id, self.sequence + 1, self.low_water, 0, list(operations)
-        )
-        self.sequence += len(operations)
-        return FrameType.COMMANDS, 0, body
-
-    def send(self, *frames: Frame) -> None:
-        self.clients.backlog.add(self.connection, list(frames))
-
-    def heard(self, kind: FrameType) -> list[Any]:
-        frames = FrameReader(1 << 30).feed(b"".join(self.link.writes))
-        return [decode(found, body) for found, _, body in frames if found == kind]
-
-    @property
-    def answers(self) -> dict[int, Any]:
-        """Sequence -> its answer, as it came first."""
-        found: dict[int, Any] = {}
-        for first, _, values, _ in self.heard(FrameType.RESULTS):
-            for sequence, value in enumerate(values, first):
-                found.setdefault(sequence, value)
-        return found
-
-    @property
-    def answered(self) -> int:
-        return len(self.answers)
-
-    def acknowledge(self, low_water: int = 0) -> None:
-        self.low_water = low_water or self.answered
-        self.tell(encode(FrameType.KEEP_ALIVE, self.session_id, self.low_water, 0, 1))
-
-
-def served(**limits: int) -> Members:
-    """A cluster of one that leads."""
-    world = Members(1, limits=LimitsConfig(**limits))
-    world.start()
-    world.elect()
-    return world
 
 
 def test_a_client_that_sends_much_is_taken_in_shares_and_not_read_meanwhile() -> None:

@@ -10,7 +10,7 @@ from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.state.journal import DISCONNECTED, SILENT
 from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import Members
-from tests.unit.core.replica.serving.test_backlog import Client, Link, served
+from tests.support.replica.links import Client, Link, served
 
 HELLO = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "by hand")
 SECRET = b"s" * 16

@@ -26,8 +26,7 @@ from folkmoot.core.state.sessions import SessionTable
 from folkmoot.transport.codec import pack
 from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import Members
-from tests.unit.core.replica.serving.test_backlog import Client, Link, served
-from tests.unit.core.replica.serving.test_connection import FakeLink
+from tests.support.replica.links import Client, FakeLink, Link, served
 
 
 @attrs.define

@@ -14,33 +14,7 @@ from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.session_delivery import SessionDelivery
 from folkmoot.core.state.sessions import Results, Session
 from folkmoot.transport.frame import FrameReader
-
-
-class FakeLink:
-    """Keeps what was sent, one item per write."""
-
-    frame_bytes_max = 1 << 20
-    is_full = False
-    unsent_bytes = 0
-
-    def __init__(self) -> None:
-        self.writes: list[bytes] = []
-        self.paused = False
-
-    def send(self, data: bytes) -> None:
-        self.writes.append(data)
-
-    def pause_reading(self) -> None:
-        self.paused = True
-
-    def resume_reading(self) -> None:
-        self.paused = False
-
-    def close(self, reason: str = "") -> None:
-        raise AssertionError(reason)
-
-    def abort(self, reason: str) -> None:
-        self.close(reason)
+from tests.support.replica.links import FakeLink
 
 
 class Told:

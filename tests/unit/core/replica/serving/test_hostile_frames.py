@@ -10,8 +10,9 @@ from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol import client_frames as requests
 from folkmoot.core.protocol.batch import COMMANDS_HEADER
 from folkmoot.core.protocol.client_frames import FrameType, decode
-from tests.search.fuzz.clients import HELLO, Client, pack
+from tests.search.fuzz.clients import pack
 from tests.search.fuzz.conversation import Conversation
+from tests.support.replica.raw_caller import Caller
 
 
 @pytest.fixture
@@ -20,19 +21,6 @@ def world() -> Conversation:
     found.members.start()
     found.members.elect()
     return found
-
-
-class Caller(Client):
-    """Keeps all that it hears."""
-
-    def __init__(self, world: Conversation) -> None:
-        super().__init__(world, 1)
-        self.said: list[tuple[FrameType, list[Any]]] = []
-        self.say(HELLO)
-
-    def heard(self, frame_type: FrameType, fields: list[Any]) -> None:
-        super().heard(frame_type, fields)
-        self.said.append((frame_type, fields))
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from folkmoot.core.replica.serving.output import TURN_S
 from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import Members
-from tests.unit.core.replica.serving.test_backlog import Client, served
+from tests.support.replica.links import Client, served
 
 MAP = ["m", "map", 1, {}]
 GET = [MAP, "get", ["k"]]

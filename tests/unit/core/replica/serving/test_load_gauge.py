@@ -3,8 +3,7 @@
 import pytest
 
 from folkmoot.core.protocol.client_frames import PROBE, FrameType, encode
-from tests.unit.core.replica.serving.test_backlog import Client, served
-from tests.unit.core.replica.serving.test_under_overload import put
+from tests.support.replica.links import Client, put, served
 
 
 def is_flag_kept(client, number):

@@ -17,10 +17,10 @@ from folkmoot.core.replica.serving import output as client_output
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.output import TURN_BYTES, TURN_S
 from folkmoot.core.snapshot import compaction_policy
-from folkmoot.core.state.machine import Context, Machine, QueryContext, Registry, command, query
+from folkmoot.core.state.machine import Registry
 from folkmoot.transport.frame import Frame, FrameReader
 from tests.support.core.members import STORAGE, Members
-from tests.unit.core.replica.serving.test_backlog import Client, Link, served
+from tests.support.replica.links import Client, Link, Slow, served
 
 MAP = ["m", "map", 1, {}]
 BIG = b"x" * 400_000
@@ -140,33 +140,6 @@ def test_a_read_of_a_connection_whose_session_moves_away_counts_no_more() -> Non
     assert old.link.reason == "the session was resumed on another connection"
     assert values(old, 1) == []
     assert world[1].replica.reads.size_bytes == 0
-
-
-class Slow(Machine):
-    """A machine whose every operation takes 10 ms."""
-
-    type_name = "slow"
-    world: Members
-    called = 0
-
-    @query
-    def ask(self, context: QueryContext) -> int:
-        return self._work()
-
-    @command
-    def do(self, context: Context) -> int:
-        return self._work()
-
-    def snapshot(self) -> int:
-        return 0
-
-    def restore(self, data: int) -> None:
-        pass
-
-    def _work(self) -> int:
-        Slow.called += 1
-        Slow.world.now += 0.01
-        return 0
 
 
 SLOW = ["s", "slow", 1, {}]

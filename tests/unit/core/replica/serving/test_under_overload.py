@@ -4,11 +4,7 @@ import pytest
 
 from folkmoot.core.protocol.client_frames import QUESTION, QUESTION_BODY, FrameType, encode
 from folkmoot.core.replica.serving.backlog import READ_AHEAD_BYTES, READ_AHEAD_FRAMES
-from tests.unit.core.replica.serving.test_backlog import ADD, Client, served
-
-
-def put(size_bytes):
-    return [["m", "map", 1, {}], "set", ["k", bytes(size_bytes)]]
+from tests.support.replica.links import ADD, Client, put, served
 
 
 def blocked_client():

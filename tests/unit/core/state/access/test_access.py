@@ -10,8 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from folkmoot.core.config import LimitsConfig
-from folkmoot.core.errors import CommandError, PermissionDenied, UsageError
+from folkmoot.core.errors import PermissionDenied, UsageError
 from folkmoot.core.replica.admin.dispatch import ADMIN_OPERATIONS, action_of
 from folkmoot.core.state.access.policy import ACTIONS
 from folkmoot.core.state.machine import Machine, Registry, command, declared_action, needs
@@ -20,12 +19,11 @@ from folkmoot.core.state.sessions import encode_open
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests import ROOT
 from tests.support.core.scratch import Client, Log, Scratch, named
+from tests.support.state.access import ANN, DENIED, OVER, World, code
+from tests.support.state.transactions import Mended, codes, together
 from tests.support.tables import TABLES, drawn
-from tests.unit.core.state.test_transactions import Mended, Stock, codes, together
 
-REGISTRY = Registry.of([*BUILTIN_MACHINES, Scratch, Stock])
 GOLDEN = ROOT / "tests/data/golden/rights.txt"
-ANN, DENIED, OVER = "client/ann", "permission_denied", "limit_exceeded"
 GIVEN_BY = {
     "read": {"read", "consume", "write", "lock", "admin"},
     "publish": {"publish", "write", "admin"},
@@ -36,43 +34,6 @@ GIVEN_BY = {
 }
 """Which rules give each right, as docs/access.md says it."""
 each_machine = pytest.mark.parametrize("machine", BUILTIN_MACHINES, ids=lambda one: one.type_name)
-
-
-class World(Log):
-    """A log whose rules are on, with its administrator."""
-
-    def __init__(self, **rules: str) -> None:
-        """`rules`: what ann may do, by name."""
-        super().__init__(LimitsConfig(), REGISTRY)
-        self.root = self.as_("client/root")
-        self.rule("", "admin", who="client/root")
-        assert self.root.do(0, "enforce_rules", True) is None
-        for name, action in rules.items():
-            self.rule(name, action)
-
-    def as_(self, identity: str = ANN) -> Client:
-        return self.client(identity=identity)
-
-    def rule(self, name: str, action: str, allows: bool | None = True, who: str = ANN) -> None:
-        assert type(self.root.do(0, "set_rules", who, name, [action], allows)) is int
-
-    def quota(self, who: str = ANN, **amounts: int) -> None:
-        self.rule("", "write", who="client/*")
-        assert self.root.do(0, "set_quota", who, amounts) is None
-
-    def ask(self, reference: Any, name: str, *args: Any, who: str = ANN) -> Any:
-        try:
-            return self.mux.query(0, [reference, name, list(args)], who)
-        except CommandError as error:
-            return [error.code, str(error)]
-
-    def agree(self) -> None:
-        assert self.replay().digest() == self.mux.digest()
-        self.restart()
-
-
-def code(answer: Any) -> Any:
-    return answer[0] if type(answer) is list and answer else None
 
 
 def calls_of(machine: type[Machine]) -> dict[str, list[Any]]:

@@ -6,8 +6,8 @@ from folkmoot.api.explanation import explanation
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.levels import PROGRAM
 from folkmoot.transport.codec import pack
-from tests.unit.core.state.access.test_access import ANN, DENIED, OVER, World, code
-from tests.unit.core.state.test_leases import LOCK, open_lease, scope
+from tests.support.state.access import ANN, DENIED, OVER, World, code
+from tests.support.state.leases import LOCK, open_lease, scope
 
 
 def upgraded(world, level=4):

@@ -1,0 +1,36 @@
+"""Scripts in which a server can no longer serve its clients."""
+
+from __future__ import annotations
+
+from tests.search.sim.member import Member
+from tests.search.sim.options import Options
+from tests.search.sim.scripts import both, parts
+from tests.search.sim.simulation import Simulation
+
+CUT_AT_S, LASTS_S = 3.0, 10.0
+BUSY = Options(
+    duration_s=CUT_AT_S + LASTS_S,
+    session_timeout_s=5.0,
+    prefer_leader=1.0,
+    work_rate=60.0,
+    burst=1,
+)
+"""Clients that would notice each moment in which they are not served."""
+
+
+def cut_off_from_the_members(world: Simulation) -> None:
+    """All clients reach the leader, which reaches no other server."""
+    leader, others = parts(world)
+    world.network.block(way for one in others for way in both(leader, one))
+
+
+def vanishes(world: Simulation) -> None:
+    """The leader's machine is gone: nothing is answered, not even that it is gone."""
+    vanish(world, parts(world)[0])
+
+
+def vanish(world: Simulation, member: Member) -> None:
+    """A server's machine is gone."""
+    others = [one.name for one in world.members.values() if one is not member]
+    names = [*others, *(client.name for client in world.clients.values())]
+    world.network.block(way for name in names for way in ((name, member.name), (member.name, name)))

@@ -1,0 +1,26 @@
+"""Run the command line in this process, and prepare a data directory for it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import anyio
+
+import folkmoot
+from folkmoot.cli import app
+
+
+def run(line: str) -> int:
+    return app.run(line.split())
+
+
+def plant(directory: str) -> object:
+    """Write a value; return what was there before."""
+
+    async def work() -> object:
+        async with folkmoot.open(Path(directory)) as cluster:
+            before = await cluster.map("planted-name").get("planted-key")
+            await cluster.map("planted-name").set("planted-key", "planted-value")
+            return before
+
+    return anyio.run(work)
