@@ -3,7 +3,7 @@
 # alone, `test` the dependency group of that name, and all others the `dev` extra. Only `test-windows`
 # installs anything outside this directory.
 # Options: PYTHON=python3.12, ARGS=-x (for tests and bench), SEED=n (for sim and fuzz),
-# THOROUGH=1 (for tests: all seeds and examples, not a sample),
+# THOROUGH=1 (for tests: all seeds and examples, not a sample), SHARD=1..4 or all (for long tests),
 # SEEDS=m and WITH=members (for sim), SECONDS=n (for fuzz), SIZES="1000 1000000" and
 # COMPACTION="--keys 100000 --seconds 30" (for bench).
 
@@ -11,6 +11,7 @@ PYTHON ?= python3
 ARGS ?=
 COMPACTION ?=
 SIZES ?=
+SHARD ?=
 SEED ?=
 SEEDS ?=
 WITH ?=
@@ -31,7 +32,7 @@ PYTEST := pytest -q --disable-plugin-autoload $(PLUGINS:%=-p %) --dist worksteal
 QUICK := -n 2 -r fE --suite quick --hypothesis-profile seeded
 # Tests of real processes often wait for timeouts: a third worker keeps two cores busy. Each test
 # then gets less than a core, so it has longer before it counts as hung.
-LONG := -n 3 --timeout 120 --durations 25 --suite long
+LONG := -n 3 --timeout 120 --durations 25 --suite long $(SHARD:%=--shard %)
 # Only the packages that need one particular system are left out (see tools/platforms/lint.py).
 MYPY_ON = mypy --platform $1 --cache-dir .mypy_cache/$1 --follow-imports silent \
 	--exclude sync/direct/ $(if $(filter win32,$1),--exclude cli/jobs/)
@@ -43,7 +44,7 @@ RESOLVE := $(BIN)/uv pip compile --quiet --no-header --no-annotate
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-long test-sim test-lowest verify fix bench soak sim fuzz docs notes clean
+.PHONY: help setup demo test test-long test-rotating test-sim test-lowest verify fix bench soak sim fuzz docs notes clean
 .PHONY: bugs seeds programs inputs mutants load evidence dist-check constraints
 
 help: ## list these targets
@@ -52,16 +53,20 @@ help: ## list these targets
 demo: $(RUN) ## three local servers at work; the leader is killed and the cluster recovers
 	@$(BIN)/folkmoot demo
 
-test: $(TEST) ## run the quick suite
+# A named path includes its slow tests, which may need any development dependency.
+test: $(if $(findstring tests,$(ARGS)),$(STAMP),$(TEST)) ## run the quick suite, or everything under ARGS=PATH
 	$(BIN)/$(PYTEST) $(QUICK) $(ARGS)
 
-test-long: $(STAMP) $(BIN)/uwsgi $(TSC) ## run all other tests: real processes, faults, simulated clusters
+test-long: $(STAMP) $(BIN)/uwsgi $(TSC) ## run the other tests, with one quarter of the rotating cases
 	$(BIN)/$(PYTEST) $(LONG) $(ARGS)
+
+test-rotating: LONG += -m in_rotation
+test-rotating: test-long ## run only the rotating cases of one quarter: SHARD=n
 
 # Simulations run in virtual time, so waiting for the CPU affects only the timeout that they need.
 test-sim: $(STAMP) ## run only the long suite's simulations, at the lowest priority
-	nice -n 19 $(BIN)/$(PYTEST) -n 2 --timeout 1800 --suite long -m sim $(ARGS) \
-		$$(grep -rlw --include='test_*.py' 'mark\.sim' tests)
+	nice -n 19 $(BIN)/$(PYTEST) -n 2 --timeout 1800 --shard $(or $(SHARD),auto) $(ARGS) \
+		tests/search/sim tests/search/fuzz
 
 test-lowest: $(LOWEST)/.stamp ## run the quick suite with the lowest supported dependency versions
 	$(LOWEST)/bin/$(PYTEST) $(QUICK) $(ARGS)

@@ -14,7 +14,11 @@ from folkmoot.cli.local import ports
 from folkmoot.system.interrupts import available_signals
 from tests.support.sampling import scaled
 
-pytest_plugins = ["tests.support.selection", "tests.support.samples", "tools.platforms.selection"]
+pytest_plugins = [
+    "tests.support.selection",
+    "tests.support.folder_times",
+    "tools.platforms.selection",
+]
 
 # `folkmoot.open()` and the command line obey these: no test may touch the cluster of its user.
 for name in [name for name in os.environ if name.startswith("FOLKMOOT_")]:

@@ -12,7 +12,7 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-from tests.support import sampling as thorough
+from tests.support import sampling
 
 ROOT = Path(__file__).parents[1]
 BUILD = ROOT / "build" / "branches"
@@ -27,7 +27,7 @@ def measure() -> bool:
     source = "--source=" + ",".join(f"folkmoot/core/{room}" for room in ROOMS)
     tests = ["-m", "pytest", "-q", "--timeout=300", "tests/unit/core"]  # tracing slows them down
     command = [*coverage, "run", data, source, *tests]
-    environment = os.environ | {thorough.VARIABLE: "0"}  # only the seeds that CI runs count
+    environment = os.environ | {sampling.VARIABLE: "0"}  # only the seeds that CI runs count
     done = subprocess.run(command, cwd=ROOT, env=environment, stdout=sys.stderr)
     report = [*coverage, "json", "-q", data, "-o", str(BUILD / "report.json")]
     subprocess.run(report, cwd=ROOT, check=True)

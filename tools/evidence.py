@@ -19,7 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from folkmoot import __version__
-from tests.support import sampling as thorough
+from tests.support import sampling
 
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs" / "internals" / "results.md"
@@ -132,7 +132,7 @@ def renew(page: Path, name: str, commit: str) -> bool:
     """Run one check and put its result into the page; tell whether it has passed."""
     args, began = _blocks(page)[name]["args"], time.monotonic()
     command = [sys.executable, *shlex.split(args)]
-    environment = os.environ | {thorough.VARIABLE: "1"}
+    environment = os.environ | {sampling.VARIABLE: "1"}
     done = subprocess.run(command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, text=True)
     print(done.stdout, flush=True)
     heading = (

@@ -1,6 +1,6 @@
 """Writes `folkmoot/sync/generated.py` from the asynchronous classes.
 
-Run it with `pytest --rewrite tests/unit/sync`.
+Run it with `python -m tools.generate_sync`.
 Each public method gets the signature and the docstring of its counterpart, and a body that calls it
 in the event loop's thread. What a method returns decides how:
 
@@ -288,7 +288,7 @@ class Writer:
         lines = [
             '"""The classes of `folkmoot.sync`, GENERATED from the asynchronous ones: do not edit.',
             "",
-            "`pytest --rewrite tests/unit/sync` writes it; tools/generate_sync.py says how.",
+            "`python -m tools.generate_sync` writes it.",
             '"""',
             "",
             "# ruff: noqa: A002 - argument names are checked in the asynchronous classes",
@@ -557,6 +557,10 @@ def _formatted(source: str) -> str:
         assert done.returncode == 0, done.stderr + done.stdout
         source = done.stdout
     return source
+
+
+if __name__ == "__main__":
+    TARGET.write_text(Writer().module(), encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """The classes of `folkmoot.sync`, GENERATED from the asynchronous ones: do not edit.
 
-`pytest --rewrite tests/unit/sync` writes it; tools/generate_sync.py says how.
+`python -m tools.generate_sync` writes it.
 """
 
 # ruff: noqa: A002 - argument names are checked in the asynchronous classes

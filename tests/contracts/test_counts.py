@@ -25,10 +25,9 @@ from folkmoot.core.config import NodeConfig, StorageConfig
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.node import Node
 from folkmoot.testing import simulate, virtual_time
-from tests.support.sampling import scaled
 from tests.support.wire import members
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 
 PACKAGE = os.path.dirname(folkmoot.__file__) + os.sep
 UNCOUNTED = "folkmoot.testing", "folkmoot.transport.codec"
@@ -237,9 +236,14 @@ async def executed_lines(call):
     return min(counts)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("quotas", [True, False][: scaled(1, 2)])
-@pytest.mark.parametrize("kind", [*growth.KINDS][: scaled(9, len(growth.KINDS))])
+@pytest.mark.parametrize("quotas", [True, pytest.param(False, marks=pytest.mark.rotating)])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        kind if n < 9 else pytest.param(kind, marks=pytest.mark.rotating)
+        for n, kind in enumerate(growth.KINDS)
+    ],
+)
 def test_no_operation_costs_more_in_a_store_that_has_grown(kind, quotas):
     size = 40
     costs = virtual_time.run(lambda: growth.column(kind, size, executed_lines, quotas=quotas))

@@ -48,6 +48,7 @@ def test_threads_time_out_and_keep_their_locks(freeze):
                 pool.submit(lock.acquire, timeout=0.05).result()
 
 
+@pytest.mark.rotating
 @BACKENDS
 @pytest.mark.parametrize("opens_first", [False, True])
 def test_tasks_time_out_and_keep_their_locks(freeze, backend, opens_first):
@@ -76,6 +77,7 @@ def test_tasks_time_out_and_keep_their_locks(freeze, backend, opens_first):
     anyio.run(main, backend=backend)
 
 
+@pytest.mark.rotating
 @BACKENDS
 def test_a_request_to_an_unreachable_cluster_times_out(freeze, backend):
     async def main(port):
@@ -92,6 +94,7 @@ def test_a_request_to_an_unreachable_cluster_times_out(freeze, backend):
         anyio.run(main, refusing.getsockname()[1], backend=backend)
 
 
+@pytest.mark.rotating
 @BACKENDS
 def test_the_session_clock_keeps_running(freeze, backend):
     """Otherwise `check()` would pass after the servers had expired the session."""

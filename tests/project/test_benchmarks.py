@@ -112,6 +112,7 @@ def test_no_process_outlives_the_benchmark(name, tmp_path):
         assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("peer", everyday.PEERS)
 def test_everyday_measures_each_row_of_a_peer(peer):

@@ -42,6 +42,7 @@ def tree(tmp_path_factory):
     return copy
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("contract", CONTRACTS)
 def test_a_planted_import_breaks_the_contract(tree, contract):

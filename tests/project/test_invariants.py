@@ -26,6 +26,7 @@ def stating() -> set[str]:
     return found
 
 
+@pytest.mark.slow
 def test_each_class_that_states_invariants_is_held_to_them() -> None:
     held = {kind.__name__ for kind in CHECKS} | HELD_BY.keys()
     assert stating() - held == set(), (

@@ -14,14 +14,25 @@ import json
 import tarfile
 from pathlib import Path
 
+import pytest
+
 HERE = Path(__file__).parent
 RECORDED = HERE.parent / "data/releases"
 ARCHIVES = sorted(path.name.removesuffix(".tar.xz") for path in RECORDED.glob("*.tar.xz"))
+NEWEST = max((one for one in ARCHIVES if "." in one), key=lambda one: [*map(int, one.split("."))])
 
 
 def recorded_as(commit):
     """Return the name under which a release's fixtures are stored."""
     return {"77bfce76": "0.6.0", "af726ab3": "0.7.0"}.get(commit, commit)
+
+
+def older_ones_rotate(releases):
+    """Return parameters that test the previous release in every run, and the others in turn."""
+    return [
+        pytest.param(one, marks=() if recorded_as(one) == NEWEST else pytest.mark.rotating)
+        for one in releases
+    ]
 
 
 def extract(release, directory):

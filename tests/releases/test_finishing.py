@@ -130,7 +130,7 @@ async def test_map_history_finishes_the_upgrade(tmp_path, caplog, way):
     assert "the first use of map history finished the upgrade" in caplog.text
 
 
-@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [1, 3])
 async def test_a_feature_finishes_the_upgrade_and_a_correction_waits(tmp_path, caplog, count):
     caplog.set_level(logging.INFO)
     store = await old_store(tmp_path, count)
@@ -153,7 +153,6 @@ async def test_a_feature_finishes_the_upgrade_and_a_correction_waits(tmp_path, c
     assert caplog.text.count("the first use of fancy notes finished the upgrade") == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("third", "why"), [([], "unreachable"), (["old"], "older release")])
 async def test_nothing_finishes_until_every_member_is_known_to_be_upgraded(tmp_path, third, why):
     store = await old_store(tmp_path, 3)

@@ -12,9 +12,6 @@ from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from folkmoot.core.protocol.releases import RELEASES
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.releases.old_store import on_old_store
-from tests.support.sampling import scaled
-
-pytestmark = pytest.mark.slow
 
 NEW_NAMES = (
     b"\xabremove_idle",
@@ -187,7 +184,7 @@ async def check_level(store, level):
         assert replica.multiplexer.levels == {"": level, **dict(RELEASES[level].machines)}
 
 
-@pytest.mark.parametrize("servers", [3, 1][: scaled(1, 2)])
+@pytest.mark.parametrize("servers", [3, pytest.param(1, marks=pytest.mark.rotating)])
 @pytest.mark.parametrize("name", CALLS)
 def test_call(name, servers):
     call, outcome, level = CALLS[name]

@@ -13,7 +13,7 @@ from folkmoot.cli.local.processes import local_cluster
 from tests.releases.old_processes import old_environment  # noqa: F401 - a fixture
 from tests.support.gateway.harness import problem, process
 
-pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ from anyio.streams.buffered import BufferedByteReceiveStream
 import folkmoot
 from folkmoot.cli.local.processes import local_cluster
 from tests.releases import old_data
-from tests.releases.archives import extract, recorded_as
+from tests.releases.archives import extract, older_ones_rotate, recorded_as
 from tests.releases.old_processes import (
     anyio_backend,
     old_client,
@@ -22,18 +22,16 @@ from tests.releases.old_processes import (
     transfer,
     wait_caught_up,
 )
-from tests.support.sampling import scaled
 
 __all__ = ["anyio_backend", "old_environment"]  # fixtures
 
-pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.anyio, pytest.mark.timeout(180)]
+pytestmark = [pytest.mark.anyio, pytest.mark.timeout(180)]
 
 RELEASES = ["b5d269ed", "581bcc88", "77bfce76", "af726ab3"]
-OLDEST_AND_NEWEST = [RELEASES[0], RELEASES[-1]]
 BEFORE_0_4 = {"b5d269ed"}
 
 
-@pytest.fixture(scope="module", params=RELEASES if scaled(0, 1) else [*RELEASES[:2], RELEASES[-1]])
+@pytest.fixture(scope="module", params=older_ones_rotate(RELEASES))
 def release(request):
     return request.param
 
@@ -61,7 +59,7 @@ async def test_old_client_uses_every_primitive(release, old_environment, tmp_pat
         assert found[name] == with_old_server[name]  # the others contain log indexes or names
 
 
-@pytest.mark.parametrize("release", RELEASES if scaled(0, 1) else OLDEST_AND_NEWEST, indirect=True)
+@pytest.mark.parametrize("release", older_ones_rotate(RELEASES), indirect=True)
 async def test_cluster_upgrades_one_server_at_a_time_under_load(release, old_environment):
     with local_cluster(nodes=3, port=0) as servers:
         with mock.patch.dict(os.environ, old_environment):

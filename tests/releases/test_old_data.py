@@ -10,23 +10,20 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+import anyio
 import pytest
 
 import folkmoot
+from folkmoot.cli import app
 from folkmoot.cli.local.processes import LocalCluster, LocalServer, plan
 from tests.releases import old_data
-from tests.releases.archives import ARCHIVES, extract
+from tests.releases.archives import ARCHIVES, extract, older_ones_rotate
 from tests.releases.old_data import PARTS, Tally, configure, read, read_grants, write
-from tests.support.sampling import scaled
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 MACHINE = "tests.releases.old_data:Tally"
 ENCRYPTED = [one for one in ARCHIVES if one not in ("b0092ac6", "ef5a9e7b", "0.1.0")]
-SAMPLE = ["0.2.0", "0.5.0", "0.7.0"]
-each_encrypted_archive = pytest.mark.parametrize(
-    "expected", ENCRYPTED if scaled(0, 1) else SAMPLE, indirect=True
-)
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +31,7 @@ def anyio_backend() -> str:
     return "asyncio"
 
 
-@pytest.fixture(params=ARCHIVES)
+@pytest.fixture(params=older_ones_rotate(ARCHIVES))
 def expected(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
     """Unpack a release's files, and return what it read of them itself."""
     found = extract(request.param, tmp_path)
@@ -123,6 +120,7 @@ def test_every_release_and_format_has_an_archive() -> None:
     assert {"b0092ac6", "ef5a9e7b", "b5d269ed", "581bcc88"} <= {*ARCHIVES}
 
 
+@pytest.mark.every_run
 async def test_an_embedded_node_keeps_its_data(tmp_path: Path, expected: Any) -> None:
     async with folkmoot.open(tmp_path / "embedded", machines=[Tally]) as cluster:
         data = {part: await read(cluster, part) for part in PARTS}
@@ -140,6 +138,34 @@ async def test_an_embedded_node_keeps_its_data(tmp_path: Path, expected: Any) ->
     config = folkmoot.NodeConfig(data_dir=str(tmp_path / "embedded"))
     async with folkmoot.Node(config, machines=[Tally]) as node:
         assert node.server.replica.upgrade.status()["upgrade"]["oldest_release"] == oldest
+
+
+@pytest.mark.every_run
+async def test_the_directories_and_backups_of_servers_open(tmp_path, expected, monkeypatch):
+    """Read them all in this process, because the tests with real servers rotate."""
+
+    async def snapshot(*arguments):
+        line = ["snapshot", *map(str, arguments), f"--machine={MACHINE}"]
+        assert await anyio.to_thread.run_sync(app.run, line) == 0
+
+    async def restore(work):
+        await snapshot("save", work / "saved.fm", f"--data={work / 'node-1'}")
+        restored = {backup: backup.with_suffix("") for backup in work.glob("*.fm")}
+        for backup, directory in restored.items():
+            await snapshot("restore", backup, f"--data-dir={directory}", "--embedded")
+        return restored.values()
+
+    async def check(directory):
+        async with folkmoot.open(directory, machines=[Tally]) as cluster:
+            for part in PARTS if directory.name == "saved" else PARTS[:1]:
+                assert await read(cluster, part) == expected[directory.parent.name]["data"][part]
+
+    async with anyio.create_task_group() as tasks:
+        for directory in [*await restore(tmp_path / "one"), *await restore(tmp_path / "three")]:
+            tasks.start_soon(check, directory)
+    if (keyring := tmp_path / "secured/keyring").exists():
+        monkeypatch.setenv("FOLKMOOT_STORAGE_KEYRING", str(keyring))
+        assert len(await restore(keyring.parent)) == 2
 
 
 async def test_tokens_rise_after_the_loss_of_an_unsynced_tail(tmp_path: Path) -> None:
@@ -165,7 +191,7 @@ async def test_servers_keep_their_data_and_sessions(
         await check_histories(cluster, expected[name])
 
 
-@each_encrypted_archive
+@pytest.mark.parametrize("expected", older_ones_rotate(ENCRYPTED), indirect=True)
 @pytest.mark.usefixtures("expected")
 async def test_an_encrypted_server_keeps_its_rules_and_knows_its_tokens(tmp_path: Path) -> None:
     work = tmp_path / "secured"
@@ -177,7 +203,7 @@ async def test_an_encrypted_server_keeps_its_rules_and_knows_its_tokens(tmp_path
         assert "client/cron" not in await run_as_root("--json status --sessions")
 
 
-@each_encrypted_archive
+@pytest.mark.parametrize("expected", older_ones_rotate(ENCRYPTED), indirect=True)
 @pytest.mark.usefixtures("expected")
 async def test_an_encrypted_backup_is_restored_with_its_rules(tmp_path: Path) -> None:
     old, new = tmp_path / "secured", tmp_path / "restored"

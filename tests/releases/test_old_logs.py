@@ -12,8 +12,6 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from tests.releases import old_logs
 from tests.releases.archives import RECORDED
 
-pytestmark = pytest.mark.sim
-
 
 @pytest.mark.parametrize("path", sorted(RECORDED.glob("*.logs.xz")), ids=lambda path: path.name)
 def test_old_logs_do_what_they_did(path: Path) -> None:

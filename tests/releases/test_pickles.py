@@ -14,13 +14,11 @@ import folkmoot
 from folkmoot.core import config
 from folkmoot.primitives.base.proxy import Proxy
 from tests.releases import pickles
-from tests.releases.archives import RECORDED, recorded_as
+from tests.releases.archives import RECORDED, older_ones_rotate, recorded_as
 from tests.releases.old_processes import old_environment  # noqa: F401 - a fixture
-from tests.support.sampling import scaled
 
 PREVIOUS = ["8f0109d0", "77bfce76", "af726ab3"]
 """The releases that a deploy can return to, and that must load today's pickles."""
-OLDEST_AND_NEWEST = [PREVIOUS[0], PREVIOUS[-1]]
 SAMPLES = sorted(path.name for path in RECORDED.glob("*.pickles.xz"))
 SETTINGS = [kind for name, kind in vars(config).items() if name.endswith("Config")]
 
@@ -41,14 +39,12 @@ def check_usable(path, directory, environment=None):
     assert used.splitlines() == list(pickles.read(path))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", SAMPLES)
 def test_pickles_of_every_release_work(name, tmp_path):
     check_usable(RECORDED / name, tmp_path)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("release", PREVIOUS if scaled(0, 1) else OLDEST_AND_NEWEST, indirect=True)
+@pytest.mark.parametrize("release", older_ones_rotate(PREVIOUS), indirect=True)
 def test_todays_pickles_work_in_the_previous_release(old_environment, tmp_path):  # noqa: F811
     pickles.write(tmp_path / "pickles")
     check_usable(tmp_path / "pickles", tmp_path, old_environment)

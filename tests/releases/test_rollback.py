@@ -23,7 +23,7 @@ from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.shared.control import query
 from folkmoot.shared.layout import Layout
 from tests import ROOT
-from tests.releases.archives import HERE
+from tests.releases.archives import HERE, older_ones_rotate
 from tests.releases.old_processes import (
     anyio_backend,  # noqa: F401 - two fixtures
     old_client,
@@ -34,9 +34,8 @@ from tests.releases.old_processes import (
     wait_caught_up,
 )
 from tests.releases.old_store import announce_level
-from tests.support.sampling import scaled
 
-pytestmark = [pytest.mark.slow, pytest.mark.e2e, pytest.mark.anyio, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.anyio, pytest.mark.timeout(300)]
 
 MACHINE = "old_data:Tally"
 LOCKED_OUT = f"feature level {PROGRAM_LEVEL} is in force"
@@ -132,7 +131,7 @@ def test_nothing_beyond_the_old_release_comes_in_force_by_itself(release, old):
 
 
 # In CI, this test returns to the newest release, and `test_three_servers` to the oldest.
-@pytest.mark.parametrize("release", [*LEVELS][-scaled(1, len(LEVELS)) :], indirect=True)
+@pytest.mark.parametrize("release", older_ones_rotate(LEVELS), indirect=True)
 async def test_shared_directory(release, old, new, tmp_path):
     version = oldest_release(LEVELS[release])
     url, layout = f"shared://{tmp_path}/data", Layout(f"{tmp_path}/data")
@@ -241,7 +240,7 @@ async def test_finishing_a_closed_directory(old, new, tmp_path):
     assert LOCKED_OUT in await old.run(f"{url} get m key", fails=True)
 
 
-@pytest.mark.parametrize("release", [*LEVELS][:: 1 if scaled(0, 1) else 2], indirect=True)
+@pytest.mark.parametrize("release", older_ones_rotate(LEVELS), indirect=True)
 async def test_an_old_leader_cannot_finish(release, old, new):
     with local_cluster(nodes=1, port=0) as servers:
         with mock.patch.dict(os.environ, old.environment):
@@ -251,7 +250,7 @@ async def test_an_old_leader_cannot_finish(release, old, new):
         assert f"member 1 runs {oldest_release(LEVELS[release])}: upgrade it" in refusal
 
 
-@pytest.mark.parametrize("release", [*LEVELS][: scaled(1, len(LEVELS))], indirect=True)
+@pytest.mark.parametrize("release", older_ones_rotate(LEVELS), indirect=True)
 async def test_three_servers(release, old, new):
     version = oldest_release(LEVELS[release])
     with local_cluster(nodes=3, port=0, machines=[MACHINE]) as servers:

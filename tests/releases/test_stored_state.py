@@ -34,7 +34,6 @@ def test_current_version_of_every_machine_is_recorded():
     assert {one.type_name for one in BUILTIN_MACHINES} <= RECORDS[-1]["digests"].keys(), advice
 
 
-@pytest.mark.slow
 def test_added_fields_are_detected(monkeypatch):
     snapshot, remainder = ScheduleMachine.snapshot, TopicMachine.remainder
     monkeypatch.setattr(ScheduleMachine, "snapshot", lambda self: [*snapshot(self), 0])

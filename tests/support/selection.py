@@ -1,61 +1,88 @@
-"""A pytest plugin that splits the tests into a quick and a long suite: see suites.toml."""
+"""A pytest plugin that decides which tests a suite runs. tests/README.md states the rules."""
 
 import re
-import tomllib
+import zlib
+from collections import Counter, defaultdict
 from collections.abc import Generator, Iterable
 from pathlib import Path
 
 import pytest
 
-PATTERNS = tomllib.loads(Path(__file__).with_suffix(".toml").read_text("utf-8"))
-LONG_MARKERS = {"e2e", "faults", "sim"}
-COLLECTED = pytest.StashKey[list[str]]()
-"""The node ID of every collected test, including deselected ones."""
+from tests.support.sampling import is_thorough
+from tools.quarter import quarter_of
+
+QUICK = ("unit", "contracts", "project")
+ROTATING = ("search", "testbeds")
+_SLOW_MODULE = re.compile(r"^pytestmark = (\[[^]]*)?pytest\.mark\.slow\b", re.MULTILINE)
 
 
-def compile_patterns(patterns: Iterable[str]) -> re.Pattern[str]:
-    """Return an expression that matches the node IDs at or below any of the patterns."""
-    choices = "|".join(re.escape(pattern).replace(r"\*", ".*") for pattern in patterns)
-    return re.compile(rf"tests/(?:{choices})(?:$|/|::|\[)")
+def folder_of(node_id: str) -> str:
+    return node_id.removeprefix("tests/").partition("/")[0]
 
 
-_QUICK = compile_patterns(PATTERNS["quick"])
-_LONG = compile_patterns(PATTERNS["long"])
-_SLOW_MODULE = re.compile(r"^pytestmark = .*\bpytest\.mark\.slow\b", re.MULTILINE)
+def is_quick(item: pytest.Item) -> bool:
+    return folder_of(item.nodeid) in QUICK and not item.get_closest_marker("slow")
 
 
-def suite_of(node_id: str, markers: set[str]) -> str:
-    """Return "quick" or "long"."""
-    if "slow" in markers:
-        return "long"
-    if _QUICK.match(node_id):
-        return "quick"
-    return "long" if markers & LONG_MARKERS or _LONG.match(node_id) else "quick"
+def rotates(item: pytest.Item) -> bool:
+    if is_quick(item) or item.get_closest_marker("every_run"):
+        return False
+    return folder_of(item.nodeid) in ROTATING or bool(item.get_closest_marker("rotating"))
+
+
+def quarters(items: Iterable[pytest.Item]) -> dict[pytest.Item, int]:
+    """Assign each rotating case to a quarter, independently of other test functions.
+
+    A function's cases are divided evenly. Each goes where its parameter values are rarest, because
+    every fourth case of a cross product would often have the same value.
+    """
+    tables, assigned = defaultdict(list), {}
+    for item in sorted(filter(rotates, items), key=lambda item: item.nodeid):
+        tables[item.nodeid.partition("[")[0]].append(item)
+    for name, cases in tables.items():
+        first, free, uses = zlib.crc32(name.encode()), [], Counter()
+        for case in cases:
+            free = free or [(first + step) % 4 + 1 for step in range(4)]
+            values = [*map(repr, case.callspec.params.items())] if len(cases) > 1 else []
+            repeats = [sum(uses[quarter, value] for value in values) for quarter in free]
+            assigned[case] = free.pop(repeats.index(min(repeats)))
+            uses.update((assigned[case], value) for value in values)
+    return assigned
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--suite", choices=["quick", "long"], help="run one suite (default: both)")
+    parser.addoption(
+        "--suite", choices=["quick", "long"], help="the suite to run unless a path is named"
+    )
+    parser.addoption("--without-slow", action="store_true", help="omit the tests marked `slow`")
+    parser.addoption(
+        "--shard",
+        choices=["1", "2", "3", "4", "all", "auto"],
+        help="the quarter of the rotating cases to run (default: auto in the long suite, else all)",
+    )
 
 
-def is_all_long(path: str) -> bool:
-    """Return whether the rules put a whole file or folder, such as "tests/e2e/faults", in `long`."""
-    samples = (f"tests/{pattern}" for pattern in PATTERNS["quick"])
-    return bool(_LONG.match(path)) and not any(sample.startswith(path) for sample in samples)
+def pytest_configure(config: pytest.Config) -> None:
+    option = config.option
+    if option.file_or_dir:
+        option.suite = None
+    option.shard = option.shard or ("auto" if option.suite == "long" else "all")
+    if option.shard == "auto":
+        option.shard = "all" if is_thorough() else str(quarter_of())
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Spare the quick suite from importing what it would only deselect."""
-    if config.getoption("--suite") != "quick" or not collection_path.is_relative_to(
-        config.rootpath
-    ):
-        return None
-    if collection_path.suffix == ".py" and _SLOW_MODULE.search(collection_path.read_text("utf-8")):
-        return True
-    return is_all_long(collection_path.relative_to(config.rootpath).as_posix()) or None
+    """Do not import what would be deselected: its dependencies may be missing."""
+    only_quick = config.option.suite == "quick"
+    if (only_quick or config.option.without_slow) and collection_path.suffix == ".py":
+        return bool(_SLOW_MODULE.search(collection_path.read_text("utf-8"))) or None
+    if only_quick and collection_path.parent == config.rootpath / "tests":
+        return collection_path.name not in QUICK or None
+    return None
 
 
 def _shares_compilation(config: pytest.Config) -> bool:
-    return config.getoption("--suite") == "quick" and hasattr(config, "workerinput")
+    return config.option.suite == "quick" and hasattr(config, "workerinput")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -79,14 +106,20 @@ def pytest_make_collect_report(
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if _shares_compilation(config):
         items.sort(key=lambda item: item.path.parts)  # all workers must report the same order
-    config.stash[COLLECTED] = [item.nodeid for item in items]
-    wanted = config.getoption("--suite")
-    if wanted is None:
-        return
-    selected: list[pytest.Item] = []
-    deselected: list[pytest.Item] = []
-    for item in items:
-        suite = suite_of(item.nodeid, {marker.name for marker in item.iter_markers()})
-        (selected if suite == wanted else deselected).append(item)
-    config.hook.pytest_deselected(items=deselected)
-    items[:] = selected
+    suite, shard = config.option.suite, config.option.shard
+    omitted = {item for item in items if suite and is_quick(item) != (suite == "quick")}
+    if config.option.without_slow:
+        omitted |= {item for item in items if item.get_closest_marker("slow")}
+    for item, quarter in quarters(items).items():
+        item.add_marker("in_rotation")
+        if shard not in ("all", str(quarter)):
+            omitted.add(item)
+    config.hook.pytest_deselected(items=list(omitted))
+    items[:] = [item for item in items if item not in omitted]
+
+
+def pytest_terminal_summary(terminalreporter, config: pytest.Config) -> None:
+    if config.option.suite == "quick":
+        terminalreporter.line("This was the quick suite. `make test-long` runs the other tests.")
+    elif (shard := config.option.shard) != "all":
+        terminalreporter.line(f"Rotating cases: quarter {shard} of 4. SHARD=all runs them all.")

@@ -104,7 +104,7 @@ def main() -> int:
     else:
         is_windows = options.system == "windows" or sys.platform == "win32"
         paths = SELECTION["smoke" if options.smoke else "windows" if is_windows else "applicable"]
-        arguments += ["--suite", "quick"]
+        arguments += ["--without-slow"]
     arguments += more
     if not any(word.startswith("tests") for word in more):
         arguments += [f"tests/{path}" for path in paths]

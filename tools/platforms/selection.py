@@ -1,12 +1,19 @@
 """A pytest plugin that skips the tests that do not apply to this system: see selection.toml."""
 
+import re
 import sys
 import tomllib
+from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
 
-from tests.support.selection import compile_patterns
+
+def compile_patterns(patterns: Iterable[str]) -> re.Pattern[str]:
+    """Return an expression that matches the node IDs at or below any of the patterns."""
+    choices = "|".join(re.escape(pattern).replace(r"\*", ".*") for pattern in patterns)
+    return re.compile(rf"tests/(?:{choices})(?:$|/|::|\[)")
+
 
 SELECTION = tomllib.loads(Path(__file__).with_suffix(".toml").read_text("utf-8"))
 _SYSTEMS = {sys.platform, getattr(sys, "emulated", None)}

@@ -127,6 +127,7 @@ async def test_several_locks_are_given_up_when_one_is_lost(cluster: Any, join: J
     assert (await cluster.lock("b").describe()).waiting == 0
 
 
+@pytest.mark.slow
 async def test_several_locks_for_a_limited_time(cluster: Any, server: LoneNode) -> None:
     with pytest.raises(folkmoot.LockLost, match="ttl"):
         async with cluster.locks("a", "b", ttl=5):

@@ -6,6 +6,8 @@ import pytest
 from folkmoot.testing import simulate
 from tests.support.network.virtual import BALANCER, Site, holders
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def site(monkeypatch):

@@ -42,6 +42,7 @@ def silence(*lanes):
         lane.carry = lambda _: None
 
 
+@pytest.mark.rotating
 @pytest.mark.slow
 @pytest.mark.parametrize("outage_s", [0, 2, 3])
 @pytest.mark.parametrize("dials", ["hang", "are accepted"])

@@ -17,7 +17,7 @@ from folkmoot.admin import AdminApp, HttpServer, http
 from folkmoot.core.server.server import Server
 from tests.support.transport.world import expect_closed, pass_turns, raw_connection
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 
 def node_at(address: str = "127.0.0.1:0") -> folkmoot.Node:

@@ -25,7 +25,7 @@ from tests.support.alerts import FILES, needs_prometheus
 from tests.support.cli.secure import run
 from tests.support.monitoring import is_whole, until
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 
 @pytest.fixture

@@ -13,11 +13,7 @@ from tests.support.browser import HOSTILE, PICTURES, Scene, needs_chromium, scen
 __all__ = ["scene"]  # fixtures
 
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.timeout(180),
-    needs_chromium,
-]
+pytestmark = [pytest.mark.timeout(180), needs_chromium]
 
 
 def test_who_holds_a_lock_and_why_the_last_one_lost_it(scene: Scene, rewrite: bool) -> None:

@@ -9,10 +9,8 @@ from tests.support.browser import HOSTILE, PICTURES, needs_chromium, scene
 __all__ = ["scene"]  # fixtures
 
 pytestmark = [
-    pytest.mark.e2e,
     pytest.mark.timeout(180),
     needs_chromium,
-    pytest.mark.slow,
     # Playwright's sync API keeps a suspended event loop in this thread.
     pytest.mark.filterwarnings("ignore:folkmoot.sync blocks the event loop"),
 ]

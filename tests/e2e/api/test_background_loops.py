@@ -32,8 +32,6 @@ from folkmoot.node import Node
 from folkmoot.primitives.grants.lease_state import _Background
 from folkmoot.sync import thread
 
-pytestmark = pytest.mark.e2e
-
 
 def until(condition):
     deadline = time.monotonic() + 20

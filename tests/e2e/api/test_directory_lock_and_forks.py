@@ -8,7 +8,7 @@ import pytest
 from folkmoot.core.errors import DirectoryLocked
 from folkmoot.core.storage.directory_lock import DirectoryLock
 
-pytestmark = [pytest.mark.e2e, pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")]
+pytestmark = pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 
 
 def test_a_fork_that_lives_on_does_not_keep_the_directory_locked(tmp_path: Path) -> None:

@@ -10,8 +10,6 @@ import pytest
 
 import folkmoot.sync
 
-pytestmark = pytest.mark.e2e
-
 PRELUDE = """
 import atexit, os, signal, sys, threading, time
 from concurrent import futures

@@ -10,8 +10,6 @@ from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.primitives.grants.acquire import Acquisition
 
-pytestmark = pytest.mark.e2e
-
 
 @pytest.fixture
 def refusals(monkeypatch: pytest.MonkeyPatch) -> list[Exception]:

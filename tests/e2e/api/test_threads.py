@@ -14,8 +14,6 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.cli.local.processes import local_cluster
 
-pytestmark = pytest.mark.e2e
-
 WARNINGS = ("-W", "default", "-W", "ignore:This process:DeprecationWarning")
 """All, but for that of Python 3.12 about forks of a process with threads: this thread stands still.
 """
@@ -594,6 +592,7 @@ def test_a_fork_exits_from_within_its_parents_with(url: str, entered: str) -> No
     assert output_of(text, url) == "0\n"
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("flags", [(), ("-X", "dev")], ids=["default", "dev"])
 @pytest.mark.parametrize("kind", ["memory", "tcp"])
 def test_a_handler_may_use_the_cluster_while_logging_is_configured(url, kind, flags) -> None:

@@ -20,8 +20,6 @@ from tests.support.core.shelf import Shelf
 from tests.support.polling import wait_until
 from tests.support.sampling import scaled
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def data(tmp_path):

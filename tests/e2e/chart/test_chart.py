@@ -15,7 +15,7 @@ from tests.support.alerts import RULES, STORIES, needs_prometheus, promtool
 from tools import chart
 from tools import deploy_files as files
 
-pytestmark = [pytest.mark.e2e, chart.needs_helm]
+pytestmark = chart.needs_helm
 PROFILES = {
     "production": [PRODUCTION],
     "minimal": [

@@ -16,7 +16,7 @@ import pytest
 from tools import chart
 from tools import deploy_files as files
 
-pytestmark = [pytest.mark.e2e, chart.needs_helm]
+pytestmark = chart.needs_helm
 KINDS = {
     "api/v1": ["ConfigMap", "Pod", "PersistentVolumeClaim", "Secret", "Service"],
     "apis/apps/v1": ["StatefulSet"],

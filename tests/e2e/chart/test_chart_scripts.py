@@ -7,7 +7,7 @@ import pytest
 
 from tools import chart
 
-pytestmark = [pytest.mark.e2e, chart.needs_helm]
+pytestmark = chart.needs_helm
 
 STUB = """#!/bin/sh
 echo "ran $1 $2"

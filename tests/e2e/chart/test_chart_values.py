@@ -11,7 +11,7 @@ from tests.e2e.chart.rendering import PRODUCTION, WORKLOADS, render
 from tools import chart
 from tools import deploy_files as files
 
-pytestmark = [pytest.mark.e2e, chart.needs_helm]
+pytestmark = chart.needs_helm
 AUDIT = "config.audit.directory=/var/log/audit"
 MOUNT = "extraVolumes[0].name=a,extraVolumeMounts[0].name=a,extraVolumeMounts[0].mountPath=/var/log"
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
@@ -63,7 +63,6 @@ def test_consistent_values_are_accepted(values):
     assert "kind: StatefulSet" in chart.template(PRODUCTION, f"--set={values}")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "value",
     [

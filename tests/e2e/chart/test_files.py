@@ -13,8 +13,6 @@ import pytest
 from folkmoot.core.server.server import STOP_TIMEOUT_S
 from tools import deploy_files as files
 
-pytestmark = pytest.mark.e2e
-
 
 def run(*command: str | Path) -> tuple[int, str]:
     done = subprocess.run(command, capture_output=True, text=True)

@@ -14,8 +14,6 @@ from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.local.processes import local_cluster
 
-pytestmark = pytest.mark.e2e
-
 Outcome = Callable[[str], tuple[int, str]]
 CHANGED = (ExitCode.OUTCOME_UNKNOWN, "yes")
 

@@ -15,7 +15,7 @@ from folkmoot.cli.common.exits import NotExecutable, NotFound
 from folkmoot.cli.common.running import Signals
 from folkmoot.cli.jobs.child import find, run_guarded
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 
 def nobody(number: int) -> None:
@@ -58,6 +58,7 @@ def is_gone(pid: int) -> bool:
     return state.exists() and state.read_text().rpartition(")")[2].split()[0] == "Z"
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     ("script", "code"), [("exit 0", 0), ("exit 7", 7), ("kill -9 $$", 137), ("exit $TOLD", 7)]
 )
@@ -188,6 +189,7 @@ async def test_when_we_are_killed_it_does_not_run_on_unguarded(tmp_path: Path) -
     await until(lambda: is_gone(pid))
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("ending", ["kill -TERM $PPID; wait", "exit 0"])
 async def test_nothing_of_its_group_outlives_it(tmp_path: Path, ending: str) -> None:
     """Reproduces a job that ran on under another's lock, as the shell around it had ended."""
@@ -210,6 +212,7 @@ async def test_what_it_leaves_behind_has_time_to_finish(tmp_path: Path) -> None:
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="elsewhere only its group is known")
 
 
+@pytest.mark.rotating
 @on_linux
 @pytest.mark.parametrize("leaves", ["setpgid(0, 0)", "setsid()"])
 async def test_descendants_outside_its_group_are_ended_too(tmp_path: Path, leaves: str) -> None:

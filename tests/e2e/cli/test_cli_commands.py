@@ -28,8 +28,6 @@ from folkmoot.core.errors import Unavailable
 from folkmoot.primitives.coordination.latch import Latch
 from folkmoot.primitives.messaging.queue import Queue
 
-pytestmark = pytest.mark.e2e
-
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
@@ -662,7 +660,6 @@ def test_a_lost_lock_ends_the_command_with_79_before_another_has_it(
     anyio.run(cluster.wait_ready, 30.0)
 
 
-@pytest.mark.slow
 def test_the_demo_in_a_pipe_ends_with_0_and_says_that_nothing_was_lost() -> None:
     done = subprocess.run(
         [sys.executable, "-m", "folkmoot.cli", "demo", "--quick"],

@@ -14,8 +14,6 @@ from folkmoot.cli.common.exits import ExitCode
 from tests import ROOT
 from tests.support.cli.directories import contents, small_cluster, write_directory
 
-pytestmark = pytest.mark.e2e
-
 SHELF = ["shelf", "shelf", 1, {}]
 
 

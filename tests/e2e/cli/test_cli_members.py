@@ -19,8 +19,6 @@ from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
 from tests.support.machines import Machines
 
-pytestmark = pytest.mark.e2e
-
 
 @attrs.frozen
 class Done:

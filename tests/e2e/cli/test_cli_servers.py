@@ -26,8 +26,6 @@ from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, en
 from folkmoot.transport.refusal_log import LINES_MAX
 from tests.support.cli.program import PROGRAM, run, until
 
-pytestmark = pytest.mark.e2e
-
 
 def is_running(pid: int) -> bool:
     try:

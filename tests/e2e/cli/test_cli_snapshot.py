@@ -29,7 +29,7 @@ from folkmoot.cli.local.processes import (
 )
 from folkmoot.core.errors import OutcomeUnknown, Unavailable
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 PROGRAM = (sys.executable, "-P", "-m", "folkmoot.cli")
 SLOW = "\n[storage]\ntransfer_bytes_per_s = 65536\n"

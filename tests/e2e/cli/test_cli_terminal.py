@@ -13,10 +13,9 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.skipif(not (shutil.which("bash") and shutil.which("setsid")), reason="no bash"),
-]
+pytestmark = pytest.mark.skipif(
+    not (shutil.which("bash") and shutil.which("setsid")), reason="no bash"
+)
 
 FOLKMOOT = f"{sys.executable} -m folkmoot"
 UNTIL_GO = "until [ -e go ]; do sleep 0.05; done"

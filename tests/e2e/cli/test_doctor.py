@@ -26,8 +26,6 @@ from tests import ROOT
 from tests.support.cli.secure import run
 from tests.support.monitoring import is_whole, until
 
-pytestmark = pytest.mark.e2e
-
 NOWHERE = "folkmoot://127.0.0.1:1"
 
 
@@ -164,6 +162,7 @@ class Sluggish(Machine):
     def restore(self, data: Any) -> None: ...
 
 
+@pytest.mark.rotating
 @pytest.mark.anyio
 @pytest.mark.parametrize("cause", ["applying", "answering", "writing"])
 async def test_a_slow_operation_is_logged_with_its_cause(

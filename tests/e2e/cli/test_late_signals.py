@@ -7,8 +7,6 @@ import sys
 
 import pytest
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow]
-
 # Signals itself when its event loop has ended, in `atexit`, and while modules are torn down.
 PROGRAM = """
 import atexit, os, signal, time

@@ -12,8 +12,6 @@ from folkmoot.cli.common.members import ask
 from folkmoot.core.errors import ConnectionLost
 from folkmoot.testing.servers import three_servers
 
-pytestmark = pytest.mark.e2e
-
 
 async def operate(url: str, *words: str) -> bytes:
     return (

@@ -23,7 +23,7 @@ from tests.support.gateway.harness import process
 from tests.support.gateway.nginx import nginx
 from tests.support.network.proxy import relay, round_robin
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.timeout(180)
 
 HERE = Path(__file__).parent
 CLIENTS = ROOT / "clients"

@@ -110,6 +110,7 @@ async def test_who_has_joined_and_got_nothing_joins_anew(machines: Machines) -> 
     assert second.status()["node_id"] == 3
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     ("meanwhile", "node_id"), [("nothing", 2), ("given up", 3), ("moved", 3), ("address gone", 2)]
 )
@@ -185,6 +186,7 @@ async def test_a_copy_of_a_directory_does_not_run_beside_the_first(machines: Mac
     assert [one.failed for one in (first, second, third)] == [None] * 3
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("disks_of", [(2, 3, 1), (2, 1, 3)])
 async def test_disks_that_have_changed_places_find_each_other(
     machines: Machines, disks_of: tuple[int, int, int]

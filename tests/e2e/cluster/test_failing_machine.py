@@ -19,8 +19,6 @@ from folkmoot.cli.common.members import look
 from folkmoot.cli.local.processes import free_ports
 from tests.support.cli.program import PROGRAM, run, until
 
-pytestmark = pytest.mark.e2e
-
 MACHINE = """
 import folkmoot
 

@@ -22,7 +22,7 @@ from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import OutcomeUnknown
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 
 @pytest.fixture(scope="module")

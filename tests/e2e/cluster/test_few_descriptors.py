@@ -8,14 +8,11 @@ import subprocess
 from pathlib import Path
 
 import anyio
-import pytest
 
 import folkmoot
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
 from tests.support.cli.program import PROGRAM, until
-
-pytestmark = pytest.mark.e2e
 
 
 def accepts(port: int) -> bool:

@@ -11,7 +11,7 @@ from benchmarks.harness.herd import Herd
 from folkmoot.cli.local.processes import local_cluster
 from folkmoot.core.config import ClientConfig
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 CLIENTS = 400
 TIMEOUT_S = 5.0

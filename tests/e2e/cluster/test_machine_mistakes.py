@@ -400,7 +400,9 @@ async def test_writes_that_fail_in_replay_after_a_power_cut_are_rescued(deployed
             await rescue(site, cluster, error)
 
 
-@pytest.mark.parametrize("hook", ["command", "snapshot", "restore"][: scaled(2, 3)])
+@pytest.mark.parametrize(
+    "hook", ["command", "snapshot", pytest.param("restore", marks=pytest.mark.rotating)]
+)
 async def test_log_check_fails_for_code_that_breaks_a_resource(deployed, hook):
     async with deployed(Embedded, "clean") as site, site.open():
         site.install(1, typo=hook)
@@ -408,7 +410,7 @@ async def test_log_check_fails_for_code_that_breaks_a_resource(deployed, hook):
         site.install(1)
 
 
-@pytest.mark.parametrize("stop", ["clean", "running"][: scaled(1, 2)])
+@pytest.mark.parametrize("stop", ["clean", pytest.param("running", marks=pytest.mark.rotating)])
 async def test_an_endless_loop_is_reported_and_blocks_nobody(deployed, stop):
     async with deployed(Shared, stop) as site:
         site.install(2)

@@ -26,7 +26,7 @@ from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from tests import ROOT
 from tests.support.machines import Machines
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 
 @pytest.fixture(scope="module")

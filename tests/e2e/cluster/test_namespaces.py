@@ -9,7 +9,6 @@ from benchmarks.network.hosts import missing
 from tests import ROOT
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(200)
 def test_locks_and_leases_survive_a_firewall_that_forgets_all_connections():
     if reason := missing():

@@ -10,8 +10,6 @@ import pytest
 from folkmoot.cli.local.processes import local_cluster
 from tests.support.monitoring import is_whole, until
 
-pytestmark = pytest.mark.e2e
-
 
 def test_it_is_told_to_join_and_not_warned_afterwards(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reproduces a warning that it would begin a cluster of its own, though it lists the others."""

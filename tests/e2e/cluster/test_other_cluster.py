@@ -22,7 +22,7 @@ from folkmoot.core.errors import ConnectionLost, OtherCluster
 from folkmoot.core.server import joining
 from tests.support.cli.fakes import answer
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ from folkmoot.testing.servers import three_servers
 from tests.support.polling import wait_until
 from tests.support.sampling import scaled
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(scaled(120, 900))]
+pytestmark = pytest.mark.timeout(scaled(120, 900))
 
 REDEPLOYS = scaled(1, 20)
 FORMS = "with", "exit", "asyncio"

@@ -49,6 +49,7 @@ async def stall(machines, first, monkeypatch, received, **joining):
         HardStateFile.load(machines.disks[2]).replace(HardState(1))
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("received", ["nothing", "a term", "the log"])
 async def test_removed_server_does_not_join_again(machines, monkeypatch, received):
     first = await leader_with_data(machines)
@@ -64,6 +65,7 @@ async def test_removed_server_does_not_join_again(machines, monkeypatch, receive
     assert has_settled(first, [1])
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("received", ["nothing", "the log"])
 async def test_abandoned_join_is_retried_with_the_same_directory(machines, monkeypatch, received):
     first = await leader_with_data(machines)

@@ -17,7 +17,7 @@ from folkmoot.cli.operate import member
 from folkmoot.settings import certificates
 from tests.support.cli.secure import PROGRAM, run
 
-pytestmark = [pytest.mark.e2e, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 
 
 def check(capsys, line, code=0):

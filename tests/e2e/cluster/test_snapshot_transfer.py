@@ -26,7 +26,7 @@ from folkmoot.cli.local.processes import LocalCluster, LocalServer, local_cluste
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import Unavailable
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 STORAGE = """
 [storage]

@@ -13,7 +13,7 @@ from folkmoot.cli.local.processes import free_ports
 from tests.support.core.lone_node import over_tcp
 from tests.support.snippets import pages
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 
 async def test_a_program_that_is_told_to_stop_releases_its_lock() -> None:

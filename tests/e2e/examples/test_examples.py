@@ -112,7 +112,6 @@ def test_the_readme_shows_the_example_that_it_runs() -> None:
     assert ast.unparse(ast.parse(shown)) == ast.unparse(program)
 
 
-@pytest.mark.e2e
 def test_the_example_of_a_test_finds_the_bug() -> None:
     """One of its seeds shows the bug, and the fenced version passes under that seed."""
 
@@ -126,6 +125,7 @@ def test_the_example_of_a_test_finds_the_bug() -> None:
     assert "1 passed, 1 xfailed" in run(f"--folkmoot-seed={seed}")
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 @pytest.mark.parametrize("name", sorted(PRINTS))
 def test_it_runs_in_this_process(
@@ -155,7 +155,6 @@ def run_as_process(name: str, url: str) -> str:
     return done.stdout
 
 
-@pytest.mark.e2e
 def test_the_readmes_three_run_against_real_servers() -> None:
     with local_cluster(nodes=3, port=0) as servers:
         servers.start()
@@ -178,7 +177,6 @@ def wait_for(lines: Iterator[str], pattern: str) -> re.Match[str]:
     raise AssertionError(f"it ended without {pattern!r}:\n" + "".join(seen))
 
 
-@pytest.mark.e2e
 def test_a_restart_leaves_no_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another one waits to lead all the time, and never does."""
     monkeypatch.setenv("OFFER_FILE", str(tmp_path / "offer"))
@@ -206,7 +204,6 @@ def test_a_restart_leaves_no_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
                     wait_for(rivals, "the rival leads")
 
 
-@pytest.mark.e2e
 def test_what_runs_until_ctrl_c() -> None:
     """The scheduler passes to another process when one is killed; the flags follow the CLI."""
     scheduler, react = str(EXAMPLES / "scheduler.py"), str(EXAMPLES / "react.py")

@@ -12,7 +12,7 @@ import pytest
 from folkmoot.cli.local.processes import free_ports, local_cluster
 from tests.support.examples import Program, ask, until
 
-pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.timeout(120)
 
 
 def console(url, body=None):

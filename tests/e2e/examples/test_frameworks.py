@@ -16,7 +16,7 @@ from folkmoot.cli.local.processes import free_ports
 from folkmoot.testing import Servers
 from tests.support.examples import UWSGI, Program, ask, until
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.timeout(120)
 
 GUNICORN = ("gunicorn", "--preload", "--workers=3", "--threads=4", "--log-level=warning")
 

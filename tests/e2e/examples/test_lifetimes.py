@@ -16,7 +16,6 @@ from tests.support.examples import UWSGI, Program, ask, until
 from tests.support.snippets import GUIDE_URL, programs
 
 pytestmark = [
-    pytest.mark.e2e,
     pytest.mark.timeout(120),
     pytest.mark.skipif(sys.platform != "linux", reason="uses shared://"),
 ]

@@ -10,8 +10,6 @@ import pytest
 
 from tests import ROOT
 
-pytestmark = pytest.mark.e2e
-
 PAGE = (ROOT / "docs" / "recipes.md").read_text()
 NIGHT = PAGE.partition("\n## Once per night")[2].partition("\n## ")[0]
 CRONTAB, SCRIPT, PROGRAM, MARK_FIRST = re.findall(r"^```\w+\n(.*?)^```$", NIGHT, re.M | re.S)

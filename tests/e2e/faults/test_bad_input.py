@@ -20,7 +20,7 @@ from folkmoot.node import Node
 from tests.support.core.sample_machines import Novelty
 from tests.support.wire import Raw, connect, frame, members, three_nodes
 
-pytestmark = [pytest.mark.faults, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 
 @pytest.fixture(scope="module")

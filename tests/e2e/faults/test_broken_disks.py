@@ -31,7 +31,7 @@ from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.node import Node
 from tests.support.wire import members
 
-pytestmark = [pytest.mark.faults, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 
 @pytest.fixture(scope="module")

@@ -29,7 +29,7 @@ from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.node import Node
 from tests.support.wire import members
 
-pytestmark = [pytest.mark.faults, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 STORAGE = StorageConfig(segment_bytes=1 << 16, reserve_bytes=1 << 19)
 QUICK = ClientConfig(session_timeout_s=1.0)

@@ -16,10 +16,9 @@ from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.errors import StorageFull
 from tests.support.cli.program import PROGRAM
 
-pytestmark = [
-    pytest.mark.faults,
-    pytest.mark.skipif(not os.path.exists("/proc/self/statm"), reason="needs Linux's /proc"),
-]
+pytestmark = pytest.mark.skipif(
+    not os.path.exists("/proc/self/statm"), reason="needs Linux's /proc"
+)
 
 ADDRESS_SPACE_MIB = 300
 RESERVE_MIB = 64

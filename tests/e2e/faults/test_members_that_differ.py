@@ -17,7 +17,7 @@ from folkmoot.node import Node
 from tests.support.core.sample_machines import Novelty
 from tests.support.wire import members
 
-pytestmark = [pytest.mark.anyio, pytest.mark.faults]
+pytestmark = pytest.mark.anyio
 
 MISSING = "a machine is missing here for test[.]novelty 'new' "
 

@@ -22,8 +22,6 @@ from folkmoot.cli.local.processes import local_cluster
 from folkmoot.integrations.apscheduler import _Runs, only_one
 from folkmoot.sync import thread
 
-pytestmark = pytest.mark.e2e
-
 
 @pytest.fixture
 def url() -> Iterator[str]:

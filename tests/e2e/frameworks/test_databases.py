@@ -25,8 +25,6 @@ import folkmoot
 from folkmoot.integrations import sql
 from tests.support import databases
 
-pytestmark = pytest.mark.e2e
-
 DRIVERS = (
     *("postgresql+psycopg", "postgresql+psycopg2", "postgresql+pg8000"),
     *("mysql+pymysql", "sqlite+pysqlite"),
@@ -120,6 +118,7 @@ each_way = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.rotating
 @each_way
 def test_only_rising_tokens_pass(url: URL, transact: Transact) -> None:
     for work in (sql.create_table, fencing(5), fencing(5), fencing(9), fencing(1, "another")):
@@ -128,6 +127,7 @@ def test_only_rising_tokens_pass(url: URL, transact: Transact) -> None:
         transact(url, fencing(5))
 
 
+@pytest.mark.rotating
 @each_way
 def test_autocommit_is_refused(url: URL, transact: Transact) -> None:
     transact(url, sql.create_table)
@@ -181,6 +181,7 @@ def test_names_that_look_alike_have_a_row_each(url: URL) -> None:
         by_connection(url, fencing(100 - place, name))
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("transact", [by_session, by_dbapi])
 @pytest.mark.parametrize("driver", ["postgresql+psycopg", "mysql+pymysql"])
 def test_a_new_name_does_not_hold_up_another_one(url: URL, transact: Transact) -> None:

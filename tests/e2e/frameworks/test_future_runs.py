@@ -14,8 +14,6 @@ import folkmoot.sync
 from folkmoot.integrations.apscheduler import _key, only_one
 from folkmoot.integrations.celery import Scheduler
 
-pytestmark = pytest.mark.e2e
-
 
 def follow_advice(caplog, url):
     (message,) = [text for text in caplog.messages if "in the future" in text]

@@ -16,8 +16,6 @@ import pytest
 import folkmoot.sync
 from folkmoot.cli.local.processes import local_cluster
 
-pytestmark = pytest.mark.e2e
-
 HERE = Path(__file__).parent
 BASICS = ["exclusion", "interruption", "loss", "other_callers"]
 ORDERS = ["before_import", "after_open", "without_threads"]
@@ -48,6 +46,7 @@ def scenarios(url, order, names):
     return result.stdout.split()
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("order", ORDERS)
 @pytest.mark.parametrize("kind", ["memory", "directory", "tcp"])
 def test_greenlets_are_separate_callers(url, tmp_path, kind, order):

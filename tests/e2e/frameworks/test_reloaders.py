@@ -10,7 +10,7 @@ import pytest
 
 import folkmoot.sync
 
-pytestmark = [pytest.mark.e2e, pytest.mark.skipif(sys.platform != "linux", reason="uses shared://")]
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="uses shared://")
 
 JOBS = """
 import os, folkmoot.sync

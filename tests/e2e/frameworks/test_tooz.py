@@ -20,7 +20,7 @@ import folkmoot.sync
 from folkmoot.integrations.tooz import Lock
 from folkmoot.testing import Servers
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(120)]
+pytestmark = pytest.mark.timeout(120)
 
 
 def test_its_own_tests_pass(folkmoot_servers: Servers) -> None:

@@ -11,7 +11,6 @@ from tests.support.gateway.nginx import nginx
 
 pytestmark = [
     pytest.mark.anyio,
-    pytest.mark.e2e,
     pytest.mark.skipif(not shutil.which("nginx"), reason="needs nginx"),
 ]
 

@@ -23,8 +23,6 @@ from folkmoot.testing.servers import three_servers
 from tests import ROOT
 from tests.support.gateway.harness import PROGRAM, process
 
-pytestmark = pytest.mark.e2e
-
 EXAMPLE = "sh", ROOT / "examples" / "gateway" / "increment.sh"
 
 

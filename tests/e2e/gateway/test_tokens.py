@@ -16,7 +16,7 @@ from folkmoot.gateway.settings import Limits
 from folkmoot.settings import certificates
 from tests.support.gateway.harness import PROGRAM, Api, problem, running, until
 
-pytestmark = [pytest.mark.anyio, pytest.mark.e2e]
+pytestmark = pytest.mark.anyio
 
 REJECTED = (401, "unauthorized", "no")
 

@@ -21,7 +21,7 @@ from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.server.audit_trail import PER_SECOND_MAX, WAITING_MAX, AuditTrail
 from folkmoot.settings import certificates
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 
 @pytest.fixture(scope="module")
@@ -238,7 +238,6 @@ def test_what_is_applied_again_is_marked_as_replayed(tmp_path: Path) -> None:
     assert [one.get("replayed") for one in trail(tmp_path, "changes.jsonl")] == [None, True, None]
 
 
-@pytest.mark.slow
 def test_export_and_import_obey_the_rules(cluster: LocalCluster, tmp_path: Path) -> None:
     mover = {"FOLKMOOT_TLS_TOKEN": say(cluster, "token issue mover")}
     say(cluster, "set moved/open k public --codec json")

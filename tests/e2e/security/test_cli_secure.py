@@ -15,8 +15,6 @@ from folkmoot.cli.common.members import ask
 from folkmoot.cli.local.processes import TLS_VARIABLE, LocalCluster, local_cluster, plan
 from tests.support.cli.secure import run, running
 
-pytestmark = pytest.mark.e2e
-
 LINES = [
     "set m k v; get m k; keys m; items m; watch m --initial --count 1; ls; inspect m; del m k",
     "counter c add 1; resource delete c; pub t hello; group g; registry r; latch l set 1",

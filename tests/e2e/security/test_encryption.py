@@ -11,7 +11,6 @@ import folkmoot
 from folkmoot.cli import app
 from folkmoot.cli.local.processes import local_cluster
 
-pytestmark = pytest.mark.e2e
 VARIABLE = "FOLKMOOT_STORAGE_KEYRING"
 
 

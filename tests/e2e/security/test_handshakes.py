@@ -39,7 +39,7 @@ from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.tls import Tls
 from tests.support.transport.world import Notes, raw_connection
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 ANNA, NODE = "folkmoot://here/client/anna", "folkmoot://here/node/2"
 HELLO = encode(FrameType.HELLO, PROTOCOL_VERSION, "client", b"", 0, "")

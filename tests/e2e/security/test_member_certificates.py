@@ -23,7 +23,7 @@ from folkmoot.transport.frame import FrameReader
 from folkmoot.transport.tcp import TcpTransport
 from tests.support.transport.world import Notes
 
-pytestmark = [pytest.mark.e2e, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 NAMES = {1: "a", 2: "b", 3: "c"}
 

@@ -18,8 +18,6 @@ from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.settings import certificates
 
-pytestmark = pytest.mark.e2e
-
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:

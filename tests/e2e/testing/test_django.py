@@ -7,10 +7,7 @@ from importlib.util import find_spec
 
 import pytest
 
-pytestmark = [
-    pytest.mark.e2e,
-    pytest.mark.skipif(not find_spec("daphne"), reason="needs Channels and daphne"),
-]
+pytestmark = pytest.mark.skipif(not find_spec("daphne"), reason="needs Channels and daphne")
 
 FILES = {
     "settings": """

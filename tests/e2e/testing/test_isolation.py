@@ -7,8 +7,6 @@ import sys
 
 import pytest
 
-pytestmark = pytest.mark.e2e
-
 APP = """
 import queue, folkmoot.sync
 from apscheduler.schedulers.background import BackgroundScheduler

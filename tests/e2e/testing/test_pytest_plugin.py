@@ -9,8 +9,6 @@ import pytest
 
 from tests import ROOT
 
-pytestmark = pytest.mark.e2e
-
 FIXTURES = """
 import pytest, folkmoot, folkmoot.sync
 

@@ -21,14 +21,12 @@ SEARCH = 200
 """So many seeds are tried for a planted defect."""
 
 
-@pytest.mark.sim
 @pytest.mark.parametrize("part", range(PARTS))
 def test_nothing_that_clients_say_harms_a_server(part: int) -> None:
     for seed in range(part, SEEDS, PARTS):
         Conversation(seed).run()
 
 
-@pytest.mark.sim
 @pytest.mark.parametrize("name", PLANTED)
 def test_a_defect_that_let_clients_stop_servers_is_found(name: str) -> None:
     with planted(name):
@@ -40,13 +38,11 @@ def test_a_defect_that_let_clients_stop_servers_is_found(name: str) -> None:
     pytest.fail(f"{name}: not found in {SEARCH} conversations")
 
 
-@pytest.mark.sim
 def test_nothing_that_members_say_stops_a_server() -> None:
     for seed in range(scaled(4, 12)):
         Impostor(seed).run()
 
 
-@pytest.mark.sim
 @pytest.mark.parametrize(
     ("target", "name"), [(follower, "_check_groups"), (follower.Follower, "_check_commit_index")]
 )
@@ -60,13 +56,11 @@ def test_an_append_that_is_not_checked_is_found(target: Any, name: str) -> None:
     pytest.fail(f"{name}: not found by {SEARCH} impostors")
 
 
-@pytest.mark.sim
 def test_nothing_is_read_or_changed_that_is_not_allowed() -> None:
     for seed in range(scaled(5, 20)):
         Intrusion(seed).run()
 
 
-@pytest.mark.sim
 @pytest.mark.parametrize("name", ["_check_id", "_check_name", "_check_directory"])
 def test_a_check_of_rights_that_is_left_out_is_found(name: str) -> None:
     with mock.patch.object(Authorizer, name, return_value=None):

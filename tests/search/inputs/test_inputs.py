@@ -9,6 +9,8 @@ import pytest
 
 from tests.search.inputs.target import Target, constant_checksums, load_targets
 
+pytestmark = pytest.mark.every_run
+
 TARGETS = load_targets()
 FOUND = sorted(Path(__file__).with_name("found").glob("*/*.bin"))
 

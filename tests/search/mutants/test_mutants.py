@@ -22,6 +22,7 @@ def test_each_mutant_has_the_one_change_that_it_is_named_for(tmp_path: Path) -> 
     }
 
 
+@pytest.mark.every_run
 @pytest.mark.parametrize("name", GROUPS)
 def test_every_explanation_is_about_a_mutant_that_exists(name: str) -> None:
     group = GROUPS[name]

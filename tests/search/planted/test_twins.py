@@ -70,6 +70,7 @@ def test_the_twin_is_caught_by_its_test(name: str) -> None:
     run(check, failing)
 
 
+@pytest.mark.every_run
 def test_a_twin_without_a_test_is_caught_by_the_simulator() -> None:
     assert {name for name, twin in TWINS.items() if not twin.test} <= stored().keys()
 

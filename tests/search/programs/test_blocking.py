@@ -17,7 +17,7 @@ from tests.search.programs.blocking import Plan, Program, Rival
 from tests.search.programs.run import Wrong
 from tests.support.sampling import scaled
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform == "win32", reason="no shared://")]
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="no shared://")
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="the direct path needs epoll")
 SLOW_FAULTS = ("disconnect", "expire")
 """The client waits before it connects again."""
@@ -107,6 +107,7 @@ def test_a_planted_bug_is_noticed(rival, monkeypatch, name, planted, step, fault
         sweep()
 
 
+@pytest.mark.every_run
 def test_an_interrupt_that_a_finalizer_discards_keeps_no_resource_open(rival) -> None:
     def interrupted(_lock):
         raise blocking.TimeLimit
@@ -120,6 +121,7 @@ def test_an_interrupt_that_a_finalizer_discards_keeps_no_resource_open(rival) ->
         program.audit()
 
 
+@pytest.mark.every_run
 def test_a_block_that_lost_its_grant_leaves_no_finalizer_to_discard_an_interrupt(rival) -> None:
     with blocking.program(rival, 0, Plan(steps=(), faults=())) as program:
         with suppress(*blocking.LOSSES), program.lock.hold() as grant:

@@ -11,8 +11,6 @@ from tests.search.programs import blocking, blocking_endings
 from tests.search.programs.plan import BUSY, NESTED
 from tests.search.programs.run import Wrong, run
 
-pytestmark = pytest.mark.slow
-
 
 def nothing(*_, **_options):
     pass

@@ -7,7 +7,7 @@ from tests.search.sim.scripts import parts
 from tests.search.sim.simulation import simulate
 from tests.support.sampling import scaled
 
-pytestmark = [pytest.mark.sim, pytest.mark.slow]
+pytestmark = pytest.mark.every_run
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3][: scaled(1, 3)])

@@ -14,8 +14,6 @@ from folkmoot.core.storage.snapshot_store import SnapshotStore
 from tests.search.sim.options import Options
 from tests.search.sim.simulation import Failure, simulate
 
-pytestmark = pytest.mark.sim
-
 CRASHES = Options(encrypts=True, crash_rate=2.0, power_cut=1.0, sync_s=0.02)
 ROTATIONS = Options(encrypts=True, crash_rate=1.0, compacts=True, duration_s=5.0)
 

@@ -21,7 +21,8 @@ from tests.search.sim import scripts
 from tests.search.sim.options import Options
 from tests.search.sim.simulation import simulate
 
-pytestmark = pytest.mark.sim
+pytestmark = pytest.mark.every_run
+
 
 _read_index = Raft.read_index
 

@@ -19,7 +19,8 @@ from tests.search.sim.options import Options
 from tests.search.sim.simulation import simulate
 from tests.support.sampling import scaled
 
-pytestmark = pytest.mark.sim
+pytestmark = pytest.mark.every_run
+
 
 FREEING = {"release", "withdraw", "delete", "pop", "clear", "unsubscribe"}
 

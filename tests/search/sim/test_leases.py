@@ -19,8 +19,6 @@ from tests.search.sim.simulation import Failure, clean, simulate
 from tests.search.sim.trace import WITH_LEASES
 from tests.support.sampling import scaled
 
-pytestmark = pytest.mark.sim
-
 BUSY = Options(work_rate=0.2, lease_rate=15.0, duration_s=6.0, wall_jump_rate=0.5)
 ELECTIONS = attrs.evolve(BUSY, transfer_rate=0.7, compacts=True, crash_rate=0.3)
 ALONE = attrs.evolve(BUSY, nodes=1, crash_rate=0.8, compacts=True, clock_spread=0.04)

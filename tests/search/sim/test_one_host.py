@@ -20,8 +20,6 @@ from tests.search.sim.options import Options
 from tests.search.sim.simulation import Failure, simulate
 from tests.support.sampling import scaled
 
-pytestmark = pytest.mark.sim
-
 LOCKS = Options(
     one_host=True,
     nodes=1,
@@ -150,7 +148,7 @@ def _fails_by(checker, options, script=None):
     return False
 
 
-@pytest.mark.parametrize("bug", list(BUGS)[:: scaled(4, 1)])
+@pytest.mark.parametrize("bug", BUGS)
 def test_a_bug_is_caught_by_a_run_that_is_clean_without_it(bug):
     function, old, new, options, checker = BUGS[bug]
     runs = (attrs.evolve(options, seed=seed) for seed in range(60))
@@ -161,6 +159,7 @@ def test_a_bug_is_caught_by_a_run_that_is_clean_without_it(bug):
     simulate(caught)
 
 
+@pytest.mark.every_run
 def test_every_bug_still_fits_the_source():
     for function, old, new, *_ in BUGS.values():
         assert _rewritten(function, old, new).co_name == function.__name__
@@ -175,6 +174,7 @@ def test_random_runs_are_clean_and_reach_every_case():
     assert [name for name in COUNTED if not counts[name]] == []
 
 
+@pytest.mark.every_run
 @pytest.mark.parametrize("operation", ["create", "sync_dir"])
 def test_a_disk_without_space_for_the_marker_only_costs_syncs(operation):
     def script(world):
@@ -184,6 +184,7 @@ def test_a_disk_without_space_for_the_marker_only_costs_syncs(operation):
     assert counts["batches without a sync"] > counts["crashes"] == 0
 
 
+@pytest.mark.every_run
 def test_a_token_that_is_ahead_of_the_index_is_synced(monkeypatch):
     def script(world):
         def run_ahead():
@@ -197,6 +198,7 @@ def test_a_token_that_is_ahead_of_the_index_is_synced(monkeypatch):
     assert _fails_by(TAIL, LOCKS, script)
 
 
+@pytest.mark.every_run
 def test_a_lock_command_that_overflows_a_watcher_is_synced(monkeypatch):
     def script(world):
         watcher = world.clients[1]

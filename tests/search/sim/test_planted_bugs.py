@@ -22,8 +22,6 @@ from tests.search.sim.simulation import clean
 SEEDS = stored()
 BUGS = [*BY_SEED, *BY_CHANGES_OF_MEMBERS, *BY_MIX_UPS, *BY_SMALL_DISKS, *BY_SCRIPT]
 
-pytestmark = pytest.mark.sim
-
 
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_planted_bug_is_caught(bug: str) -> None:
@@ -35,5 +33,6 @@ def test_a_planted_bug_is_caught(bug: str) -> None:
     clean(*run_of(bug, caught))
 
 
+@pytest.mark.every_run
 def test_every_stored_seed_is_tried() -> None:
     assert SEEDS.keys() == set(BUGS)

@@ -15,8 +15,6 @@ from tests.search.sim.options import Options
 from tests.search.sim.releases import NewTill
 from tests.search.sim.simulation import Failure, clean, simulate
 
-pytestmark = pytest.mark.sim
-
 POLICY = Options(clients=1, work_rate=1.0, policy_rate=6.0, compacts=True, crash_rate=0.3, hold_s=2)
 RELEASES = Options(work_rate=1.0, upgrade_rate=0.6, prefer_leader=0.0)
 SEEDS = range(10)

@@ -30,7 +30,8 @@ from tests.search.sim.serving import (
 from tests.search.sim.simulation import Simulation, simulate
 from tests.support.sampling import scaled
 
-pytestmark = pytest.mark.sim
+pytestmark = pytest.mark.every_run
+
 
 LOOK_S = 0.02
 LONGEST_S = 2.0

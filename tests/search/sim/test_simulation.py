@@ -18,12 +18,10 @@ from tests.search.sim.simulation import clean, simulate
 from tests.search.sim.trace import SOMETIMES
 from tests.support.sampling import scaled
 
-SEEDS = scaled(20, 400)
+SEEDS = scaled(40, 400)  # one chunk for each quarter
 SEEDS_WITH_CHANGES = scaled(10, 60)
 CHUNK = 10
 REPEATED = [3, 17, 66, 141][: scaled(1, 4)]
-
-pytestmark = pytest.mark.sim
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
@@ -52,6 +50,7 @@ def test_seeds_while_servers_and_disks_are_mixed_up(first: int) -> None:
     assert min(counts["stranger servers"], counts["members refused"]) > CHUNK
 
 
+@pytest.mark.every_run
 @pytest.mark.parametrize("seed", REPEATED)
 def test_a_seed_gives_the_same_trace_again(seed: int) -> None:
     first, second = simulate(Options.draw(seed)), simulate(Options.draw(seed))

@@ -8,7 +8,7 @@ from tests.search.sim.scripts import parts
 from tests.search.sim.serving import BUSY, cut_off_from_the_members, vanishes
 from tests.search.sim.simulation import simulate
 
-pytestmark = [pytest.mark.sim, pytest.mark.slow]
+pytestmark = pytest.mark.every_run
 
 
 def crashes(world):

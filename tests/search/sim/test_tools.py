@@ -16,8 +16,6 @@ from tests.search.sim.picture import draw, observe
 from tests.search.sim.shrink import Shrinker
 from tests.search.sim.simulation import Failure, Simulation, clean, simulate
 
-pytestmark = pytest.mark.sim
-
 ROUGH = Options(seed=1, duration_s=5.0, crash_rate=1.0, partition_rate=1.0, break_rate=1.0)
 
 

@@ -15,7 +15,6 @@ SHORT = [
 ]
 
 
-@pytest.mark.e2e
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("plan", SHORT, ids=lambda plan: plan.site)
 def test_an_application_survives_faults(plan, tmp_path):
@@ -24,7 +23,6 @@ def test_an_application_survives_faults(plan, tmp_path):
     assert all(run.counts[f"{kind} checked"] for kind in ("fences", "writes", "messages"))
 
 
-@pytest.mark.e2e
 @pytest.mark.timeout(240)
 def test_the_driver_detects_a_loop_that_never_yields(tmp_path):
     run = Run(Plan("flask", "tcp", ("restore",), "--preload", bug="freeze"), tmp_path)

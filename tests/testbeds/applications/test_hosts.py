@@ -28,7 +28,7 @@ def database():
         yield server
 
 
-@pytest.mark.e2e
+@pytest.mark.every_run
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("row", SELECTED, ids="-".join)
 def test_background_work_survives(row, database, tmp_path):
@@ -40,6 +40,7 @@ def test_background_work_survives(row, database, tmp_path):
     assert run.interrupted_cells() == row.exempt_cells()
 
 
+@pytest.mark.every_run
 @pytest.mark.parametrize(
     ("cases", "axes"),
     [
@@ -53,11 +54,13 @@ def test_the_table_covers_every_pair(cases, axes):
         assert {(case[a], case[b]) for case in cases} == set(product(axes[a], axes[b]))
 
 
+@pytest.mark.every_run
 def test_only_hosts_that_ignore_the_guide_are_exempt():
     exempt = {row.host: len(row.exempt_cells()) for row in ROWS if row.exempt_cells()}
     assert exempt == {"script-no-handler": 10, "uvicorn-unwrapped": 10, "uwsgi-die-on-term": 10}
 
 
+@pytest.mark.every_run
 def test_the_sample_has_every_event_and_store():
     sample = [row for row in SELECTED if row[:2] in SAMPLE]
     assert len(sample) == len(SAMPLE)

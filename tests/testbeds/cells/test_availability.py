@@ -71,7 +71,6 @@ def test_a_long_run_needs_the_check_in_half_of_its_cells(applied, passes):
     assert report_coverage(Result(demands=[one < applied]) for one in range(LONG_RUN)) == passes
 
 
-@pytest.mark.faults
 def test_a_cell_catches_clients_that_stay_with_a_paused_server(capsys, monkeypatch, tmp_path):
     if not is_available("hosts"):
         pytest.skip("needs Linux namespaces and iproute2")

@@ -45,6 +45,7 @@ def problems(notes: NotesByKind) -> str:
     return "\n".join(problem for check in CHECKS for problem in check(notes))
 
 
+@pytest.mark.every_run
 def test_every_primitive_has_a_workload() -> None:
     assert not TABLES.keys() - WORKLOADS.keys(), "add it to tests/testbeds/cells/workloads.py"
 

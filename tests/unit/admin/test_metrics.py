@@ -57,11 +57,13 @@ async def test_units_and_what_is_unknown(found: dict[str, Any]) -> None:
     assert "\nfolkmoot_certificate_expiry" not in text, "0 would raise the alarm"
 
 
+@pytest.mark.slow  # needs Prometheus
 @needs_prometheus
 async def test_names_follow_the_conventions(found: dict[str, Any]) -> None:
     promtool("check", "metrics", text=render(found))
 
 
+@pytest.mark.slow  # needs Prometheus
 @needs_prometheus
 def test_each_alert_fires_when_it_should_and_not_else(tmp_path: Path) -> None:
     tests = []

@@ -13,6 +13,8 @@ import folkmoot
 from folkmoot.api.explanation import clock, explanation
 from folkmoot.testing import Process, Simulation, simulate
 
+pytestmark = pytest.mark.slow
+
 Story = Callable[[Simulation, Process[None]], Awaitable[None]]
 
 

@@ -18,6 +18,7 @@ from tests.support.sampling import scaled
 JOBS = 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(scaled(8, 30)))
 def test_at_any_moment_nothing_is_lost_and_nothing_raised_early(seed: int) -> None:
     """Reproduces jobs that were acknowledged undone, and offers that failed beside a release."""
@@ -103,6 +104,7 @@ def test_what_was_taken_over_stays_when_a_proxy_of_that_name_is_dropped() -> Non
     assert new.do(0, "close", [room]) is None
 
 
+@pytest.mark.slow
 def test_what_was_taken_over_and_is_offered_again_stays_as_long_as_that_offer() -> None:
     async def main(simulation: Simulation) -> None:
         async with folkmoot.open() as a, folkmoot.open() as b, folkmoot.open() as c:
@@ -148,6 +150,7 @@ def test_what_is_ended_in_silence_counts_as_work() -> None:
     assert context.told >= 100
 
 
+@pytest.mark.slow
 def test_a_session_may_end_with_more_keys_than_a_watch_can_be_told_of() -> None:
     """Reproduces a map that broke, for all clients."""
 

@@ -265,6 +265,8 @@ async def work(held: folkmoot.Grant, acts: list[int]) -> None:
             await anyio.sleep(0.05)
 
 
+@pytest.mark.rotating
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("trouble", "delay"),
     [

@@ -17,6 +17,8 @@ from tests.support.core.scratch import Client, Log
 from tests.support.sampling import scaled
 from tests.support.tables import TABLES, drawn
 
+pytestmark = pytest.mark.slow
+
 NAMES = [machine.type_name for machine in BUILTIN_MACHINES]
 PAIRS = [*itertools.combinations_with_replacement(NAMES, 2)]
 

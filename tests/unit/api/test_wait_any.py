@@ -19,6 +19,8 @@ from folkmoot.core.session.traffic import PAUSE_S
 from folkmoot.testing import Simulation, simulate
 from tests.support.sampling import scaled
 
+pytestmark = pytest.mark.slow
+
 LICENCES = ("a", "b", "c")
 
 

@@ -20,6 +20,7 @@ def test_default_timeouts_keep_locks_through_a_leader_crash(round_trip_s, sync_s
     assert outcomes.keys() == {(1, 0)}, "every failover takes one term and loses no lock"
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("is_silent", [False, True])
 @pytest.mark.parametrize(("round_trip_s", "sync_s"), [(0.3, 0.01), (0.6, 0.1), (0.002, 0.3)])
 def test_recommended_timeouts_keep_locks_through_a_failover(round_trip_s, sync_s, is_silent):

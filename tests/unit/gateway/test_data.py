@@ -239,6 +239,7 @@ async def test_request_can_decline_to_wait_for_the_cluster(node):
         assert response.headers["connection"] == "close"
 
 
+@pytest.mark.slow
 async def test_outage_is_reported_truthfully(node, monkeypatch):
     async with running(node.client_address, timeout_s=0.2) as api:
         await api.cluster.wait_ready()

@@ -66,6 +66,8 @@ def test_an_unknown_command_is_an_error(kind, outcome, tmp_path):
         check(read([path]))
 
 
+@pytest.mark.rotating
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", sorted(MACHINES.keys() - {"set", "value", "multi_map"}))
 @pytest.mark.parametrize("seed", [0, 1], ids=["new", "used before"])
 def test_a_correct_cluster_is_not_accused(kind: str, seed: int, tmp_path: Path) -> None:
@@ -75,6 +77,7 @@ def test_a_correct_cluster_is_not_accused(kind: str, seed: int, tmp_path: Path) 
     assert seed or report.tallies[kind].checked > 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["lock", "semaphore", "read_write_lock", "election", "schedule"])
 def test_servers_that_grant_too_much_are_caught(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

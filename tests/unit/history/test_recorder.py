@@ -22,6 +22,8 @@ from folkmoot.testing import Simulation, simulate
 from tests.support.history.recording import passed, path
 from tests.support.tables import TABLES
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["path"]  # fixtures
 
 

@@ -61,6 +61,7 @@ def brute_force(operations: list[Operation], *, in_log_order: bool) -> bool:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_log_order", [False, True])
 def test_brute_force_agrees(in_log_order: bool) -> None:
     verdicts: Counter[Verdict] = Counter()

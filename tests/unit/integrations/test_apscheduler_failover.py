@@ -12,6 +12,8 @@ from apscheduler.schedulers.background import BackgroundScheduler
 
 from folkmoot.integrations import apscheduler
 
+pytestmark = pytest.mark.slow
+
 
 def now():
     return datetime.now(UTC)  # noqa: TID251 - APScheduler uses the wall clock
@@ -95,6 +97,7 @@ def test_a_broken_leader_yields_to_a_standby(site, error):
     assert site.runs(site.start(site.create())) == []
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("how", ["modify", "replace"])
 @pytest.mark.parametrize("who", ["plain scheduler", "old leader", "new leader", "both"])
 def test_run_now_survives_a_failover(site, who, how):

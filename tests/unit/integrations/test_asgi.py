@@ -100,7 +100,7 @@ server.run()
 """
 
 
-@pytest.mark.e2e
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "in_lifespan", "output", "warnings"),
     [

@@ -252,6 +252,7 @@ def test_the_token_is_not_written_through_a_link(tmp_path: Path) -> None:
     assert (tmp_path / "other").read_text() == "old"
 
 
+@pytest.mark.slow  # needs root
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
 def test_no_other_group_gains_access_to_a_file(tmp_path: Path) -> None:
     path = tmp_path / "report"
@@ -320,7 +321,7 @@ files.write(pathlib.Path(sys.argv[1]), b"one", 1)
 """
 
 
-@pytest.mark.e2e
+@pytest.mark.slow
 def test_the_fork_of_a_writer_that_dies_does_not_keep_a_file_locked(tmp_path: Path) -> None:
     command = [sys.executable, "-c", KILLED_WRITER, str(tmp_path / "report")]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer:
@@ -396,6 +397,7 @@ def bucket(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> I
         yield client
 
 
+@pytest.mark.slow  # needs moto
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_an_object_is_replaced_by_rising_tokens_only(bucket: Any) -> None:
     s3.put(bucket, "bucket", "report", b"one", Held(3), ContentType="text/plain")
@@ -406,6 +408,7 @@ def test_an_object_is_replaced_by_rising_tokens_only(bucket: Any) -> None:
     assert (found["Body"].read(), found["Metadata"]["by"]) == (b"two", "me")
 
 
+@pytest.mark.slow  # needs moto
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_metadata_that_is_passed_on_does_not_bring_its_old_token(bucket: Any) -> None:
     s3.put(bucket, "bucket", "report", b"one", 9, Metadata={s3.KEY: "3", s3.KEY.title(): "3"})
@@ -413,6 +416,7 @@ def test_metadata_that_is_passed_on_does_not_bring_its_old_token(bucket: Any) ->
         s3.put(bucket, "bucket", "report", b"old", 4)
 
 
+@pytest.mark.slow  # needs moto
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_s3_cannot_tell_the_same_bytes_apart(bucket: Any) -> None:
     s3.put(bucket, "bucket", "report", b"one", 3)
@@ -421,6 +425,7 @@ def test_s3_cannot_tell_the_same_bytes_apart(bucket: Any) -> None:
         s3.put(bucket, "bucket", "report", b"one", 4)
 
 
+@pytest.mark.slow  # needs moto
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_bytes_do_not_come_back_under_a_greater_token(bucket: Any) -> None:
     """Reproduces token 5, which had compared "idle", replacing the "idle" of token 7."""
@@ -435,6 +440,7 @@ def test_bytes_do_not_come_back_under_a_greater_token(bucket: Any) -> None:
     s3.put(bucket, "bucket", "state", b"idle", 2**63)  # the limit that the docs state
 
 
+@pytest.mark.slow  # needs moto
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 def test_what_was_written_after_the_comparison_is_compared_again(
     bucket: Any, monkeypatch: pytest.MonkeyPatch

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 
+@pytest.mark.slow
 def test_spans_and_metrics() -> None:
     checks = Path(__file__).parent / "opentelemetry_checks.py"
     done = subprocess.run(

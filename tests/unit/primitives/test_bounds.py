@@ -32,6 +32,8 @@ from tests.support.core.scratch import Log
 from tests.support.primitives.harness import Harness
 from tests.support.tables import TABLES
 
+pytestmark = pytest.mark.slow
+
 RECORD_BYTES_MAX = 8 << 20
 """What a resource's one record may have: it is made in one piece, whoever waits meanwhile."""
 

@@ -14,6 +14,8 @@ from folkmoot.transport.codec import unpack
 from tests.support.core.scratch import Client, Log
 from tests.support.state.transactions import new_log, together
 
+pytestmark = pytest.mark.slow
+
 
 def kinds(log: Log, client: Client) -> list[str]:
     """Return the kinds of the events that a session has not acknowledged."""

@@ -15,6 +15,8 @@ from tests.support.primitives.harness import Twins
 from tests.support.sampling import scaled
 from tests.support.tables import TABLES, Operation
 
+pytestmark = pytest.mark.slow
+
 STEPS = scaled(150, 500)
 STEPS_AT_BOUNDS = scaled(120, 200)
 CASES = [

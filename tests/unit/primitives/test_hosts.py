@@ -10,6 +10,8 @@ import folkmoot
 from folkmoot.testing import simulate
 from tests.support.primitives.simulated import pause, run
 
+pytestmark = pytest.mark.slow
+
 
 async def add_in_transaction(cluster):
     async with cluster.transaction() as transaction:
@@ -27,6 +29,7 @@ async def add_while_watching(cluster):
         assert not isinstance(await anext(changes), folkmoot.Resync)
 
 
+@pytest.mark.rotating
 @pytest.mark.anyio
 @pytest.mark.parametrize(
     "add", [lambda c: c.counter("n").add(), add_in_transaction, add_under_lock, add_while_watching]
@@ -41,6 +44,7 @@ async def test_the_call_after_a_pause_uses_a_new_session(add):
         assert cluster.client.session_id != before
 
 
+@pytest.mark.rotating
 @pytest.mark.anyio
 @pytest.mark.parametrize("hold", [lambda c: c.lock("l"), lambda c: c.group("g").join(1)])
 async def test_a_write_after_a_pause_fails_if_something_was_held(hold):
@@ -193,6 +197,7 @@ def test_a_member_of_a_deleted_group_cannot_return_by_an_update():
     run(program)
 
 
+@pytest.mark.rotating
 @pytest.mark.anyio
 @pytest.mark.parametrize("add", [lambda c: c.counter("n").add(), add_in_transaction])
 @pytest.mark.parametrize("noticed_by", ["write", "check", "acquire"])

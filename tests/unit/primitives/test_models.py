@@ -43,6 +43,7 @@ def ready(items: list[Item], now: int) -> list[int]:
     return [one.id for one in sorted(found, key=lambda one: (-one.priority, one.order))]
 
 
+@pytest.mark.slow
 @seeds
 def test_a_queue(seed: int) -> None:
     random, queue, items = Random(seed), Harness(QueueMachine, {"attempts": 2}), list[Item]()

@@ -21,6 +21,8 @@ from folkmoot.core.state.signature import INDEX_MAX
 from folkmoot.testing import Simulation, simulate
 from tests.support.primitives.simulated import run
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("among_others", [False, True])
 def test_a_get_that_asyncio_cancels_at_any_moment_loses_no_item(among_others: bool) -> None:

@@ -15,6 +15,8 @@ from folkmoot.testing import Simulation, simulate
 from tests.support.primitives.simulated import run
 from tests.support.refusals import refusing, refusing_once
 
+pytestmark = pytest.mark.slow
+
 REFUSED_S = 0.03
 """The refusal has arrived by then, and the command has not been sent again."""
 

@@ -70,7 +70,7 @@ def test_the_generated_module_is_up_to_date(rewrite: bool) -> None:
     )
     if rewrite:
         TARGET.write_text(text, encoding="utf-8")
-    assert TARGET.read_text(encoding="utf-8") == text, "run pytest --rewrite tests/unit/sync"
+    assert TARGET.read_text(encoding="utf-8") == text, "run python -m tools.generate_sync"
 
 
 @pytest.mark.parametrize("kind", COUNTERPARTS, ids=lambda kind: kind.__name__)

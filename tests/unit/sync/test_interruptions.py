@@ -241,6 +241,7 @@ def strike(function: Callable[[], object], moment: int) -> SoftTimeLimit | None:
     return raised[0] if raised else None
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*was never entered:RuntimeWarning")
 @pytest.mark.parametrize(
     "form", ["with", "hold", "exclusive", "locks", "lead", "join", "cursor", "revoked"]

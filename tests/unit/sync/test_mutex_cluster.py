@@ -38,6 +38,7 @@ def cluster(request, shared_url):
         yield cluster
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("kinds", [("mutex", "lock"), ("lock", "mutex")], ids="-".join)
 def test_reentry_is_refused(cluster, name, kinds):
     outer, inner = (getattr(cluster, kind)(name) for kind in kinds)
@@ -97,6 +98,7 @@ def test_a_long_wait_without_a_cycle_succeeds_and_leaves_nothing(shared_url, nam
         wait_until(lambda: not links(), WITHIN_S)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("commits", [True, False])
 def test_a_transaction_releases_it_only_if_it_commits(cluster, name, commits):
     mutex, values = cluster.mutex(name), cluster.map(f"{name}/values")
@@ -124,6 +126,7 @@ def end(cluster, ending):
             pass
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("ending", ["close", "hand-over"])
 @pytest.mark.parametrize("cluster", ["memory", "shared"], indirect=True)
 @pytest.mark.parametrize("inner", ["holds a lock", "awaits a lock", "awaits a mutex"])
@@ -193,6 +196,7 @@ def test_an_offer_includes_the_mutex_session_only_if_that_has_grants(shared_url,
             idle.mutex(name).acquire()
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("lifetime", ["heartbeat", "process"])
 @pytest.mark.parametrize("second_is", ["closed", "dropped"])
 def test_it_is_held_until_the_last_copy_is_closed(shared_url, name, lifetime, second_is):
@@ -227,6 +231,7 @@ def interrupt_release(mutex, moment):
     return bool(raised)
 
 
+@pytest.mark.rotating
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # in a finalizer
 @pytest.mark.parametrize("depth", [0, 1, 2], ids=["plain", "reentrant", "nested"])
 def test_an_interrupted_release_counts_exactly_once(cluster, name, depth):

@@ -196,7 +196,6 @@ print(view["a"], seen.get(timeout=20))
 """
 
 
-@pytest.mark.e2e
 @pytest.mark.slow
 @pytest.mark.parametrize("host", ["threading", "gevent"])
 def test_fork_and_exit_without_closing(folkmoot_servers, host):

@@ -195,6 +195,7 @@ def test_what_the_kit_says_itself_is_taken(kind: Any, event: str) -> None:
         MachineHarness(Loud).command(1, "shout")
 
 
+@pytest.mark.slow
 def test_the_order_of_a_set_shows_in_the_digest() -> None:
     """In another process: the order is the same for all of one."""
     code = (

@@ -14,6 +14,8 @@ import folkmoot.sync
 from folkmoot.core.config import StorageConfig
 from folkmoot.testing import Simulation, simulate
 
+pytestmark = pytest.mark.slow
+
 
 async def count(times: int, pause_s: float = 1.0) -> int:
     """An application: count, with pauses."""

@@ -45,6 +45,7 @@ def test_time_stands_still_for_threads() -> None:
     run(main)
 
 
+@pytest.mark.slow
 def test_what_waits_for_nothing_is_told() -> None:
     async def main() -> None:
         await asyncio.Event().wait()

@@ -57,6 +57,7 @@ def test_what_is_no_address_is_named(address: str, what: str) -> None:
     assert repr(address) in str(caught.value) or len(address) > 100
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_any_text_is_an_address_or_a_config_error(text: str) -> None:
     try:

@@ -55,6 +55,7 @@ def depth_of(value: Any) -> int:
     return 0
 
 
+@pytest.mark.slow
 @given(PLAIN)
 def test_plain_data_comes_back(value: Any) -> None:
     if depth_of(value) > DEPTH_MAX:
@@ -64,6 +65,7 @@ def test_plain_data_comes_back(value: Any) -> None:
         assert unpack(pack(value)) == value
 
 
+@pytest.mark.slow
 @given(PLAIN)
 def test_as_many_parts_as_are_allowed_are_taken_and_no_more(value: Any) -> None:
     if depth_of(value) > DEPTH_MAX:
@@ -141,6 +143,7 @@ def test_arbitrary_bytes_give_plain_data_or_a_protocol_error(data: bytes) -> Non
     assert again == value
 
 
+@pytest.mark.slow
 @given(PLAIN.filter(lambda value: depth_of(value) <= DEPTH_MAX), st.data())
 def test_one_changed_byte_gives_plain_data_or_a_protocol_error(value: Any, data: Any) -> None:
     encoded = bytearray(pack(value))
@@ -312,6 +315,7 @@ def peak_bytes_of_unpack(data: bytes) -> int:
         tracemalloc.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", GREEDY)
 def test_memory_is_at_most_80_times_the_frame(name: str) -> None:
     data = GREEDY[name]

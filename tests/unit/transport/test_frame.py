@@ -113,6 +113,7 @@ def test_a_limit_lowered_holds_from_the_next_frame_on() -> None:
         reader.feed(large[100:])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("piece_bytes", [2, 1448, 65_536])
 def test_memory_and_work_are_linear_in_a_trickling_frame(piece_bytes: int) -> None:
     body = bytes(1 << 20)

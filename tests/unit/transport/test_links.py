@@ -41,10 +41,10 @@ TRIO: tuple[str, dict[str, Any]] = ("trio", {})
         pytest.param((UVLOOP, "streams"), id="streams-uvloop"),
         pytest.param((TRIO, "memory"), id="memory-trio"),
         pytest.param((TRIO, "tcp"), id="streams-trio"),
-        pytest.param((ASYNCIO, "tls"), id="tls-asyncio"),
-        pytest.param((ASYNCIO, "tls-streams"), id="tls-streams-asyncio"),
-        pytest.param((UVLOOP, "tls"), id="tls-uvloop"),
-        pytest.param((TRIO, "tls"), id="tls-trio"),
+        pytest.param((ASYNCIO, "tls"), id="tls-asyncio", marks=pytest.mark.slow),
+        pytest.param((ASYNCIO, "tls-streams"), id="tls-streams-asyncio", marks=pytest.mark.slow),
+        pytest.param((UVLOOP, "tls"), id="tls-uvloop", marks=pytest.mark.slow),
+        pytest.param((TRIO, "tls"), id="tls-trio", marks=pytest.mark.slow),
     ],
 )
 def setting(request: pytest.FixtureRequest) -> Any:

@@ -23,10 +23,9 @@ from tests.e2e.frameworks.web import limited_apps
 from tests.support.browser import CHROMIUM
 from tests.support.examples import Program
 from tests.support.polling import wait_until
-from tests.support.sampling import scaled
 from tests.support.shared import Shared
 
-pytestmark = [pytest.mark.e2e, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 CHAT, APPS = "examples.channels_chat:application", limited_apps.__name__
 COMMANDS = {
@@ -36,11 +35,6 @@ COMMANDS = {
     "slowapi": f"uvicorn --no-access-log --port PORT --factory {APPS}:fastapi_app",
 }
 STORES = ["shared", "servers"]
-
-
-def matrix(sample, *axes):
-    cells = [*dict.fromkeys([*sample, *itertools.product(*axes)])]
-    return cells[: scaled(len(sample), len(cells))]
 
 
 @contextmanager
@@ -101,9 +95,10 @@ def site(request, tmp_path, monkeypatch):
         yield site
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     ("server", "site"),
-    matrix([("daphne", "servers")], ["uvicorn", "daphne"], STORES),
+    list(itertools.product(["uvicorn", "daphne"], STORES)),
     indirect=["site"],
 )
 def test_chat(server, site):
@@ -160,11 +155,11 @@ def test_chat_in_a_browser(site):
                 expect(page.get_by_role("listitem")).to_have_text(lines[: n + 1], timeout=60_000)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(
     ("app", "strategy", "site"),
-    matrix(
-        [("flask", "fixed-window", "shared")],
-        *(["flask", "slowapi"], ["fixed-window", "sliding-window-counter"], STORES),
+    list(
+        itertools.product(["flask", "slowapi"], ["fixed-window", "sliding-window-counter"], STORES)
     ),
     indirect=["site"],
 )

@@ -13,7 +13,7 @@ from folkmoot.core.replica.membership import lifecycle
 from folkmoot.integrations.channels import ChannelLayer
 from tests.support.polling import until
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 HOUR = 3600
 """The timeout. A call that waited for it would never let the test end."""
 

@@ -208,7 +208,7 @@ def test_a_map_of_json_or_of_bytes_gets_what_its_codec_takes() -> None:
     assert [raw.parse(b"5", type_) for type_ in (None, "text", "bytes")] == [b"5", b"5", b"5"]
 
 
-@pytest.mark.parametrize("depth", [101, 600, 100_000])
+@pytest.mark.parametrize("depth", [101, 600, pytest.param(100_000, marks=pytest.mark.slow)])
 @pytest.mark.parametrize(("opens", "closes"), [(b"[", b"]"), (b'{"a":', b"}")])
 def test_json_that_is_too_deep_to_show_stays_bytes(depth: int, opens: bytes, closes: bytes) -> None:
     """Reproduces one item that ended each `queue work`, and could not be listed."""
@@ -219,7 +219,7 @@ def test_json_that_is_too_deep_to_show_stays_bytes(depth: int, opens: bytes, clo
     assert values.decode(opens * 100 + b"1" + closes * 100)
 
 
-@pytest.mark.parametrize("depth", [101, 100_000])
+@pytest.mark.parametrize("depth", [101, pytest.param(100_000, marks=pytest.mark.slow)])
 def test_json_that_is_too_deep_is_not_taken_for_something_else(depth: int) -> None:
     data = b"[" * depth + b"]" * depth
     assert TypedValues.like("", [data]).codec == "json"

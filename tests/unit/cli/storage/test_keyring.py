@@ -57,6 +57,7 @@ def test_a_keyring_that_is_damaged_empty_or_open_to_all_is_refused() -> None:
         plant("new")
 
 
+@pytest.mark.slow
 def test_offline_commands_work_and_leave_nothing_readable(capsys: Capture) -> None:
     assert run("log verify data") == run("log check data") == 0
     for line in ("inspect data --entries --values", "replay data items planted-name"):
@@ -104,6 +105,7 @@ def test_a_backup_for_a_public_key(monkeypatch: pytest.MonkeyPatch, capsys: Capt
     assert plant("plain") == "planted-value"
 
 
+@pytest.mark.slow
 def test_cryptography_is_needed_only_with_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(VARIABLE)
     plant("plain")

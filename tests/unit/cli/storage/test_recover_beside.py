@@ -133,6 +133,7 @@ def test_the_original_is_kept_by_a_second_try(monkeypatch: pytest.MonkeyPatch) -
     assert Path("data.interrupted-1/MANIFEST").read_bytes() == original
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("data")
 def test_tokens_rise_when_an_older_backup_is_restored_after_a_recovery() -> None:
     assert run("snapshot save backup --data data") == 0

@@ -63,6 +63,7 @@ def says_what_to_do(text: str) -> bool:
     return text.startswith(UsageError.__name__) and "open a cluster in each process" in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 def test_every_way_in_raises_at_once_in_a_fork(backend: str) -> None:
     with preloaded(backend) as (portal, cluster):

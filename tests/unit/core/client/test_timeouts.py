@@ -120,6 +120,7 @@ async def test_a_timeout_of_waiting_counts_from_when_the_waiting_begins() -> Non
         assert anyio.current_time() == pytest.approx(before + 0.25)
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_without_a_timeout_a_command_waits_for_as_long_as_it_takes() -> None:
     idle = RaftConfig(heartbeat_s=10, election_timeout_s=100)

@@ -16,6 +16,8 @@ from folkmoot.core.raft import HardState, Role
 from tests.support.raft.network import Envelope, Network, voters
 from tests.support.sampling import scaled
 
+pytestmark = pytest.mark.slow
+
 
 class Chaos:
     """One run: some seconds of faults, then healing, then progress is demanded."""
@@ -168,6 +170,7 @@ class Chaos:
                 assert node.applied_index >= newest, (node.node_id, node.applied_index, newest)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("seed", range(scaled(15, 60)))
 def test_random_faults_while_members_change(seed: int) -> None:
     chaos = Chaos(seed, 3, spares=3)
@@ -175,6 +178,7 @@ def test_random_faults_while_members_change(seed: int) -> None:
     chaos.demand_progress()
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("seed", range(scaled(15, 60)))
 def test_random_faults(seed: int) -> None:
     chaos = Chaos(seed, 3 if seed % 3 else 5)

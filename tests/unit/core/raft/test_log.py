@@ -147,7 +147,7 @@ class LogAgainstList(RuleBasedStateMachine):
         assert self.log.get(self.start[0]) is None
 
 
-TestLogAgainstList = LogAgainstList.TestCase
+TestLogAgainstList = pytest.mark.slow(LogAgainstList.TestCase)
 TestLogAgainstList.settings = settings(max_examples=40, stateful_step_count=40, deadline=None)
 
 
@@ -232,6 +232,7 @@ def test_configurations_follow_the_log(keep: int) -> None:
     assert [b.first_index for b in log.configuration_batches] == list(range(1, keep + 1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("payload_bytes", [1, 100, 5000])
 def test_the_limit_of_the_cache_bounds_memory_however_small_batches_are(payload_bytes: int) -> None:
     limit, count = 1 << 20, 10_000

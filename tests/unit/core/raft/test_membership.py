@@ -48,6 +48,7 @@ def configurations(draw: st.DrawFn) -> Configuration:
     )
 
 
+@pytest.mark.slow
 @given(configurations())
 def test_a_configuration_survives_its_bytes(configuration: Configuration) -> None:
     assert Configuration.from_payload(configuration.to_payload(), 7) == configuration

@@ -11,6 +11,8 @@ from tests.support.core.members import Members
 from tests.support.replica.links import ADD, follower_with_clients
 from tests.support.replica.membership import slow_down
 
+pytestmark = pytest.mark.slow
+
 
 def test_bug_f8_a_dead_session_expires_although_the_leaders_disk_hangs() -> None:
     """The leader ends sessions by what it has applied, and it applies only what its disk has."""

@@ -32,6 +32,8 @@ from tests.support.core.disks import (
 from tests.support.core.members import Members
 from tests.support.replica.links import Client
 
+pytestmark = pytest.mark.slow
+
 
 def with_full_follower():
     """The cluster holds more than the whole disk of member 3."""
@@ -62,6 +64,7 @@ def test_a_full_follower_stops_storing_and_reports_it():
     assert not status(world[2])["low"]
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("remedy", ["delete data", "add space"])
 def test_a_full_follower_recovers(remedy, restarts):
@@ -279,6 +282,7 @@ def test_a_low_leader_gives_way_to_a_majority_with_space():
     world.until(lambda: world.leader_id == 1)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize(("server", "free_bytes"), [(1, 12 * SEGMENT), (2, 0)])
 @pytest.mark.parametrize("noticed_by", ["timer", "write"])
 def test_no_write_is_rejected_while_a_low_leader_gives_way(noticed_by, server, free_bytes):
@@ -333,6 +337,7 @@ def test_members_that_share_a_disk_keep_their_leader():
 # -- no space at all -----------------------------------------------------------------------------
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("encrypts", [False, True])
 @pytest.mark.parametrize("reserve", [0, STORAGE.reserve_bytes])
 def test_a_server_runs_and_starts_without_any_free_space(reserve, encrypts):
@@ -455,6 +460,7 @@ def test_frequent_measurements_report_only_news(free_bytes, is_news):
     assert reports_within(1.5)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("server", [1, 2])
 @pytest.mark.parametrize("error", [Overloaded, StorageFull, Unavailable])
 def test_a_keep_alive_outlasts_the_refusal_of_its_batch(error, server, monkeypatch):

@@ -19,6 +19,8 @@ from folkmoot.transport.frame import Frame, FrameReader
 from folkmoot.transport.link import UNSENT_HIGH_BYTES
 from tests.support.core.members import Members
 
+pytestmark = pytest.mark.slow
+
 NUMBERS: dict[str, Any] = {field.name: field.validator for field in attrs.fields(LimitsConfig)}
 """The limits, with the least and the greatest value of each."""
 SMALL = {"value_bytes_max": 1000, "key_bytes_max": 10, "name_bytes_max": 10}

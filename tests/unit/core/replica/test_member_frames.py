@@ -80,6 +80,7 @@ def test_no_limit_lets_clients_send_more_than_members_may_forward() -> None:
         LimitsConfig(frame_operations_max=GROUP_ENTRIES_MAX + 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "group",
     [

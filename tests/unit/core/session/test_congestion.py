@@ -267,6 +267,7 @@ async def offer(
         await anyio.sleep(1 / rate)
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_bug_k4_overload_is_shed_and_ends_soon_after_its_cause() -> None:
     outcomes = Counter[str]()

@@ -3,6 +3,8 @@
 from collections import deque
 from itertools import permutations
 
+import pytest
+
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import ResourceDeleted
 from folkmoot.core.session.pipeline import Command, Pipeline
@@ -77,6 +79,7 @@ class World:
             function(*args)
 
 
+@pytest.mark.slow
 def test_no_order_of_request_delete_create_and_cancel_leaves_a_claim():
     steps = ["request", "delete", "create", "cancel", "apply", "receive", "receive"]
     for order in sorted(set(permutations(steps))):

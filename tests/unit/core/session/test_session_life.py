@@ -509,6 +509,7 @@ FRAMES = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(FRAMES)
 def test_no_bytes_of_a_server_raise_out_of_the_bookkeeping(frames: list[tuple[int, bytes]]) -> None:
     client = Driver().ready()
@@ -525,6 +526,7 @@ def test_no_bytes_of_a_server_raise_out_of_the_bookkeeping(frames: list[tuple[in
     assert len(ended) == 1, "and every operation ends exactly once"
 
 
+@pytest.mark.slow
 @given(FRAMES, st.dictionaries(st.sampled_from(["session_window", "else"]), st.integers(-1, 1)))
 def test_no_bytes_of_a_server_that_is_tried_disturb_the_session(
     frames: list[tuple[int, bytes]], limits: dict[str, int]

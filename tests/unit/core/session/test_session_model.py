@@ -21,6 +21,7 @@ from itertools import pairwise
 from typing import Any
 
 import attrs
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
@@ -457,7 +458,7 @@ class SessionMachine(RuleBasedStateMachine):
         self.events_come_once_and_in_order()
 
 
-TestSessionClient = SessionMachine.TestCase
+TestSessionClient = pytest.mark.slow(SessionMachine.TestCase)
 TestSessionClient.settings = settings(
     max_examples=scaled(50, 100), stateful_step_count=40, deadline=None
 )

@@ -5,6 +5,8 @@ from __future__ import annotations
 import random
 import weakref
 
+import pytest
+
 from folkmoot.core.session.addresses import NEVER
 from folkmoot.core.session.timeouts import Timeouts
 
@@ -35,6 +37,7 @@ def test_the_earliest_timeout_is_due_and_who_is_done_is_not_told() -> None:
     assert (told, timeouts.due) == ([20, 30], NEVER)
 
 
+@pytest.mark.slow
 def test_callers_are_told_in_order_although_those_who_are_done_were_swept_out() -> None:
     timeouts, told = Timeouts(), list[float]()
     for at in random.Random(1).sample(range(1500), 1500):

@@ -311,6 +311,7 @@ def test_one_host_does_not_take_all_places() -> None:
     assert Operator(world, world.leader, "crowd").ask("snapshot_begin", index)[0] == "overloaded"
 
 
+@pytest.mark.slow
 def test_one_that_nobody_reads_is_given_up() -> None:
     world = cluster()
     world.put("a", 1)

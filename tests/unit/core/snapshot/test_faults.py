@@ -59,6 +59,8 @@ from tests.support.core.transfers import (
 )
 from tests.support.replica.links import FakeLink
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -42,6 +42,8 @@ from tests.support.core.transfers import (
     world_of,
 )
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -286,6 +288,7 @@ def test_a_leader_that_leads_no_more_lets_the_files_go() -> None:
     assert leader.replica.snapshots.sender.is_idle
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("keep_max", [0, 1 << 20])
 @pytest.mark.parametrize("has_space", [False, True])
 def test_a_slow_follower_under_load_catches_up(keep_max: int, has_space: bool, monkeypatch) -> None:

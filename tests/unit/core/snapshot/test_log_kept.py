@@ -15,6 +15,8 @@ from folkmoot.core.snapshot.trace import SnapshotTaken
 from tests.support.core.members import STORAGE, Members, OneMember
 from tests.support.core.transfers import isolated
 
+pytestmark = pytest.mark.slow
+
 
 def log_bytes(one: OneMember) -> int:
     return one.desk.store.size_bytes

@@ -10,6 +10,8 @@ from folkmoot.core.snapshot.compaction_policy import ROOM_S
 from folkmoot.core.snapshot.trace import SnapshotDelayed, SnapshotTaken
 from tests.support.core import members
 
+pytestmark = pytest.mark.slow
+
 SEGMENT = 16 << 10
 STORAGE = StorageConfig(
     segment_bytes=SEGMENT,

@@ -28,6 +28,8 @@ from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import CLUSTER_ID, REGISTRY, STORAGE, Members, finish
 
+pytestmark = pytest.mark.slow
+
 LIMITS = LimitsConfig()
 COUNT = itertools.count()
 

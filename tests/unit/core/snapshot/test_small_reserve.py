@@ -8,6 +8,8 @@ from folkmoot.core.snapshot.compaction_policy import ROOM_S
 from folkmoot.core.storage.compaction import Compaction
 from tests.support.core.members import Members
 
+pytestmark = pytest.mark.slow
+
 SEGMENT = 1 << 16
 STORAGE = StorageConfig(
     segment_bytes=SEGMENT, reserve_bytes=4 * SEGMENT, compaction_log_bytes=6 * SEGMENT
@@ -33,6 +35,7 @@ def is_low(world):
     return world[1].replica.space.cluster.shortage(world.now) is not None
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("stride", [1, 2], ids=["oldest", "alternate"])
 @pytest.mark.parametrize(
     ("disk", "reserve", "log"), [(20.5, 4, 6), (22.1, 4, 6), (24.5, 4, 6), (24, 8, 96)]

@@ -27,6 +27,8 @@ from tests.support.core.transfers import (
 )
 from tests.support.sampling import scaled
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -55,6 +57,7 @@ def test_a_member_with_an_empty_disk_gets_the_snapshot_and_then_the_log() -> Non
     world.settle()
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("delta", [-1, 0, 1])
 @pytest.mark.parametrize("parts", [1, 2, 3])
 def test_files_of_about_a_whole_number_of_chunks(

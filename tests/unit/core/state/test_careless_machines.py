@@ -17,6 +17,8 @@ from tests.support.core.careless import ANSWERED, FAULTS, HARMLESS, SLIPS, Carel
 from tests.support.core.scratch import Client, Log, Scratch, named
 from tests.support.core.shelf import Shelf
 
+pytestmark = pytest.mark.slow
+
 SUM = named("sum")
 
 

@@ -143,6 +143,7 @@ def histories(rng: random.Random, steps: int) -> Iterator[tuple[World, Task, Any
             world.log.restart()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(scaled(5, 20)))
 def test_exactly_those_are_refused_who_would_wait_for_ever(seed: int) -> None:
     refused = 0
@@ -243,6 +244,7 @@ def steps_of(world: World, do: Callable[[], object]) -> float:
     return steps
 
 
+@pytest.mark.slow
 def test_many_who_take_the_same_locks_cost_little() -> None:
     """Reproduces a cluster that stood still, with 400 tasks in `cluster.locks("a", "b")`."""
     world = World(400)
@@ -253,6 +255,7 @@ def test_many_who_take_the_same_locks_cost_little() -> None:
     assert world.log.mux.sessions.blocked.size > 700
 
 
+@pytest.mark.slow
 def test_a_large_knot_costs_little() -> None:
     """Each holds a permit, and wants more than there are: nobody can go on, and all are looked at.
 
@@ -273,6 +276,7 @@ def test_a_large_knot_costs_little() -> None:
     assert max(costs) < 30_000
 
 
+@pytest.mark.slow
 def test_a_search_through_long_queues_is_given_up() -> None:
     """Reproduces servers that stood still for seconds: walking a queue counted as no work."""
     world = World(1)

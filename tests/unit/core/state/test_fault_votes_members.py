@@ -44,6 +44,8 @@ from tests.support.state.fault_votes import (
     settle,
 )
 
+pytestmark = pytest.mark.slow
+
 
 def change(world: Members, voting: Collection[int], learning: Collection[int] = ()) -> None:
     """Change to these members, and wait until that is over. Who is left out is stopped."""

@@ -13,6 +13,7 @@ import sys
 from typing import Any
 
 import attrs
+import pytest
 
 from folkmoot.core.protocol.batch import Kind, decode_batch
 from folkmoot.core.protocol.client_frames import decode_operations
@@ -20,6 +21,8 @@ from folkmoot.primitives.maps.map_machine import MapMachine
 from tests import ROOT
 from tests.support.core.histories import KEYS, MACHINES, History
 from tests.support.sampling import scaled
+
+pytestmark = pytest.mark.slow
 
 HISTORIES, BATCHES = scaled(5, 20), 30
 """Histories of each machine, and their length."""

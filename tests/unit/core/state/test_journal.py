@@ -40,6 +40,7 @@ def test_what_anybody_can_cause_pushes_out_no_loss() -> None:
     assert kept.explain("a")["happenings"][0][2] == "taken"
 
 
+@pytest.mark.slow
 def test_why_a_grant_was_lost_is_remembered_when_the_routine_is_forgotten() -> None:
     """Reproduces a lock that was broken, and a second later nobody knew why."""
     kept = Journal()

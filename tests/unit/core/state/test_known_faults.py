@@ -21,6 +21,8 @@ from tests.support.core.careless import FAULTS, Careless
 from tests.support.core.scratch import Client, Log, Scratch
 from tests.support.sampling import scaled
 
+pytestmark = pytest.mark.slow
+
 NARROW = LimitsConfig(session_window=8, session_events_max=16, kept_bytes_max=1 << 14)
 """So that sessions overflow: one by its events, all by what they keep together."""
 
@@ -167,6 +169,7 @@ def replay(log: Log) -> Iterator[tuple[Any, bytes]]:
         yield told.apply(decode_batch(data)), told.digest()
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("seed", range(scaled(15, 60)))
 def test_who_is_told_of_faults_is_in_the_same_state_after_every_batch(seed: int) -> None:
     story = Story(seed)

@@ -332,6 +332,7 @@ print(log.mux.digest().hex(), log.query(0, "list", "", "", 99))
 """
 
 
+@pytest.mark.slow
 def test_bug_j1_the_order_of_hashes_decides_nothing() -> None:
     outputs = set()
     for seed in ("0", "1", "2"):

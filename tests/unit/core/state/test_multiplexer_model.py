@@ -20,6 +20,8 @@ from tests.support.core.snapshot_twin import SnapshotTwin, finish, restore
 from tests.support.core.twin import Twin
 from tests.support.sampling import scaled
 
+pytestmark = pytest.mark.slow
+
 LIMITS = LimitsConfig(
     sessions_max=4,
     resources_max=5,
@@ -371,6 +373,7 @@ def random_step(log: RandomLog, random: Random) -> None:
         log.commit(random.choice([0, 0, 1, 5, 40]))
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("seed", range(scaled(10, 40)))
 def test_a_random_log_of_a_seed(seed: int) -> None:
     random = Random(seed)

@@ -23,6 +23,7 @@ def doubted(kind: type[Machine]) -> type[Machine]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", PROVEN, ids=[kind.type_name for kind in PROVEN])
 def test_a_proven_machine_supersedes_only_what_it_owns(
     kind: type[Machine], monkeypatch: pytest.MonkeyPatch

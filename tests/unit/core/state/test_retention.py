@@ -26,6 +26,8 @@ from tests.support.core.histories import LIMITS, MACHINES, OPERATIONS, REGISTRY,
 from tests.support.core.snapshot_twin import SnapshotTwin, restore
 from tests.support.sampling import scaled
 
+pytestmark = pytest.mark.slow
+
 BATCHES = 30
 SEEDS = 30
 """Per test case."""
@@ -273,6 +275,7 @@ def given_up(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Freeze, "keep", keep)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_planted_bug_is_noticed(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     PLANTS[name](monkeypatch)

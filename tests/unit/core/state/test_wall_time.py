@@ -7,6 +7,8 @@ from folkmoot.primitives.maps._expiry import EPOCH
 from folkmoot.primitives.maps._map_compaction import SETS
 from tests.support.core.histories import History
 
+pytestmark = pytest.mark.slow
+
 UNIX_MS = 1_800_000_000_000
 TTL_POSITIONS = {**dict.fromkeys(SETS, 2), "set_many": 1, "touch": 1}
 

@@ -104,6 +104,7 @@ def test_a_backup_cut_short_anywhere_is_found_out(saved: tuple[bytes, Archive, C
         read(data + b"\0")
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_anywhere_is_found_out_and_placed(
     saved: tuple[bytes, Archive, Contents],
 ) -> None:

@@ -332,6 +332,7 @@ def test_bug_e14_files_that_are_read_stay_until_the_last_reader_is_done() -> Non
         archive.read(0, 0, 1)
 
 
+@pytest.mark.slow
 def test_bug_e14_a_reader_in_another_thread_never_meets_a_hole() -> None:
     """One thread writes, compacts, trims and removes; another reads what is behind the start."""
     compactor = begun(1, keys=5)

@@ -33,6 +33,8 @@ from tests.support.storage.transfers import (
     snapshot_of,
 )
 
+pytestmark = pytest.mark.slow
+
 End = Callable[[MemoryFiles, int], None]
 """Ends a process at the n-th operation; leaves the disk as its next one finds it."""
 
@@ -186,6 +188,7 @@ def go_on(store: LogStore) -> None:
     listed(again)
 
 
+@pytest.mark.rotating
 @WORK
 @pytest.mark.parametrize("end", ENDS)
 def test_the_end_at_every_operation_of_a_compaction(end: str, work: type[Compacting]) -> None:
@@ -204,6 +207,7 @@ def test_the_end_at_every_operation_of_a_compaction(end: str, work: type[Compact
             return
 
 
+@pytest.mark.rotating
 @WORK
 @pytest.mark.parametrize("operation", FAILING)
 def test_every_operation_of_a_compaction_fails(operation: str, work: type[Compacting]) -> None:
@@ -274,6 +278,7 @@ def test_a_transfer_comes_to_its_end(receiver: str) -> None:
     one.check()
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("end", ENDS)
 @pytest.mark.parametrize("receiver", RECEIVERS)
 @small_steps()  # tests/search/planted calls it without fixtures

@@ -29,6 +29,8 @@ from tests.support.sampling import scaled
 from tests.support.storage.harness import open_log
 from tests.support.storage.history import Contents, History, contents, equal, small_steps, trim
 
+pytestmark = pytest.mark.slow
+
 SEEDS = st.integers(0, 1 << 32)
 SHARES = st.floats(0, 1)
 VALUE_BYTES = (0, 0, 0, 300, 5000)
@@ -347,6 +349,7 @@ class CompactionMachine(RuleBasedStateMachine):
         assert index == self.store.start.index or self.store.boundary_from(index) == index
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("seed", range(20))
 def test_random_lifetimes(seed: int) -> None:
     """Do what the rules do, drawn from a seed alone: many times faster, for planted twins."""

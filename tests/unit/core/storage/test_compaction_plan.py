@@ -72,6 +72,8 @@ def plan(files: Sequence[File], free_bytes: int = 1 << 50, *, merges: bool = Fal
     return to_rewrite(files, CONFIG, allowance(free_bytes), merges=merges)
 
 
+@pytest.mark.rotating
+@pytest.mark.slow
 @pytest.mark.parametrize("dead_share", [0.25, 0.5, 0.75])
 @pytest.mark.parametrize("size_bytes", [700 << 20, 16 << 30, 256 << 30])
 def test_scattered_deletes_become_room_on_a_disk_of_any_size(

@@ -44,6 +44,7 @@ def offset_named(error: StorageError, name: str) -> int:
     return int(found[1])
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_at_every_byte_of_a_sealed_segment() -> None:
     contents, _ = closed_disk()
     for offset in range(len(contents[SEALED])):
@@ -55,6 +56,7 @@ def test_a_flipped_bit_at_every_byte_of_a_sealed_segment() -> None:
         assert files.contents() == flipped(contents, SEALED, offset).contents(), "was touched"
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_at_every_durable_byte_of_the_active_segment() -> None:
     contents, offsets = closed_disk()
     for offset in range(offsets[-1]):
@@ -214,6 +216,7 @@ def with_checksum(name: str, data: bytearray) -> bytes:
     return bytes(data)
 
 
+@pytest.mark.slow
 def test_the_active_segment_cut_short_within_any_record_but_its_first() -> None:
     """Reproduces a copy that did not finish, on which a node started with 23 of 200 keys."""
     contents, offsets = closed_disk()

@@ -181,7 +181,7 @@ def test_an_error_of_the_system_names_the_file_and_the_offset(tmp_path: Path) ->
     files.close()
 
 
-@pytest.mark.faults
+@pytest.mark.slow
 def test_bug_f6_a_full_disk_for_real(tmp_path: Path) -> None:
     """A file system of one MiB: the write that does not fit is short first, then refused."""
     mount = ["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", str(tmp_path)]

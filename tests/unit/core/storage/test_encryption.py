@@ -73,6 +73,7 @@ def test_only_a_plain_disk_shows_what_was_planted(keyring: Keyring) -> None:
     assert len(shown) == (0 if keyring.keys else 3)
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_in_every_byte_is_found() -> None:
     files, compactor, _ = filled(OLD)
     compactor.write()
@@ -130,6 +131,7 @@ def test_a_wrong_or_missing_key_refuses_and_changes_nothing(keyring: Keyring, co
     assert other.contents() == files.contents()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("survive", [0.0, 0.5, 1.0])
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_crash_at_every_operation(name: str, survive: float) -> None:
@@ -159,6 +161,7 @@ def test_starts_without_writes_leave_no_segments_behind() -> None:
     check(files, Step(lambda _: None, [FIRST]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("survive", [0.0, 0.5, 1.0])
 @pytest.mark.parametrize("before", [NO_KEYS, OLD])
 def test_crash_at_every_operation_of_a_rotation(before: Keyring, survive: float) -> None:

@@ -367,6 +367,7 @@ def tables(draw: st.DrawFn) -> bytes:
         return pack(fields)
 
 
+@pytest.mark.slow
 @given(st.one_of(st.binary(max_size=200), PLAIN.map(pack), tables()))
 def test_any_table_is_decoded_or_refused(data: bytes) -> None:
     """What is decoded could be listed by a MANIFEST, and its files be named."""
@@ -406,6 +407,7 @@ def test_a_table_that_no_manifest_could_list_is_refused(change: dict[str, Any]) 
     assert (store.incoming.table, store.incoming.have) == (None, [])
 
 
+@pytest.mark.slow
 @given(st.data())
 def test_any_bytes_in_place_of_files_are_refused_when_they_are_read(data: st.DataObject) -> None:
     """A sender that lies, or a wire that does: nothing is installed, nothing else is raised."""

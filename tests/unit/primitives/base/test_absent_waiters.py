@@ -17,7 +17,7 @@ from tests.support.sampling import scaled
 
 # ruff: noqa: F811 - the fixture
 
-pytestmark = pytest.mark.sim
+pytestmark = pytest.mark.slow
 
 TIMEOUT_S = 5
 LIFETIMES = ["process", "lease"]
@@ -112,6 +112,7 @@ async def start_waiter(simulation, lifetime, acquire, **how):
     return outcome
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("release_after_s", [0, TIMEOUT_S + 0.1], ids=["granted", "waiting"])
 @pytest.mark.parametrize(("lifetime", "kind"), CASES)
 def test_a_stopped_waiter_is_skipped_and_waits_again(lifetime, kind, release_after_s, path):
@@ -171,6 +172,7 @@ def test_a_waiter_that_resumes_keeps_its_deadline(lifetime):
     run(program)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("lifetime", LIFETIMES)
 @pytest.mark.parametrize(("level", "is_free", "commands"), [(5, 1, 1), (5, 0, 2), (4, 0, 1)])
 def test_only_a_wait_at_level_5_costs_a_command(lifetime, level, is_free, commands, monkeypatch):
@@ -234,6 +236,7 @@ def test_holders_never_overlap(seed, path):
     passed(path)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("has_bug", [False, True], ids=["correct", "planted bug"])
 @pytest.mark.parametrize("lifetime", LIFETIMES)
 def test_a_caller_proceeds_only_after_its_confirmation_commits(lifetime, has_bug, monkeypatch):

@@ -217,8 +217,8 @@ class ReadWriteLockAgainstLists(HeldAgainstLists):
         assert len(self.holders) <= 1 or all(one[2] == 1 for one in self.holders.values())
 
 
-TestSemaphore = SemaphoreAgainstLists.TestCase
-TestReadWriteLock = ReadWriteLockAgainstLists.TestCase
+TestSemaphore = pytest.mark.slow(SemaphoreAgainstLists.TestCase)
+TestReadWriteLock = pytest.mark.slow(ReadWriteLockAgainstLists.TestCase)
 TestSemaphore.settings = TestReadWriteLock.settings = settings(
     max_examples=scaled(30, 100), stateful_step_count=30
 )

@@ -20,6 +20,8 @@ from folkmoot.primitives.grants.guarded_grant import claim_of
 from folkmoot.testing import simulate
 from tests.support.refusals import refusing
 
+pytestmark = pytest.mark.slow
+
 CLAIMS = {
     "lock": lambda c, name, t: c.lock(name).hold(timeout=t),
     "locks": lambda c, name, t: c.locks(name, name + "+", timeout=t),
@@ -118,7 +120,6 @@ async def assert_nothing_left(cluster, other):
         assert not await owned(other)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mishap", ERRORS)
 @pytest.mark.parametrize("kind", KINDS)
 def test_nothing_is_left_at_any_moment(kind, mishap):
@@ -164,6 +165,7 @@ async def until_standing(cluster):
             pass
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("mishap", ERRORS)
 @pytest.mark.parametrize("kind", KINDS)
 def test_nothing_is_left_on_trio(kind, mishap):
@@ -237,6 +239,7 @@ def test_a_refused_reregistration_is_retried(kind):
         simulate(main, seed=1)
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("outage_s", [0, 10])
 @pytest.mark.parametrize("kind", CLAIMS | MEMBERS | WAITS)
 def test_a_timeout_holds_during_an_outage(kind, outage_s):

@@ -7,6 +7,8 @@ import folkmoot
 from folkmoot import ClosedError, ElectionTimeout, Fenced, LeaseLost, NotHeld, UsageError
 from tests.support.primitives.leases import lose_session, simulated
 
+pytestmark = pytest.mark.slow
+
 
 def recorded(cluster, events, name, **options):
     """Return a campaign whose job runs for the whole term, and is slow to stop."""

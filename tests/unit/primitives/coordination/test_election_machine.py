@@ -245,7 +245,7 @@ class ElectionAgainstList(RuleBasedStateMachine):
         assert self.election.machine.idle() is not bool(busy)
 
 
-TestElectionAgainstList = ElectionAgainstList.TestCase
+TestElectionAgainstList = pytest.mark.slow(ElectionAgainstList.TestCase)
 TestElectionAgainstList.settings = settings(max_examples=scaled(40, 150), stateful_step_count=30)
 
 

@@ -1,11 +1,13 @@
 """A generated name can exceed the key limit although its prefix does not."""
 
 import anyio
+import pytest
 
 import folkmoot
 from folkmoot.testing import simulate
 
 
+@pytest.mark.slow
 def test_an_instance_with_such_a_name_is_updated_and_registered_again():
     service = "s" * (folkmoot.LimitsConfig().key_bytes_max - 2)
 

@@ -17,7 +17,7 @@ from folkmoot.primitives.grants.claim import Outcome
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
 
-pytestmark = pytest.mark.anyio
+pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 
 
 def simulated(test: Callable[[Any], Awaitable[None]]) -> Callable[[], None]:
@@ -67,6 +67,7 @@ async def test_who_is_inside_stays_though_the_barrier_is_not_held(cluster: Any) 
     assert (await cluster.double_barrier("b", parties=1).describe()).inside == 0
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("kind", ["barrier", "double_barrier"])
 @pytest.mark.folkmoot(seeds=12)
 async def test_who_ran_out_of_time_was_not_counted(

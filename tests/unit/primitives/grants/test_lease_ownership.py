@@ -24,6 +24,7 @@ KEYS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("write", "exists"), KEYS.values(), ids=KEYS)
 @simulated
 async def test_a_key_outlives_its_client_and_ends_with_its_lease(sim, a, b, write, exists):
@@ -42,6 +43,7 @@ async def test_a_write_that_owns_nothing_refuses_a_lease(sim, a, b):
     assert await a.counter("c").get() == 0
 
 
+@pytest.mark.slow
 @simulated
 async def test_another_client_updates_and_ends_a_registration(sim, a, b):
     lease = await a.lease(60)

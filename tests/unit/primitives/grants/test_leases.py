@@ -10,6 +10,8 @@ import folkmoot
 from folkmoot import LeaseLost, LockLost, LockTimeout, UsageError
 from tests.support.primitives.leases import is_free, lose_session, simulated
 
+pytestmark = pytest.mark.slow
+
 EXCLUSIVE = {
     "lock": lambda cluster: cluster.lock("x").acquire,
     "write lock": lambda cluster: cluster.read_write_lock("x").acquire_write,

@@ -200,7 +200,7 @@ class LockAgainstList(RuleBasedStateMachine):
         assert self.lock.machine.idle() is not bool(busy)
 
 
-TestLockAgainstList = LockAgainstList.TestCase
+TestLockAgainstList = pytest.mark.slow(LockAgainstList.TestCase)
 TestLockAgainstList.settings = settings(max_examples=scaled(40, 150), stateful_step_count=30)
 
 

@@ -9,6 +9,8 @@ import pytest
 import folkmoot
 from folkmoot.testing import simulate
 
+pytestmark = pytest.mark.slow
+
 
 def run_waiters(count, pauses, *, timeout=None, per=1):
     """Return when each waiter passed and how many timed out. Pauses are (delay, duration)."""

@@ -112,6 +112,7 @@ async def test_so_is_who_has_a_second_grant_that_it_did_not_wait_for() -> None:
                 await mine.acquire_write()
 
 
+@pytest.mark.slow
 async def test_tokens_go_on_rising_behind_a_deletion() -> None:
     """Many are granted in one entry, so their tokens are ahead of the log."""
     tokens: list[int] = []

@@ -118,6 +118,7 @@ async def test_modify_replaces_the_expiry_only_on_request(cluster):
         await m.modify("k", lambda _: pytest.fail("called"), ttl=0)
 
 
+@pytest.mark.slow
 def test_a_counter_counts_within_a_fixed_window():
     async def main(simulation):
         async with folkmoot.open() as cluster:

@@ -140,6 +140,7 @@ async def test_modify_counts_right_under_contention_and_keeps_the_time_to_live()
         assert await it.map().modify("new", lambda old: [old]) == [None]
 
 
+@pytest.mark.slow
 async def test_tasks_of_one_client_take_turns_to_modify_a_key() -> None:
     """They made one another fail: five entries for each change, and some gave up."""
     async with rig(1) as it:

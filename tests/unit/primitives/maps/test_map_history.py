@@ -155,6 +155,7 @@ async def test_batches_do_not_split_transactions(cluster):
                 assert values == sorted([*range(8)] * 5)
 
 
+@pytest.mark.slow
 def test_readers_that_are_cut_off_for_30_seconds_miss_nothing(monkeypatch):
     """The quiet key's watch has had no change for longer than the history reaches."""
 

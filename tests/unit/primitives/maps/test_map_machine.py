@@ -247,7 +247,7 @@ class MapAgainstDict(RuleBasedStateMachine):
 
 
 MapAgainstDict.TestCase.settings = settings(max_examples=scaled(30, 100), stateful_step_count=40)
-test_against_a_dict = MapAgainstDict.TestCase
+test_against_a_dict = pytest.mark.slow(MapAgainstDict.TestCase)
 
 
 def test_a_large_set_many_does_not_stay_whole_for_one_key() -> None:
@@ -415,6 +415,7 @@ def test_to_describe_a_map_walks_over_no_filters() -> None:
     assert described["watched_by"] == [(1, machine.client_name(1), 5)]
 
 
+@pytest.mark.slow
 def test_a_session_sets_a_bounded_number_of_filters() -> None:
     harness = Harness(MapMachine, thorough=False)
     for number in range(FILTERS_MAX):

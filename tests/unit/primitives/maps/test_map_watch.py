@@ -90,6 +90,8 @@ def short_pages() -> Iterator[None]:
         yield
 
 
+@pytest.mark.rotating
+@pytest.mark.slow
 @pytest.mark.parametrize("initial", [True, False], ids=["initial", "later"])
 @pytest.mark.parametrize("buffer", [1, 3, 1000])
 def test_changes_replayed_on_the_snapshot_give_the_map_at_every_revision(
@@ -148,6 +150,7 @@ async def follow(
     assert not world.harness.machine._subscriptions  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 @settings(max_examples=scaled(50, 200))
 @given(
     before=BEFORE,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import anyio
+import pytest
 
 from tests.support.core.clients import in_virtual_time
 from tests.support.primitives.rig import Cluster, rig
@@ -12,6 +13,7 @@ from tests.support.primitives.rig import Cluster, rig
 CLIENTS, EACH = 20, 10
 
 
+@pytest.mark.slow
 @in_virtual_time
 async def test_clients_that_modify_the_same_key_back_off() -> None:
     """All tried again at once, and one of them succeeded: twenty entries for each change."""

@@ -209,6 +209,7 @@ def test_large_write_and_clear():
     simulate(main, seed=1)
 
 
+@pytest.mark.slow
 def test_view_is_stale_until_it_has_reloaded():
     async def main(sim):
         views = []
@@ -238,6 +239,7 @@ def test_view_is_stale_until_it_has_reloaded():
     simulate(main, seed=1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, scaled(3, 9)))]
 )

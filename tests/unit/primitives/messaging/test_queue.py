@@ -92,6 +92,7 @@ def test_a_worker_that_pauses_ends_with_its_cluster(monkeypatch: pytest.MonkeyPa
     simulate(main)
 
 
+@pytest.mark.slow
 def test_work_goes_on_behind_outages_and_failures() -> None:
     """Reproduces workers that waited for a job in a short outage, and were all gone after it."""
     done: list[tuple[int, int]] = []

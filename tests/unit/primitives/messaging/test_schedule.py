@@ -15,6 +15,8 @@ from folkmoot.core.session.requests import Ending
 from folkmoot.primitives.messaging.schedule_machine import ScheduleMachine
 from folkmoot.testing import MachineHarness, Simulation, simulate
 
+pytestmark = pytest.mark.slow
+
 
 def test_an_occurrence_has_fired_once_its_job_begins() -> None:
     harness = MachineHarness(ScheduleMachine)

@@ -216,7 +216,7 @@ class TopicAgainstLists(RuleBasedStateMachine):
         assert self.topic.machine.idle() is not bool(busy)
 
 
-TestTopicAgainstLists = TopicAgainstLists.TestCase
+TestTopicAgainstLists = pytest.mark.slow(TopicAgainstLists.TestCase)
 TestTopicAgainstLists.settings = settings(max_examples=scaled(60, 300), stateful_step_count=40)
 
 

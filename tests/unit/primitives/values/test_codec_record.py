@@ -14,6 +14,8 @@ from folkmoot.history.reading import read
 from folkmoot.testing import simulate
 from tests.support.primitives.codecs import Literals, in_one_tick, stored, two_clients
 
+pytestmark = pytest.mark.slow
+
 
 @dataclasses.dataclass
 class Blob:

@@ -111,6 +111,7 @@ def plain(infinity: bool) -> st.SearchStrategy[Any]:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("codec", ["msgpack", "json"])
 def test_plain_data_comes_back(codec: str) -> None:
     both = values(codec=codec)

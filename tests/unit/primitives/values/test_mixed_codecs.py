@@ -35,6 +35,7 @@ def test_only_single_digits_are_valid_in_both_codecs():
             assert mixed_codecs.is_msgpack(data) == (valid == {"msgpack"})
 
 
+@pytest.mark.slow
 @two_clients
 async def test_every_writer_and_reader_of_a_json_resource(app, other):
     writes = [

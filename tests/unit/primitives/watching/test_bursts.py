@@ -16,6 +16,8 @@ from folkmoot.testing import simulate
 from tests.support.primitives.simulated import run
 from tests.support.sampling import scaled
 
+pytestmark = pytest.mark.slow
+
 
 def keys(count):
     return [f"k{number:06}" for number in range(count)]

@@ -98,6 +98,7 @@ async def test_errors_are_reported(cluster):
     assert isinstance(handle.error, folkmoot.ResourceDeleted)
 
 
+@pytest.mark.slow
 def test_callbacks_continue_after_failover_and_session_loss():
     changes, messages = [], []
 

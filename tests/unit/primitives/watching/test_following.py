@@ -12,6 +12,8 @@ from folkmoot.primitives.watching.subscription import Gap
 from folkmoot.testing import simulate
 from tests.support.primitives.simulated import run
 
+pytestmark = pytest.mark.slow
+
 VIEWS = {
     "map": (lambda c, x: c.map("r").set(x, 1), list),
     "set": (lambda c, x: c.set("r").add(x), list),

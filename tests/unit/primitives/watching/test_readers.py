@@ -19,6 +19,8 @@ from folkmoot.testing import MachineHarness, Simulation, simulate
 from tests.support.primitives.simulated import run
 from tests.support.sampling import scaled
 
+pytestmark = pytest.mark.slow
+
 KEYS = "abcdefghijklmnopqrst"
 
 

@@ -28,6 +28,8 @@ from folkmoot.views.problems import MEASURES, State, problems_of
 from tests.support.core.members import Members, Wired
 from tests.support.core.scratch import named
 
+pytestmark = pytest.mark.slow
+
 
 class Cell(Machine):
     type_name = "cell"
@@ -181,6 +183,7 @@ def test_only_so_many_differences_are_remembered(monkeypatch: Any) -> None:
     assert alarms(world)[2] == [[1, 3]] * 2
 
 
+@pytest.mark.rotating
 @pytest.mark.parametrize("count", [1, 3, 100])
 @pytest.mark.parametrize("share", [0.0, 0.5, 0.99])
 def test_a_resource_that_one_member_lacks_is_noticed_and_no_other(count: int, share: float) -> None:

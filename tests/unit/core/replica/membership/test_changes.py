@@ -23,6 +23,8 @@ from tests.support.core.transfers import grown, used_bytes
 from tests.support.replica.links import Client
 from tests.support.replica.membership import begin, changes, cluster, news, present, votes
 
+pytestmark = pytest.mark.slow
+
 
 def reason(member: OneMember) -> str:
     """Why a member has to stop."""

@@ -112,6 +112,7 @@ def test_all_found_one_cluster_in_the_end(count: int) -> None:
         assert {one.directory_id for one in members.values()} == directories
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [2, 3, 5])
 def test_a_wiped_directory_never_votes_in_a_cluster_that_has_begun(count: int) -> None:
     """Whatever is lost and when: who votes in a cluster is one of the directories that it is of."""

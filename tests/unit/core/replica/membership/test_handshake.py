@@ -179,6 +179,7 @@ def test_who_was_removed_is_refused_and_who_is_newer_is_not() -> None:
     assert greeting.heard_hello(pack(fields)).is_up
 
 
+@pytest.mark.slow
 def test_a_server_alone_does_not_begin_while_another_cluster_takes_it_for_its_member() -> None:
     """The first server of a cluster that has grown lost its disk, and is started as it was first:
     it led a cluster of its own, and gave out locks that were held.

@@ -25,6 +25,8 @@ from tests.support.replica.membership import (
     votes,
 )
 
+pytestmark = pytest.mark.slow
+
 faults = pytest.mark.parametrize("fault", [hang, fill])
 
 

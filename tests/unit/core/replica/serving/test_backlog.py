@@ -22,6 +22,8 @@ from folkmoot.core.state.apply_results import Kept
 from tests.support.core.members import Members
 from tests.support.replica.links import ADD, Client, Link, served
 
+pytestmark = pytest.mark.slow
+
 BIG = 500_000
 WINDOW_BYTES = LimitsConfig().session_window_bytes
 

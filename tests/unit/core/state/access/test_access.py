@@ -63,6 +63,7 @@ def test_the_right_of_each_operation_is_written_down(rewrite: bool) -> None:
     assert sorted(lines) == GOLDEN.read_text().splitlines(), "review it, and run with --rewrite"
 
 
+@pytest.mark.slow
 @each_machine
 def test_every_operation_under_every_right(machine: type[Machine]) -> None:
     calls, by_name = calls_of(machine), named("it", machine.type_name)
@@ -143,6 +144,7 @@ def test_an_operation_without_a_right_cannot_be_registered() -> None:
 NAMES = st.text("a/0.\0", min_size=1, max_size=4)
 
 
+@pytest.mark.slow
 @given(st.dictionaries(NAMES, st.booleans(), max_size=4), st.sets(NAMES, max_size=12), NAMES)
 def test_rules_go_by_components(rules: dict[str, bool], names: set[str], prefix: str) -> None:
     """etcd once let a right on one key give all keys behind it."""

@@ -1,0 +1,22 @@
+"""`python -m tools.quarter`: print which quarter of the rotating checks this checkout runs.
+
+Only the files in folkmoot/ decide, so that a change to the docs or the tests repeats the same run.
+"""
+
+import hashlib
+from pathlib import Path
+
+PACKAGE = Path(__file__).parents[1] / "folkmoot"
+
+
+def quarter_of(package: Path = PACKAGE) -> int:
+    """Return a number from 1 to 4."""
+    digest = hashlib.sha256()
+    for path in sorted(package.rglob("[!.]*")):
+        if path.is_file() and path.parent.name != "__pycache__":
+            digest.update(path.read_bytes())
+    return digest.digest()[0] % 4 + 1
+
+
+if __name__ == "__main__":
+    print(quarter_of())
