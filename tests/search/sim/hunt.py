@@ -1,8 +1,7 @@
-"""Which seeds show each planted bug: `python -m tests.search.sim.hunt [BUG ...]` finds and stores them.
+"""Find and store the seeds that expose each planted bug: `make seeds [BUG=name]`.
 
-A seed means another run after each change of the product, so a stored one may cease to show its
-bug. The tests try the few that are stored and no others, so that they take as long on each day.
-Here they are kept where one of them still shows its bug.
+A change to the product changes what a seed does, so stored seeds go stale. The tests then search
+for another seed, which takes longer. This program replaces the stale ones.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """Each planted bug is caught, by a seed or by a script, which without the bug is clean.
 
-The seeds are stored; `make seeds` replaces the stale ones.
+If the stored seeds are stale, a test searches a bounded range. `make seeds` stores new ones.
 """
 
 from __future__ import annotations
+
+import warnings
 
 import pytest
 
@@ -13,7 +15,8 @@ from tests.search.sim.hunt import (
     BY_SCRIPT,
     BY_SEED,
     BY_SMALL_DISKS,
-    is_caught,
+    SEARCH,
+    hunt,
     run_of,
     stored,
 )
@@ -23,14 +26,18 @@ SEEDS = stored()
 BUGS = [*BY_SEED, *BY_CHANGES_OF_MEMBERS, *BY_MIX_UPS, *BY_SMALL_DISKS, *BY_SCRIPT]
 
 
+@pytest.mark.filterwarnings("default:stale seeds")
+@pytest.mark.timeout(1800)  # for a whole search at low priority
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_planted_bug_is_caught(bug: str) -> None:
-    caught = next((seed for seed in SEEDS[bug] if is_caught(bug, seed)), None)
-    assert caught is not None, (
-        f"{bug} does not show in the seeds {SEEDS[bug]} any more. If the product has changed, find "
-        f"others: make seeds BUG={bug}"
+    seeds = hunt(bug, SEEDS[bug], keep=1, search=SEARCH)
+    assert seeds, (
+        f"neither the seeds {SEEDS[bug]} nor those below {SEARCH} expose {bug}. Fix the checker, "
+        f"or search further: python -m tests.search.sim.hunt --search 1000 {bug}"
     )
-    clean(*run_of(bug, caught))
+    clean(*run_of(bug, seeds[0]))
+    if seeds[0] not in SEEDS[bug]:
+        warnings.warn(f"stale seeds slow this test down: make seeds BUG={bug}", stacklevel=1)
 
 
 @pytest.mark.every_run
