@@ -66,7 +66,7 @@ def test_what_looks_like_an_address_is_never_a_directory(slip: str, meant: str, 
         folkmoot.open(slip)
     assert repr(slip) in str(caught.value)
     assert repr(meant) in str(caught.value)
-    folder = here / slip.strip()
+    folder = here / slip.strip().lstrip("/")
     folder.mkdir(parents=True, exist_ok=True)  # an earlier version made it
     with pytest.raises(folkmoot.UsageError):
         folkmoot.open(slip)
