@@ -181,6 +181,7 @@ def pages() -> dict[str, str]:
         page = page_of_name.get(entry.name, "cluster") if _is_sync(entry) else _page(entry)
         blocks[page].append(_block(entry))
     blocks["testing"].append(_directive("folkmoot.testing.plugin", filters=["^folkmoot_"]))
+    blocks["testing"].append(_directive("folkmoot.testing.django.Runner", members=False))
     blocks["integrations"] += [
         _directive(f"folkmoot.integrations.{module.name}", merge_init_into_class=True)
         for module in pkgutil.iter_modules(folkmoot.integrations.__path__)

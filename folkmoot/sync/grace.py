@@ -17,6 +17,7 @@ They resume only if a handler appears to wait for a job. `shutdown.py` finally c
 from __future__ import annotations
 
 import atexit
+import math
 import threading
 from contextlib import suppress
 from functools import cache, partial
@@ -34,6 +35,8 @@ RESUME_AFTER_PUT_S = 0.1
 """If the exit handlers still run this long after one has enqueued a job, its worker resumes."""
 RESUME_AFTER_S = 3.0
 """If they run this long, workers resume anyway: a handler may be waiting for an earlier job."""
+UNLIMITED_GRACE_S = 60.0
+"""The exit handlers wait this long for a job with `grace=None`, which may be waiting for them."""
 
 _EXITING: set[Process] = set()
 """The processes in which the steps have begun: this one, or those from which it was forked."""
@@ -62,7 +65,8 @@ class _Exit:
             executors.shut_down(executors.PROCESSES, executors.THREADS)
 
     async def _finish_jobs(self) -> None:
-        await wait_while(_pause_workers, None)
+        unlimited_until = real_time.monotonic() + UNLIMITED_GRACE_S
+        await wait_while(partial(_pause_workers, unlimited_until), None)
         self._process.written_at_exit = self._written
         for pool in worker_pools():
             thread.run_later(partial(self._resume_when_needed, pool))
@@ -121,8 +125,9 @@ def _wait_for_application() -> None:
             return
 
 
-def _pause_workers() -> bool:
-    """Pause the workers, and return whether any still runs a job."""
+def _pause_workers(unlimited_until: float) -> bool:
+    """Pause the workers, and return whether any still runs a job that the exit waits for."""
     for pool in (pools := worker_pools()):
         pool.pause()
-    return any(pool.is_busy for pool in pools)
+    waits_for_all = real_time.monotonic() < unlimited_until
+    return any(pool.is_busy and (waits_for_all or pool.grace_s < math.inf) for pool in pools)

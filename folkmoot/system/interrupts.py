@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import sys
 from collections.abc import Callable
-from types import FrameType
+from types import CodeType, FrameType
 
 
 def available_signals(*names: str) -> tuple[signal.Signals, ...]:
@@ -84,6 +85,23 @@ def is_from_signal(error: BaseException) -> bool:
     return any(map(_is_handler, frames[1:], frames))
 
 
+def is_from_signal_in_child(error: BaseException, *, is_stopping: bool) -> bool:
+    """Return whether a process pool has passed on an exit that a signal handler raised there.
+
+    A forked child inherits our handlers, and only the text of its traceback arrives here. A handler
+    may have uninstalled itself, so every exit of a child counts while this process `is_stopping`.
+    """
+    if not type(error.__cause__).__name__.endswith("RemoteTraceback"):
+        return False
+    frames = re.findall(r'File "(.*)", line \d+, in (\S+)', str(error.__cause__))
+    return is_stopping or any((one.co_filename, one.co_name) in frames for one in _handler_codes())
+
+
+def _handler_codes() -> list[CodeType]:
+    codes = (getattr(signal.getsignal(one), "__code__", None) for one in signal.valid_signals())
+    return [code for code in codes if code is not None]
+
+
 def _is_handler(frame: FrameType, interrupted: FrameType) -> bool:
     import inspect
 
@@ -91,5 +109,4 @@ def _is_handler(frame: FrameType, interrupted: FrameType) -> bool:
     names, rest, _, values = inspect.getargvalues(frame)
     extra = values.get(rest or "")
     arguments = [*map(values.get, names), *(extra if isinstance(extra, tuple) else ())]
-    installed = (getattr(signal.getsignal(one), "__code__", None) for one in signal.valid_signals())
-    return any(one is interrupted for one in arguments) or frame.f_code in installed
+    return any(one is interrupted for one in arguments) or frame.f_code in _handler_codes()

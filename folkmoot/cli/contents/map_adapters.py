@@ -79,8 +79,16 @@ class StoredAsMap(Adapter):
         return [Event("state", self.label(key), data) for key, data in change.snapshot.items()]
 
     async def samples(self, count: int) -> list[bytes]:
-        """Return the first values."""
-        return await self._map.values(limit=count, timeout=self.timeout_s)
+        """Return the first values. This needs no subscription, so it works in `log replay`."""
+        values: list[bytes] = []
+        start: str | None = ""
+        while start is not None and len(values) < count:
+            page = await self._map.page(
+                start=start, limit=count - len(values), timeout=self.timeout_s
+            )
+            values += page.items.values()
+            start = page.next
+        return values
 
     async def keys(self, prefix: str) -> list[str | int]:
         """Return each key once."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from folkmoot.cli.common.output import plain
 from folkmoot.core.errors import FolkmootError, StorageError
-from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Group, Kind
+from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Group, Kind, decode_initialize
 from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations
 from folkmoot.core.protocol.lease_scope import LeaseScope, acts_for_lease
 from folkmoot.core.storage.live_copy import compacted_batches
@@ -167,6 +167,10 @@ def _decoded(group: Group, values: bool) -> tuple[int | None, list[object]]:
             return session_id, [_operation(one, values) for one in operations]
         if group.kind in (Kind.EXPIRE_SESSION, Kind.CLOSE_SESSION):
             return unpack(group.payload)[0], []
+        if values and group.payload and group.kind == Kind.INITIALIZE:
+            return None, [list(decode_initialize(group))]
+        if values and group.payload and group.kind == Kind.TICK:
+            return None, [group.payload.hex()]
         if values and group.payload:
             return None, [unpack(group.payload)]
     except (FolkmootError, ValueError, TypeError, IndexError, KeyError) as error:

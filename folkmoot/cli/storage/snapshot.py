@@ -48,7 +48,7 @@ def snapshot() -> None:
     "directory",
     type=click.Path(path_type=Path),
     metavar="DIR",
-    help="Read a stopped member's data directory instead of the cluster.",
+    help="Read a member's data directory instead of the cluster. Without --before, stop it first.",
 )
 @machine_option
 @click.option(

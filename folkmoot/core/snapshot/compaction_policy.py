@@ -228,11 +228,11 @@ class CompactionPolicy:
 
     @property
     def is_overdue(self) -> bool:
-        """Whether the log that this server has replayed at its start was far too long."""
+        """Whether this server has found far too much log at its start, or files to encrypt."""
         budget = self._budget
         bytes_max = max(OVERDUE_FACTOR * self._config.compaction_log_bytes, budget.state_bytes)
         is_slow = self._multiplexer.replay_us >= OVERDUE_FACTOR * self._replay.limit_us
-        return is_slow or budget.uncompacted_bytes >= bytes_max
+        return is_slow or budget.uncompacted_bytes >= bytes_max or self._storage.stale_index() > 0
 
     @property
     def is_finishing(self) -> bool:

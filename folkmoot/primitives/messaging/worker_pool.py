@@ -37,7 +37,7 @@ from folkmoot.primitives.grants.guard import OVERTIME, Guard
 from folkmoot.primitives.grants.guarded_grant import Grant, call_with, claim_of
 from folkmoot.primitives.messaging.task import is_failure
 from folkmoot.primitives.watching.callbacks import Loop
-from folkmoot.system.interrupts import is_from_signal
+from folkmoot.system.interrupts import is_from_signal, is_from_signal_in_child
 from folkmoot.system.processes import at_fork
 from folkmoot.transport import shelter
 from folkmoot.transport.backend import caller
@@ -316,7 +316,7 @@ class Slot(Generic[G]):
         self.phase, self._due = Phase.RUNNING, self.client.now() + self._pool.limits.ttl_s
         Guard(claim_of(task), self._begin_cleanup)
         try:
-            with _exits_contained():
+            with _exits_contained(self._pool):
                 await call_with(self._function, task)
         finally:
             self._task = None
@@ -370,7 +370,7 @@ class Slot(Generic[G]):
 
 
 @contextmanager
-def _exits_contained() -> Iterator[None]:
+def _exits_contained(pool: Pool) -> Iterator[None]:
     """Keep a job from ending its worker with `sys.exit()` or another `BaseException`."""
     try:
         yield
@@ -379,7 +379,8 @@ def _exits_contained() -> Iterator[None]:
         is_cancelled = BaseExceptionGroup("", [error]).subgroup(passed_on) is not None
         if isinstance(error, Exception) or is_cancelled or is_from_signal(error):
             raise
-        if is_failure(error) or not isinstance(error, SystemExit):
+        was_cut_off = is_from_signal_in_child(error, is_stopping=pool.is_closed or pool.is_paused)
+        if was_cut_off or is_failure(error) or not isinstance(error, SystemExit):
             raise JobExited(repr(error)) from error
 
 

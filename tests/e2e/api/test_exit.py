@@ -49,6 +49,14 @@ def put_late():
 
 # Each program prints "ok", and leaves this many jobs in its queue.
 PROGRAMS = {
+    "unlimited job that waits for an exit handler": (
+        0,
+        """
+        folkmoot.sync.grace.UNLIMITED_GRACE_S = 0.1
+        atexit.register(done.set)
+        in_grace(lambda job: (done.wait(), time.sleep(0.2), print("ok")), grace=None)
+        """,
+    ),
     "new thread pool": (0, "in_grace(use_threads)"),
     "new process pool": (
         0,
@@ -209,6 +217,24 @@ def test_jobs_at_exit(store, name):
     assert "Traceback" not in errors
     queue = cluster.queue(name)
     assert (len(queue.next(5)), queue.running(), queue.delayed()) == (left, [], [])
+
+
+@pytest.mark.parametrize(("call", "retried"), [("signal.raise_signal, 15", 1), ("sys.exit", 0)])
+def test_a_job_is_retried_if_a_signal_ends_its_call_in_a_process_pool(store, call, retried):
+    text = f"""
+        import multiprocessing
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+        def work(job):
+            started.set()
+            with futures.ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+                pool.submit({call}).result()
+        with queue.worker(work):
+            queue.put(1)
+            started.wait()
+            until(lambda: not queue.running())
+        print(len(queue.delayed() or queue.next(1)))
+        """
+    assert run(store[0], call, PRELUDE + dedent(text))[0] == f"{retried}\n"
 
 
 @pytest.mark.parametrize(

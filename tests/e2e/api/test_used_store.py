@@ -133,6 +133,26 @@ def test_encrypted_starts_add_no_files(data, machines, cli, tmp_path, monkeypatc
     assert len(os.listdir(data / "log")) == 1
 
 
+def test_killed_scripts_finish_encrypting_a_directory(data, cli, tmp_path, monkeypatch):
+    monkeypatch.setattr("folkmoot.core.server.housekeeping.Pace.pause_s", lambda *_: 0.2)
+    with folkmoot.sync.open(data) as cluster:
+        rewrite_prices(cluster)
+    cli("keyring", "init", tmp_path / "keys")
+    monkeypatch.setenv("FOLKMOOT_STORAGE_KEYRING", str(tmp_path / "keys"))
+    with as_if_killed(monkeypatch) as freeze_upkeep, folkmoot.sync.open(data) as cluster:
+        freeze_upkeep()
+        cluster.counter("runs").add(1)
+    assert [path for path in data.glob("*/*") if b"x" * 100 in path.read_bytes()] == []
+
+
+def test_a_map_of_several_pages_is_read_from_the_past(data, cli):
+    with folkmoot.sync.open(data) as cluster:
+        rewrite_prices(cluster)
+        cluster.map("large").set_many(dict.fromkeys("abcde", "x" * 200_000) | {"small": 5})
+    assert cli("log", "replay", data, "get", "large", "small").out == "5\n"
+    assert "does not decode" not in cli("log", "inspect", data, "--entries", "--values").out
+
+
 def test_the_past_survives_compactions_and_backups_while_the_server_runs(data, cli, tmp_path):
     url = f"shared://{data}"
     with folkmoot.sync.open(url) as cluster:
