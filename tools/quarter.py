@@ -9,13 +9,18 @@ from pathlib import Path
 PACKAGE = Path(__file__).parents[1] / "folkmoot"
 
 
-def quarter_of(package: Path = PACKAGE) -> int:
-    """Return a number from 1 to 4."""
+def tree_hash(package: Path = PACKAGE) -> int:
+    """Return a number that changes with any of the package's files."""
     digest = hashlib.sha256()
     for path in sorted(package.rglob("[!.]*")):
         if path.is_file() and path.parent.name != "__pycache__":
             digest.update(path.read_bytes())
-    return digest.digest()[0] % 4 + 1
+    return int.from_bytes(digest.digest(), "little")
+
+
+def quarter_of(package: Path = PACKAGE) -> int:
+    """Return a number from 1 to 4."""
+    return tree_hash(package) % 4 + 1
 
 
 if __name__ == "__main__":

@@ -2,6 +2,8 @@
 
 import os
 
+from tools.quarter import tree_hash
+
 VARIABLE = "THOROUGH"
 
 
@@ -12,3 +14,10 @@ def is_thorough() -> bool:
 def scaled(sample: int, full: int) -> int:
     """Return the number of seeds or examples for this run."""
     return full if is_thorough() else sample
+
+
+def rotating_cells(cells: list, parts: int, always: list | tuple = ()) -> list:
+    """Sample a table of which even a quarter takes too long. The part changes with the package."""
+    if is_thorough():
+        return cells
+    return [*always, *(one for one in cells[tree_hash() % parts :: parts] if one not in always)]

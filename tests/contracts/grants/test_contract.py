@@ -33,7 +33,7 @@ from tests.contracts.grants.cleanups import CLEANUPS
 from tests.contracts.grants.forms import FORMS
 from tests.contracts.grants.runtimes import Threads, drive
 from tests.contracts.grants.table import AFTER, AT_ONCE, BLOCKED, HEIR, LEASE, Outcome
-from tests.support.sampling import scaled
+from tests.support.sampling import rotating_cells
 
 RUNTIMES = "threads", "asyncio", "trio"
 URLS = "shared", "servers", "memory", "directory"
@@ -101,7 +101,7 @@ def sample_of_cleanups():
 
 
 EVERYTHING = possible() + with_cleanups()
-CELLS = list(with_ways(EVERYTHING if scaled(0, 1) else pairwise() + sample_of_cleanups()))
+CELLS = list(with_ways(rotating_cells(EVERYTHING, 97, always=pairwise() + sample_of_cleanups())))
 
 
 @pytest.fixture(scope="module")

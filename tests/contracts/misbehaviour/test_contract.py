@@ -25,7 +25,7 @@ from tests.contracts.misbehaviour import table
 from tests.contracts.misbehaviour.application import Culprit, Journal
 from tests.contracts.misbehaviour.scenario import Scenario
 from tests.support.gateway import harness as support
-from tests.support.sampling import scaled
+from tests.support.sampling import rotating_cells
 
 CELLS = [cell for cell in table.PRODUCT if not table.why_not(cell)]
 
@@ -119,7 +119,7 @@ def sample():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("cell", CELLS if scaled(0, 1) else sample(), ids="-".join)
+@pytest.mark.parametrize("cell", rotating_cells(CELLS, 53, always=sample()), ids="-".join)
 def test_cell(cell, request, tmp_path, caplog, monkeypatch):
     journal = Journal(tmp_path / "journal")
 

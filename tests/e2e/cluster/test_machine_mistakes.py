@@ -27,7 +27,7 @@ from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.shared.layout import Layout
 from tests import ROOT
 from tests.support.polling import until
-from tests.support.sampling import scaled
+from tests.support.sampling import rotating_cells
 
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
 
@@ -361,7 +361,7 @@ CELLS = [
 ]
 
 
-@pytest.mark.parametrize(("kind", "stop", "version", "hook"), CELLS[:: scaled(11, 1)])
+@pytest.mark.parametrize(("kind", "stop", "version", "hook"), rotating_cells(CELLS, 11))
 async def test_a_typing_error_is_undone_by_correcting_it(deployed, kind, stop, version, hook):
     async with deployed(kind, stop) as site:
         server = stop == "running" and site.server_pid

@@ -114,6 +114,7 @@ def run(directory, arguments, method="fork", **files):
     ],
     ids=["serial", "fork", "spawn", "pytest"],
 )
+@pytest.mark.rotating
 def test_the_real_store_is_never_touched(tmp_path, arguments, method, summary):
     result = run(tmp_path, arguments, method)
     output = result.stdout + result.stderr

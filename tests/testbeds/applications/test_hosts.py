@@ -6,7 +6,7 @@ import pytest
 from sqlalchemy import NullPool, create_engine
 
 from tests.support import databases
-from tests.support.sampling import scaled
+from tests.support.sampling import rotating_cells
 from tests.testbeds.applications.deployment import UWSGI
 from tests.testbeds.applications.hosted_run import HostedRun
 from tests.testbeds.applications.hosts import EVENTS, HOSTS, ROWS, STORES, USES, WORK
@@ -17,7 +17,7 @@ SAMPLE = {
     ("command", "database_restart"),
     ("script", "store_outage"),
 }
-SELECTED = sorted(ROWS, key=lambda row: row[:2] not in SAMPLE)[: scaled(len(SAMPLE), len(ROWS))]
+SELECTED = rotating_cells(ROWS, 29, always=[row for row in ROWS if row[:2] in SAMPLE])
 
 
 @pytest.fixture(scope="module")
