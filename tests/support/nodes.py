@@ -1,9 +1,10 @@
-"""Nodes in this process that join and leave a cluster."""
+"""Servers in this process."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
+from pathlib import Path
 from typing import Any
 from unittest import mock
 
@@ -11,6 +12,7 @@ import anyio
 import pytest
 from anyio.abc import TaskGroup, TaskStatus
 
+from folkmoot.cli.local.processes import plan
 from folkmoot.core.client.client import Client
 from folkmoot.core.config import ClientConfig, JoinConfig, NodeConfig, RaftConfig
 from folkmoot.core.errors import FolkmootError, NotAMember
@@ -19,8 +21,25 @@ from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.node import Node
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
+from tests.support.polling import until
 
 QUICK = RaftConfig(heartbeat_s=0.02, election_timeout_s=0.1)
+
+
+class Nodes:
+    """Three initial members on loopback, with their data in `directory` or else in memory."""
+
+    def __init__(self, directory: Path | None = None, **settings: Any) -> None:
+        self.directory, self.settings = directory, settings
+        *self.members, self.spare = plan(4, 0)  # the spare addresses are for a node that joins
+        self.url = "folkmoot://" + ",".join(one.client_address for one in self.members)
+
+    def node(self, number: int, machines: Any = (), **settings: Any) -> Node:
+        """Return a new node for a member. It runs inside `async with`."""
+        if self.directory is not None:
+            settings.setdefault("data_dir", str(self.directory / str(number)))
+        config = NodeConfig(node_id=number, members=tuple(self.members), **self.settings | settings)
+        return Node(config, machines=machines)
 
 
 def config_of(number: int, join: JoinConfig) -> NodeConfig:
@@ -28,8 +47,8 @@ def config_of(number: int, join: JoinConfig) -> NodeConfig:
     return NodeConfig(peer_address=peer, client_address=client, join=join, raft=QUICK)
 
 
-class Machines:
-    """A machine for each server, with a disk and a network between them."""
+class MemoryNodes:
+    """Nodes that join and leave a cluster, on an in-memory network and disks."""
 
     def __init__(self, stack: AsyncExitStack, tasks: TaskGroup) -> None:
         self.network = MemoryNetwork()
@@ -71,17 +90,11 @@ class Machines:
 
 
 @pytest.fixture
-async def machines() -> AsyncIterator[Machines]:
+async def machines() -> AsyncIterator[MemoryNodes]:
     async with anyio.create_task_group() as tasks:
         async with AsyncExitStack() as stack:
-            yield Machines(stack, tasks)
+            yield MemoryNodes(stack, tasks)
         tasks.cancel_scope.cancel()
-
-
-async def until(holds: Callable[[], object]) -> None:
-    with anyio.fail_after(20):
-        while not holds():  # noqa: ASYNC110 - of several servers, none of which tells
-            await anyio.sleep(0.01)
 
 
 def remove(nodes: list[Node], node_id: int) -> bool:

@@ -24,22 +24,22 @@ from folkmoot.transport.memory import MemoryTransport
 from tests.support.core.sample_machines import Account, Swapped
 from tests.support.nodes import (
     QUICK,
-    Machines,
+    MemoryNodes,
     abandon,
     config_of,
     has_settled,
     machines,
     remove,
-    until,
     voters,
 )
+from tests.support.polling import until
 
 __all__ = ["machines"]  # fixtures
 
 pytestmark = pytest.mark.anyio
 
 
-async def test_a_cluster_grows_from_one_and_moves_to_other_machines(machines: Machines) -> None:
+async def test_a_cluster_grows_from_one_and_moves_to_other_machines(machines: MemoryNodes) -> None:
     """A client that was given only the first machine goes along."""
     first = await machines.start(1)
     client = await machines.client(1)
@@ -58,7 +58,7 @@ async def test_a_cluster_grows_from_one_and_moves_to_other_machines(machines: Ma
     await until(lambda: sorted(nodes[0].server.peers.links) == [3, 4])
 
 
-async def test_a_client_beside_a_reader_does_everything_there(machines: Machines) -> None:
+async def test_a_client_beside_a_reader_does_everything_there(machines: MemoryNodes) -> None:
     first = await machines.start(1)
     reader = await machines.start(2, "m1:2", votes=False)
     client = await machines.client(2, prefer_leader=False)
@@ -71,7 +71,7 @@ async def test_a_client_beside_a_reader_does_everything_there(machines: Machines
 
 
 async def test_a_server_that_has_moved_is_found_although_another_one_is_down(
-    machines: Machines,
+    machines: MemoryNodes,
 ) -> None:
     """Reproduces a cluster without a leader: nobody could agree on where the moved server is."""
     await machines.start(1)
@@ -85,7 +85,7 @@ async def test_a_server_that_has_moved_is_found_although_another_one_is_down(
 
 
 async def test_a_server_that_has_begun_alone_by_mistake_does_not_go_on_so(
-    machines: Machines,
+    machines: MemoryNodes,
 ) -> None:
     """Reproduces a newcomer that had been started without --join, and led a cluster of its own."""
     nodes = [await machines.start(number) for number in (1, 2)]
@@ -98,7 +98,7 @@ async def test_a_server_that_has_begun_alone_by_mistake_does_not_go_on_so(
                 pass
 
 
-async def test_who_has_joined_and_got_nothing_joins_anew(machines: Machines) -> None:
+async def test_who_has_joined_and_got_nothing_joins_anew(machines: MemoryNodes) -> None:
     first = await machines.start(1)
     await until(lambda: has_settled(first, [1]))
     first.server.peers._reach = lambda node_id, address: None  # type: ignore[method-assign]
@@ -115,7 +115,7 @@ async def test_who_has_joined_and_got_nothing_joins_anew(machines: Machines) -> 
     ("meanwhile", "node_id"), [("nothing", 2), ("given up", 3), ("moved", 3), ("address gone", 2)]
 )
 async def test_who_has_heard_a_leader_and_got_no_data_asks_again(
-    machines: Machines, meanwhile: str, node_id: int
+    machines: MemoryNodes, meanwhile: str, node_id: int
 ) -> None:
     """Reproduces newcomers that could never join from their directories."""
     first = await machines.start(1)
@@ -135,7 +135,7 @@ async def test_who_has_heard_a_leader_and_got_no_data_asks_again(
 
 
 async def test_who_was_given_up_asks_until_the_cluster_is_back(
-    machines: Machines, monkeypatch: pytest.MonkeyPatch
+    machines: MemoryNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Reproduces one that went on under its old id: after a while, or after a health check."""
     first = await machines.start(1)
@@ -174,7 +174,7 @@ async def test_only_a_member_that_calls_a_newcomer_by_its_id_ends_its_asking() -
     assert callers.greeted.is_set()
 
 
-async def test_a_copy_of_a_directory_does_not_run_beside_the_first(machines: Machines) -> None:
+async def test_a_copy_of_a_directory_does_not_run_beside_the_first(machines: MemoryNodes) -> None:
     first = await machines.start(1)
     second = await machines.start(2, "m1:2")
     third = await machines.start(3, "m1:2")
@@ -189,7 +189,7 @@ async def test_a_copy_of_a_directory_does_not_run_beside_the_first(machines: Mac
 @pytest.mark.rotating
 @pytest.mark.parametrize("disks_of", [(2, 3, 1), (2, 1, 3)])
 async def test_disks_that_have_changed_places_find_each_other(
-    machines: Machines, disks_of: tuple[int, int, int]
+    machines: MemoryNodes, disks_of: tuple[int, int, int]
 ) -> None:
     """Reproduces three servers that were all up, and never had a leader; and two that never spoke
     to each other again.
@@ -215,7 +215,9 @@ async def test_disks_that_have_changed_places_find_each_other(
     )
 
 
-async def test_who_connects_while_a_cluster_begins_is_told_which_it_is(machines: Machines) -> None:
+async def test_who_connects_while_a_cluster_begins_is_told_which_it_is(
+    machines: MemoryNodes,
+) -> None:
     """Reproduces a program that went on in another cluster, as it had never heard of its own."""
     node = await machines.start(1)
     client = await machines.client(1)
@@ -224,7 +226,7 @@ async def test_who_connects_while_a_cluster_begins_is_told_which_it_is(machines:
     assert known == node.server.replica.cluster_id != b""
 
 
-async def test_who_names_only_itself_or_cannot_listen_does_not_join(machines: Machines) -> None:
+async def test_who_names_only_itself_or_cannot_listen_does_not_join(machines: MemoryNodes) -> None:
     """Reproduces members that never came: a majority counted them."""
     first = await machines.start(1)
     await until(lambda: first.status()["role"] == "leader")
@@ -245,7 +247,7 @@ async def test_who_names_only_itself_or_cannot_listen_does_not_join(machines: Ma
 
 
 async def test_the_last_of_a_moved_cluster_starts_although_another_one_is_where_it_joined(
-    machines: Machines,
+    machines: MemoryNodes,
 ) -> None:
     """Reproduces a server that asked to have the only data removed."""
     first = await machines.start(1)
@@ -261,7 +263,7 @@ async def test_the_last_of_a_moved_cluster_starts_although_another_one_is_where_
     await until(lambda: second.status()["role"] == "leader")
 
 
-async def test_a_disk_is_not_started_as_another_member_of_the_list(machines: Machines) -> None:
+async def test_a_disk_is_not_started_as_another_member_of_the_list(machines: MemoryNodes) -> None:
     first = await machines.start(1)
     await machines.start(2, "m1:2")
     await until(lambda: has_settled(first, [1, 2]))

@@ -21,11 +21,11 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.client.client import Client
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.shared.layout import Layout
 from tests import ROOT
+from tests.support.nodes import Nodes
 from tests.support.polling import until
 from tests.support.sampling import rotating_cells
 
@@ -216,12 +216,8 @@ class Servers(Embedded):
 
     @asynccontextmanager
     async def first_release(self, stop):
-        ports = iter(f"127.0.0.1:{port}" for port in free_ports(6))
-        self.members = tuple(
-            folkmoot.Member(node_id=n, peer_address=next(ports), client_address=next(ports))
-            for n in (1, 2, 3)
-        )
-        self.url = "folkmoot://" + ",".join(one.client_address for one in self.members)
+        self.members = Nodes(storage=folkmoot.StorageConfig(segment_bytes=1 << 20))
+        self.url = self.members.url
         self.nodes, self.how = {}, stop
         for number in (1, 2, 3):
             await self.tasks.start(self.serve, number)
@@ -232,13 +228,8 @@ class Servers(Embedded):
         return folkmoot.open(self.url, config=CLIENT)
 
     async def serve(self, number, *, task_status):
-        config = folkmoot.NodeConfig(
-            node_id=number,
-            members=self.members,
-            data_dir="data" if number == 1 else f"data-{number}",
-            storage=folkmoot.StorageConfig(segment_bytes=1 << 20),
-        )
-        node = self.nodes[number] = folkmoot.Node(config, machines=[self.machine])
+        data_dir = "data" if number == 1 else f"data-{number}"
+        node = self.nodes[number] = self.members.node(number, [self.machine], data_dir=data_dir)
         is_started = False
         try:
             async with node:

@@ -12,7 +12,7 @@ import shutil
 import sys
 import time
 from collections.abc import AsyncIterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +24,7 @@ import folkmoot
 from folkmoot.core.errors import GrantLost, OutcomeUnknown
 from folkmoot.core.protocol.levels import PROGRAM_LEVEL
 from tests import ROOT
-from tests.support.machines import Machines
+from tests.support.servers import Servers
 
 pytestmark = pytest.mark.anyio
 
@@ -104,18 +104,15 @@ def step(work: Work, name: str, gaps: dict[str, float]) -> Any:
 
 
 @pytest.fixture
-async def machines(tmp_path: Path) -> AsyncIterator[Machines]:
-    found = Machines(tmp_path)
-    try:
+async def servers(tmp_path: Path) -> AsyncIterator[Servers]:
+    with closing(Servers(tmp_path)) as found:
         yield found
-    finally:
-        found.end()
 
 
-async def test_from_one_to_five_to_other_machines_and_back(machines: Machines) -> None:
-    machines.start(1)
-    await machines.members(1)
-    url, gaps = f"folkmoot://{machines.client[1]}", dict[str, float]()
+async def test_from_one_to_five_to_other_machines_and_back(servers: Servers) -> None:
+    servers.start(1)
+    await servers.members(1)
+    url, gaps = f"folkmoot://{servers.client[1]}", dict[str, float]()
     async with folkmoot.open(url) as cluster, folkmoot.open(url) as other:
         work = Work(cluster)
         async with anyio.create_task_group() as tasks:
@@ -123,7 +120,7 @@ async def test_from_one_to_five_to_other_machines_and_back(machines: Machines) -
                 tasks.start_soon(task)
             for client in (cluster, other):
                 tasks.start_soon(work.hold, client)
-            await _through_all_steps(machines, work, gaps)
+            await _through_all_steps(servers, work, gaps)
             tasks.cancel_scope.cancel()
         await work.account(gaps)
     assert work.held > 100
@@ -131,40 +128,40 @@ async def test_from_one_to_five_to_other_machines_and_back(machines: Machines) -
     assert max(gaps.values()) < 5
 
 
-async def _through_all_steps(machines: Machines, work: Work, gaps: dict[str, float]) -> None:
+async def _through_all_steps(servers: Servers, work: Work, gaps: dict[str, float]) -> None:
     with step(work, "1 to 3", gaps):
-        machines.start(2)
-        machines.start(3)
-        await machines.members(1, 2, 3)
+        servers.start(2)
+        servers.start(3)
+        await servers.members(1, 2, 3)
     with step(work, "3 to 5, killing one", gaps):
-        machines.start(4)
-        machines.start(5)
+        servers.start(4)
+        servers.start(5)
         await anyio.sleep(0.6)
-        machines.kill(4)
-        machines.start(4)
-        await machines.members(1, 2, 3, 4, 5)
+        servers.kill(4)
+        servers.start(4)
+        await servers.members(1, 2, 3, 4, 5)
     for old in range(1, 6):
         new = old + 5
         with step(work, f"{old} to {new}", gaps):
-            view = await machines.view()
+            view = await servers.view()
             ids = {one.client_address: one.node_id for one in view.members}
-            machines.start(new, "--replaces", str(ids[machines.client[old]]))
+            servers.start(new, "--replaces", str(ids[servers.client[old]]))
             if old == 3:
                 await anyio.sleep(0.5)
-                machines.kill(old)
-            await machines.members(*range(old + 1, new + 1))
+                servers.kill(old)
+            await servers.members(*range(old + 1, new + 1))
     for number in (10, 9):
         with step(work, f"without {number}", gaps):
-            await machines.remove(number)
-    await machines.members(6, 7, 8)
+            await servers.remove(number)
+    await servers.members(6, 7, 8)
     for number in (6, 7):
         with step(work, f"without {number}", gaps):
-            await machines.remove(number)
-    await machines.members(8)
+            await servers.remove(number)
+    await servers.members(8)
 
 
 async def test_an_upgrade_under_load_and_the_refusal_to_go_back(
-    machines: Machines, tmp_path: Path
+    servers: Servers, tmp_path: Path
 ) -> None:
     """The next release knows a higher level: it is in force once the upgrade is finished."""
     later = tmp_path / "later"
@@ -176,35 +173,33 @@ async def test_an_upgrade_under_load_and_the_refusal_to_go_back(
     assert count == 1
     levels.write_text(text)
     for number in (1, 2, 3):
-        machines.start(number)
-        await machines.members(*range(1, number + 1))
-    async with folkmoot.open(f"folkmoot://{machines.client[1]}") as cluster:
+        servers.start(number)
+        await servers.members(*range(1, number + 1))
+    async with folkmoot.open(f"folkmoot://{servers.client[1]}") as cluster:
         work, gaps = Work(cluster), dict[str, float]()
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(work.count)
             for number in (1, 2, 3):
-                assert await machines.levels() == {"": PROGRAM_LEVEL}, (
+                assert await servers.levels() == {"": PROGRAM_LEVEL}, (
                     "one of them cannot read what would be written"
                 )
                 with step(work, f"upgrade of {number}", gaps):
-                    machines.processes[number].terminate()
-                    await anyio.to_thread.run_sync(machines.processes[number].wait)
-                    machines.release[number] = later
-                    machines.start(number)
+                    servers.processes[number].terminate()
+                    await anyio.to_thread.run_sync(servers.processes[number].wait)
+                    servers.start(number, release=later)
                     with anyio.fail_after(60):
-                        while (await machines.members(1, 2, 3)).health != "healthy":  # noqa: ASYNC110
+                        while (await servers.members(1, 2, 3)).health != "healthy":  # noqa: ASYNC110
                             await anyio.sleep(0.05)
                     await anyio.sleep(0.5)
-            assert await machines.levels() == {"": PROGRAM_LEVEL}
-            finish = f"-m folkmoot upgrade finish --yes --url folkmoot://{machines.client[1]}"
+            assert await servers.levels() == {"": PROGRAM_LEVEL}
+            finish = f"-m folkmoot upgrade finish --yes --url folkmoot://{servers.client[1]}"
             await anyio.run_process([sys.executable, *finish.split()], stderr=None)
             with anyio.fail_after(20):
-                while await machines.levels() != {"": 99}:  # noqa: ASYNC110 - real processes
+                while await servers.levels() != {"": 99}:  # noqa: ASYNC110 - real processes
                     await anyio.sleep(0.05)
             tasks.cancel_scope.cancel()
         await work.account(gaps)
-    machines.kill(2)
-    del machines.release[2]
-    machines.start(2)
-    assert machines.processes[2].wait(20) != 0
-    assert "feature level 99 is in force" in (tmp_path / "2.log").read_text()
+    servers.kill(2)
+    servers.start(2)
+    assert servers.processes[2].wait(20) != 0
+    assert "feature level 99 is in force" in (tmp_path / "node-2.log").read_text()

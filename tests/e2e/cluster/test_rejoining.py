@@ -20,8 +20,8 @@ from tests.support.nodes import (
     has_settled,
     machines,
     remove,
-    until,
 )
+from tests.support.polling import until
 
 __all__ = ["machines"]
 pytestmark = pytest.mark.anyio

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -15,36 +15,21 @@ from folkmoot.core.state.machine_faults import MachineMissing, Outvoted
 from folkmoot.core.storage.known_faults import NAME
 from folkmoot.node import Node
 from tests.support.core.sample_machines import Novelty
-from tests.support.wire import members
+from tests.support.nodes import Nodes
+from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 
 MISSING = "a machine is missing here for test[.]novelty 'new' "
 
 
-class Three:
-    """Three members with a directory each, started one by one."""
-
-    def __init__(self, path: Path) -> None:
-        self.path = path
-        self.members = members(3)
-
-    def node(self, node_id: int, machines: Sequence[type[folkmoot.Machine]] = ()) -> Node:
-        config = folkmoot.NodeConfig(
-            node_id=self.members[node_id - 1].node_id,
-            members=self.members,
-            data_dir=str(self.path / str(node_id)),
-        )
-        return Node(config, machines=machines)
-
-
 @pytest.fixture
-def three(tmp_path: Path) -> Three:
-    return Three(tmp_path)
+def three(tmp_path: Path) -> Nodes:
+    return Nodes(tmp_path)
 
 
 @asynccontextmanager
-async def majority(three: Three) -> AsyncIterator[folkmoot.Cluster]:
+async def majority(three: Nodes) -> AsyncIterator[folkmoot.Cluster]:
     """Members 1 and 2, which know the new machine."""
     async with three.node(1, [Novelty]) as one, three.node(2, [Novelty]):
         config = folkmoot.ClientConfig(prefer_leader=False)
@@ -54,9 +39,7 @@ async def majority(three: Three) -> AsyncIterator[folkmoot.Cluster]:
 
 async def caught_up(node: Node, cluster: folkmoot.Cluster) -> None:
     index = await cluster.map("known").set("a", 1)
-    with anyio.fail_after(20):
-        while node.status()["applied_index"] < index:  # noqa: ASYNC110
-            await anyio.sleep(0.05)
+    await until(lambda: node.status()["applied_index"] >= index)
 
 
 class Newer(Novelty):
@@ -67,7 +50,7 @@ class Newer(Novelty):
         return context.index
 
 
-async def test_a_command_that_a_member_lacks_is_refused_until_it_is_upgraded(three: Three) -> None:
+async def test_a_command_that_a_member_lacks_is_refused_until_it_is_upgraded(three: Nodes) -> None:
     """Reproduces members that differed for good after a rolling upgrade, in silence."""
     config = folkmoot.ClientConfig(prefer_leader=False)
     async with (
@@ -87,7 +70,7 @@ async def test_a_command_that_a_member_lacks_is_refused_until_it_is_upgraded(thr
 
 
 async def test_a_machine_that_a_member_has_never_had_is_refused_while_it_is_away(
-    three: Three,
+    three: Nodes,
 ) -> None:
     """Reproduces a member that was stopped by a command which was taken while it was down."""
     async with majority(three) as cluster, three.node(3) as third:
@@ -101,7 +84,7 @@ async def test_a_machine_that_a_member_has_never_had_is_refused_while_it_is_away
 
 
 async def test_a_member_that_was_started_once_without_a_machine_holds_nobody_up(
-    three: Three,
+    three: Nodes,
 ) -> None:
     async with majority(three) as cluster:
         async with three.node(3, [Novelty]) as third:
@@ -128,14 +111,14 @@ async def test_a_member_that_was_started_once_without_a_machine_holds_nobody_up(
 
 
 async def test_a_mark_on_one_member_alone_is_removed_when_the_others_contradict(
-    three: Three,
+    three: Nodes,
 ) -> None:
     """It stopped at each start, for ever, with the right machine, too."""
     async with majority(three) as cluster:
         async with three.node(3, [Novelty]) as third:
             index = await cluster.resource(Novelty, "new", {}).command("use")
             await caught_up(third, cluster)
-        line = ["log", "quarantine", str(three.path / "3"), str(index), str(index), "use"]
+        line = ["log", "quarantine", str(three.directory / "3"), str(index), str(index), "use"]
         assert await anyio.to_thread.run_sync(app.run, line) == 0
         third = three.node(3, [Novelty])
         with pytest.raises(Outvoted, match="so the mark is removed: start this one again"):
@@ -146,4 +129,4 @@ async def test_a_mark_on_one_member_alone_is_removed_when_the_others_contradict(
             await anyio.sleep(1)  # what it says of itself now is not contradicted
             await caught_up(third, cluster)
             assert not third.server.replica.multiplexer.directory.broken
-    assert (three.path / "3" / NAME).exists()
+    assert (three.directory / "3" / NAME).exists()

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-import anyio
-import attrs
 import pytest
 
-from folkmoot.cli.local.processes import plan
-from folkmoot.core.config import JoinConfig, NodeConfig, TlsConfig
+from folkmoot.core.config import JoinConfig, NodeConfig, StorageConfig, TlsConfig
 from folkmoot.core.errors import ConfigError, NotAMember
 from folkmoot.core.protocol.client_frames import FrameType, decode, encode
 from folkmoot.core.raft import Configuration
@@ -21,6 +18,8 @@ from folkmoot.settings import certificates
 from folkmoot.transport.credentials import Credentials
 from folkmoot.transport.frame import FrameReader
 from folkmoot.transport.tcp import TcpTransport
+from tests.support.nodes import Nodes
+from tests.support.polling import until
 from tests.support.transport.world import Notes
 
 pytestmark = pytest.mark.anyio
@@ -28,17 +27,12 @@ pytestmark = pytest.mark.anyio
 NAMES = {1: "a", 2: "b", 3: "c"}
 
 
-async def until(condition: Callable[[], object]) -> None:
-    with anyio.fail_after(20):
-        while not condition():  # noqa: ASYNC110 - a server tells nobody
-            await anyio.sleep(0.01)
-
-
-class Servers:
-    """Three first members, and a place for one more."""
+class TlsNodes(Nodes):
+    """Nodes with certificates from one authority."""
 
     def __init__(self, directory: Path, stack: AsyncExitStack) -> None:
-        self.directory, self.stack, self.places = directory, stack, plan(4, 0)
+        super().__init__(directory, storage=StorageConfig(fsync=False, segment_bytes=1 << 16))
+        self.stack, self.places = stack, [*self.members, self.spare]
         self.nodes: dict[int, Node] = {}
         certificates.make_authority(directory, "here")
 
@@ -50,14 +44,7 @@ class Servers:
         return TcpTransport(credentials=Credentials(self.tls(name).directory))
 
     async def start(self, number: int, name: str) -> None:
-        config = NodeConfig(
-            node_id=NodeId(number),
-            members=tuple(self.places[:3]),
-            data_dir=str(self.directory / str(number)),
-            tls=self.tls(name),
-        )
-        storage = attrs.evolve(config.storage, fsync=False, segment_bytes=1 << 16)
-        node = Node(attrs.evolve(config, storage=storage))
+        node = self.node(number, tls=self.tls(name))
         self.nodes[number] = await self.stack.enter_async_context(node)
 
     async def join(self, number: int, name: str, place: int, replaces: int = 0) -> None:
@@ -100,16 +87,16 @@ class Servers:
 
 
 @pytest.fixture
-async def servers(tmp_path: Path) -> AsyncIterator[Servers]:
+async def servers(tmp_path: Path) -> AsyncIterator[TlsNodes]:
     async with AsyncExitStack() as stack:
-        found = Servers(tmp_path, stack)
+        found = TlsNodes(tmp_path, stack)
         for number, name in NAMES.items():
             await found.start(number, name)
         await found.known(NAMES)
         yield found
 
 
-async def test_no_other_certificate_speaks_as_a_member(servers: Servers) -> None:
+async def test_no_other_certificate_speaks_as_a_member(servers: TlsNodes) -> None:
     assert "known by that of node/b" in await servers.answer_to("c", 2)
     assert "known by that of node/b" in await servers.answer_to("unused", 2)
     assert "claims to be 'node/b'" in await servers.answer_to("c", 2, claims="b")
@@ -130,7 +117,7 @@ async def test_no_other_certificate_speaks_as_a_member(servers: Servers) -> None
         await servers.start(3, "unused")
 
 
-async def test_a_certificate_leaves_with_its_last_member(servers: Servers) -> None:
+async def test_a_certificate_leaves_with_its_last_member(servers: TlsNodes) -> None:
     async with AsyncExitStack() as servers.stack:
         await servers.nodes.pop(3).stop()
         await servers.join(4, "c", place=3)  # it has lost its disk
@@ -146,7 +133,7 @@ async def test_a_certificate_leaves_with_its_last_member(servers: Servers) -> No
             await servers.join(6, "c", place=3)
 
 
-async def test_to_plain_text_and_from_it(servers: Servers) -> None:
+async def test_to_plain_text_and_from_it(servers: TlsNodes) -> None:
     async with AsyncExitStack() as servers.stack:
         for names in dict.fromkeys(NAMES, ""), {1: "x", 2: "y", 3: "z"}:
             for node in sorted(servers.nodes.values(), key=lambda one: one.status()["role"]):

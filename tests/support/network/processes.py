@@ -6,8 +6,6 @@ Takes about four minutes, and exits with 1 if a lock is lost. Each process resol
 temporary directory, and all traffic stays on loopback.
 """
 
-import asyncio
-import itertools
 import logging
 import runpy
 import socket
@@ -15,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 from anyio.from_thread import start_blocking_portal
@@ -24,6 +22,7 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
 from tests.support.network.loopback import black_hole, mock_getaddrinfo
+from tests.support.network.proxy import relay
 from tests.support.network.virtual import holders
 
 NODES = (1, 2, 3)
@@ -37,7 +36,7 @@ def resolve_from(folder):
     socket.getaddrinfo = mock_getaddrinfo(lambda name: [Path(folder, name).read_text()])
 
 
-class Servers:
+class NamedServers:
     def __init__(self, stack, *, is_firewalled=False):
         self.stack, self.ips, self.processes = stack, {}, {}
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
@@ -82,30 +81,6 @@ class Servers:
         raise TimeoutError(f"server {node} is not ready")
 
 
-@asynccontextmanager
-async def balancer(backends):
-    """Round robin without health checks: a dead backend closes the client's connection."""
-    turns, tasks = itertools.cycle(backends), set()
-
-    async def copy(reader, writer):
-        with suppress(OSError):
-            while data := await reader.read(65536):
-                writer.write(data)
-                await writer.drain()
-        writer.close()
-
-    async def serve(reader, writer):
-        tasks.add(asyncio.current_task())
-        with suppress(OSError):
-            far_reader, far_writer = await asyncio.open_connection(*next(turns))
-            await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer))
-        writer.close()
-
-    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
-        yield f"folkmoot://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        await asyncio.wait(tasks, timeout=5)
-
-
 def enter(stack, backend, manager):
     portal = stack.enter_context(start_blocking_portal(backend))
     return portal, stack.enter_context(portal.wrap_async_context_manager(manager))
@@ -120,9 +95,11 @@ def hold_locks(stack, url):
 
 
 def leader_kills(stack):
-    servers = Servers(stack, is_firewalled=True)
-    _, url = enter(stack, "asyncio", balancer([(ip, servers.port) for ip in servers.ips.values()]))
-    lost, leader = hold_locks(stack, url), servers.wait_ready(1)
+    servers = NamedServers(stack, is_firewalled=True)
+    address, _ = stack.enter_context(
+        relay(*(f"{ip}:{servers.port}" for ip in servers.ips.values()))
+    )
+    lost, leader = hold_locks(stack, f"folkmoot://{address}"), servers.wait_ready(1)
     for _ in range(KILLS):
         servers.processes[leader].kill()
         time.sleep(5)
@@ -132,7 +109,7 @@ def leader_kills(stack):
 
 
 def rolling_restart(stack):
-    servers = Servers(stack)
+    servers = NamedServers(stack)
     lost = hold_locks(stack, "folkmoot://" + ",".join(f"n{n}.test:{servers.port}" for n in NODES))
     for node in NODES:
         servers.processes[node].terminate()

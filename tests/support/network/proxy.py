@@ -1,13 +1,15 @@
-"""A load balancer without affinity, and a TCP relay that can be cut."""
+"""A load balancer without affinity, and a TCP relay that can be cut or slowed."""
 
 import itertools
-import select
 import socket
 import socketserver
 import threading
+import time
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from folkmoot.transport.address import parse_address
 
 
 @contextmanager
@@ -48,20 +50,35 @@ def round_robin(ports):
 
 
 @contextmanager
-def relay(address):
-    """Yield an address that leads to `address`, and an event that makes it drop all data."""
-    host, port = address.rsplit(":", 1)
-    cut = threading.Event()
+def relay(*addresses, reply_bytes_per_s=None):
+    """Yield an address that leads to `addresses` in turn, and an event that makes it drop all data.
+
+    There are no health checks: a dead target closes the client's connection.
+    """
+    targets, cut = itertools.cycle(addresses), threading.Event()
+
+    def copy(source, target, bytes_per_s=None):
+        with suppress(OSError):
+            target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while data := source.recv(8 << 10):
+                if bytes_per_s:
+                    time.sleep(len(data) / bytes_per_s)
+                if not cut.is_set():
+                    target.sendall(data)
+        with suppress(OSError):
+            target.shutdown(socket.SHUT_RDWR)  # also ends the other direction
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self):
-            with suppress(OSError), socket.create_connection((host, int(port))) as far:
-                peers = {far: self.request, self.request: far}
-                while data := (source := select.select(peers, [], [])[0][0]).recv(1 << 16):
-                    if not cut.is_set():
-                        peers[source].sendall(data)
+            with suppress(OSError), socket.create_connection(parse_address(next(targets))) as far:
+                requests = threading.Thread(target=copy, args=[self.request, far])
+                requests.start()
+                copy(far, self.request, reply_bytes_per_s)
+                requests.join()
 
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
+        server.daemon_threads = True  # exit must not block an event loop that has connections open
+        server.socket.listen(128)
         threading.Thread(target=server.serve_forever, args=[0.05]).start()
         try:
             yield f"127.0.0.1:{server.server_address[1]}", cut

@@ -1,55 +1,72 @@
-"""Machines with a server each, which tests start, kill and ask."""
+"""Servers as child processes."""
 
 from __future__ import annotations
 
+import os
 import subprocess
-import sys
+from contextlib import contextmanager
 from pathlib import Path
+from unittest import mock
 
 import anyio
 
 from folkmoot.cli.common.members import ask, look
-from folkmoot.cli.local.processes import free_ports
+from folkmoot.cli.local.processes import LocalCluster, LocalServer, local_cluster, plan
 from folkmoot.core.errors import FolkmootError
 from folkmoot.views.members import ClusterView
 from tests import ROOT
 
-COUNT = 10
+
+@contextmanager
+def ready_cluster(**options):
+    """Yield a `local_cluster` on free ports, once it has a leader."""
+    with local_cluster(port=0, **options) as cluster:
+        cluster.start()
+        anyio.run(cluster.wait_ready, 30)
+        yield cluster
 
 
-class Machines:
-    """Ten machines, numbered from 1, with a server each once it is started."""
+class FlagServer(LocalServer):
+    """A server that is configured by flags instead of a file."""
+
+    flags = ()
+
+    @property
+    def arguments(self) -> list[str]:
+        address = f"{self.member.peer_address},{self.member.client_address}"
+        data = self.directory / str(self.node_id)
+        return ["server", f"--data-dir={data}", f"--address={address}", *self.flags]
+
+
+class Servers:
+    """Up to ten servers, numbered from 1. Each joins those that were started before it."""
 
     def __init__(self, directory: Path) -> None:
-        ports = free_ports(2 * COUNT)
+        members = plan(10, 0)
         self.directory = directory
-        self.peer = {n: f"127.0.0.1:{ports[2 * n - 2]}" for n in range(1, COUNT + 1)}
-        self.client = {n: f"127.0.0.1:{ports[2 * n - 1]}" for n in range(1, COUNT + 1)}
+        self.local = LocalCluster(directory, [FlagServer(one, directory) for one in members])
+        self.peer = {one.node_id: one.peer_address for one in members}
+        self.client = {one.node_id: one.client_address for one in members}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.programs: list[subprocess.Popen[bytes]] = []
-        """What runs beside them."""
-        self.release: dict[int, Path] = {}
-        """Where the program of a machine lies, if it is another one than this."""
+        """Other processes to kill on closing."""
 
-    def start(self, number: int, *more: str) -> None:
+    def start(self, number: int, *flags: str, release: Path = ROOT) -> None:
+        """Start a server from the source tree `release`."""
         join = ",".join(self.client[n] for n in self.processes if n != number)
-        arguments = ["--data-dir", str(self.directory / str(number))]
-        arguments += ["--address", f"{self.peer[number]},{self.client[number]}"]
-        arguments += ["--join", join] if join else []
-        with (self.directory / f"{number}.log").open("ab") as output:
-            self.processes[number] = subprocess.Popen(
-                [sys.executable, "-m", "folkmoot.cli", "server", *arguments, *more],
-                stdout=output,
-                stderr=output,
-                cwd=self.release.get(number, ROOT),
-            )
+        server = self.local.server(number)
+        server.flags = ("--join", join, *flags) if join else flags
+        path = filter(None, [str(release), os.environ.get("PYTHONPATH")])
+        with mock.patch.dict(os.environ, PYTHONPATH=os.pathsep.join(path)):
+            server.start()
+        self.processes[number] = server.process
 
     def kill(self, number: int) -> None:
-        self.processes[number].kill()
-        self.processes[number].wait()
+        self.local.server(number).kill()
 
-    def end(self) -> None:
-        for process in (*self.processes.values(), *self.programs):
+    def close(self) -> None:
+        self.local.kill()
+        for process in self.programs:
             process.kill()
             process.communicate()
 
@@ -58,7 +75,7 @@ class Machines:
         return await look(up, timeout_s=1.0)
 
     async def members(self, *numbers: int) -> ClusterView:
-        """Wait until these machines have the votes."""
+        """Wait until exactly these servers are the voters."""
         wanted = {self.client[number] for number in numbers}
         with anyio.fail_after(60):
             while True:
@@ -79,7 +96,7 @@ class Machines:
         return {name: level for name, level in found.items() if not name}
 
     async def remove(self, number: int) -> None:
-        """Remove the member of a machine, as `folkmoot member remove` does."""
+        """Remove a server's member, as `folkmoot member remove` does."""
         with anyio.fail_after(60):
             while True:
                 try:
