@@ -25,6 +25,7 @@ from folkmoot.core.config import NodeConfig, StorageConfig
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.node import Node
 from folkmoot.testing import simulate, virtual_time
+from tests.support.polling import until
 from tests.support.wire import members
 
 pytestmark = [pytest.mark.slow, pytest.mark.anyio]
@@ -73,17 +74,13 @@ def syncs(node: Node) -> int:
 
 async def settled(nodes: list[Node]) -> None:
     """Wait until every member has everything on its disk."""
-    with anyio.fail_after(10):
-        while len({node.status()["storage"]["durable_index"] for node in nodes}) > 1:  # noqa: ASYNC110
-            await anyio.sleep(0.01)
+    await until(lambda: len({node.status()["storage"]["durable_index"] for node in nodes}) <= 1, 10)
 
 
 async def client_at(leader: Node) -> ClientConnection:
     """Wait until the only client has moved to the leader: it begins wherever it is served first."""
     by_session = leader.server.replica.table.by_session
-    with anyio.fail_after(10):
-        while not by_session:  # noqa: ASYNC110
-            await anyio.sleep(0.01)
+    await until(lambda: by_session, 10)
     (client,) = by_session.values()
     return client
 

@@ -15,7 +15,7 @@ import pytest
 import folkmoot.sync
 from folkmoot.shared.layout import Layout
 from tests import ROOT
-from tests.support.shared import wait_until
+from tests.support.polling import wait_until
 
 pytestmark = [
     pytest.mark.skipif(sys.platform == "linux", reason="the long suite covers Linux"),

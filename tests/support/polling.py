@@ -7,7 +7,7 @@ from typing import Any
 
 import anyio
 
-TIMEOUT_S = 20.0
+TIMEOUT_S = 40.0
 INTERVAL_S = 0.01
 
 

@@ -3,20 +3,12 @@
 import os
 import subprocess
 import sys
-import time
 
 import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.shared.layout import Layout
 from tests import ROOT
-
-
-def wait_until(condition, timeout=40):
-    deadline = time.monotonic() + timeout
-    while not (result := condition()):
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.02)
-    return result
+from tests.support.polling import wait_until
 
 
 class Shared:

@@ -17,6 +17,7 @@ from folkmoot.core.state.machine import Machine
 from folkmoot.core.types import NodeId
 from folkmoot.node import Node
 from folkmoot.transport.frame import FrameReader
+from tests.support.polling import until
 
 ANSWER_S = 10.0
 """A server that has not answered by then has failed the test."""
@@ -106,7 +107,5 @@ async def three_nodes(
             )
             own = () if nodes else machines
             nodes.append(await stack.enter_async_context(Node(config, machines=own)))
-        with anyio.fail_after(20):
-            while not nodes[0].status()["cluster_id"]:  # noqa: ASYNC110 - until it has begun
-                await anyio.sleep(0.01)
+        await until(lambda: nodes[0].status()["cluster_id"], 20)
         yield nodes

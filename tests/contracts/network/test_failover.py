@@ -5,6 +5,7 @@ import pytest
 
 from folkmoot.testing import simulate
 from tests.support.network.virtual import BALANCER, Site, holders
+from tests.support.polling import until
 
 pytestmark = pytest.mark.slow
 
@@ -54,9 +55,9 @@ def test_no_lock_is_lost_in_a_rolling_restart_to_new_addresses(site, url, lag_s,
                 simulation.restart(node_id)
                 await anyio.sleep(1)
                 _, node = simulation._nodes[node_id]
-                with anyio.fail_after(lag_s + lookup_s + 3):
-                    while not node.status()["leader"]:  # noqa: ASYNC110 - a readiness probe
-                        await anyio.sleep(0.5)
+                await until(
+                    lambda node=node: node.status()["leader"], lag_s + lookup_s + 3, interval_s=0.5
+                )
             await anyio.sleep(5)
             assert lost() == 0
 

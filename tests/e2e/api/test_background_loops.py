@@ -31,13 +31,7 @@ from folkmoot.integrations.apscheduler import only_one
 from folkmoot.node import Node
 from folkmoot.primitives.grants.lease_state import _Background
 from folkmoot.sync import thread
-
-
-def until(condition):
-    deadline = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
+from tests.support.polling import wait_until
 
 
 def logged(caplog):
@@ -322,9 +316,9 @@ def server_failed(rig):
 
 def check_ending(rig, subject, caplog, end):
     expected = end(rig)
-    until(subject.has_ended)
+    wait_until(subject.has_ended)
     if subject.logs_end and expected:
-        until(lambda: any("has ended" in line for line in logged(caplog)))
+        wait_until(lambda: any("has ended" in line for line in logged(caplog)))
     endings = [line for line in logged(caplog) if "has ended" in line]
     assert len(endings) == bool(expected and subject.logs_end)
     assert all("injected" in line for line in endings)
@@ -344,16 +338,16 @@ def check_recovery(rig, subject, caplog, refusal, *, raises):
     client, began = rig.client, time.monotonic()
     rig.refusal, session = refusal, client.session_id
     rig.disturb(lambda: client.core.deadline_passed(client.now()))
-    until(lambda: client.session_id not in (0, session))
+    wait_until(lambda: client.session_id not in (0, session))
     if raises:
         assert isinstance(subject.error(), refusal)
         return
     if refusal:
-        until(lambda: rig.refused >= 3)
+        wait_until(lambda: rig.refused >= 3)
         time.sleep(0.05)  # long enough for a loop without backoff to exceed the bound
         assert rig.refused <= 5 + 20 * (time.monotonic() - began)
     rig.refusal = None
-    until(subject.works)
+    wait_until(subject.works)
     assert not subject.has_ended()
     reports = sum("injected" in line for line in logged(caplog))
     assert reports == 1 if refusal is PermissionDenied else reports <= 1
@@ -367,7 +361,7 @@ ENDINGS = closed, handed_over, replaced, revoked, crashed, server_failed
 def test_a_loop_recovers_or_ends_visibly(start, api, fault, monkeypatch, request, caplog):
     rig = Rig(api, monkeypatch, request.addfinalizer)
     subject = start(rig)
-    until(subject.works)
+    wait_until(subject.works)
     if fault in ENDINGS:
         check_ending(rig, subject, caplog, fault)
     else:
@@ -386,10 +380,10 @@ def test_the_start_of_the_cluster_is_retried(start, tmp_path, request, caplog):
     )
     with folkmoot.sync.open(tmp_path):
         subject = start(rig)
-        until(lambda: any("cannot start" in line for line in logged(caplog)))
+        wait_until(lambda: any("cannot start" in line for line in logged(caplog)))
         with cluster.election("other").campaign() as other, pytest.raises(folkmoot.DirectoryLocked):
             other.wait_elected()
-    until(subject.works)
+    wait_until(subject.works)
 
 
 def test_a_refused_subscription_is_raised_to_a_caller_and_otherwise_retried(monkeypatch, request):
@@ -404,9 +398,9 @@ def test_a_refused_subscription_is_raised_to_a_caller_and_otherwise_retried(monk
         rig.api.topic("x").on_message(lambda _: received.set())
 
     rig.call(register)
-    until(lambda: rig.refused >= 4)
+    wait_until(lambda: rig.refused >= 4)
     rig.refusal = None
-    until(echoes(lambda: rig.cluster.topic("x").publish(1), received))
+    wait_until(echoes(lambda: rig.cluster.topic("x").publish(1), received))
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")
@@ -417,10 +411,12 @@ def test_sys_exit_ends_a_campaign_or_callback_visibly(folkmoot_cluster, caplog):
     )
     handles = job.start(), folkmoot_cluster.map("m").on_change(lambda _: sys.exit(3), initial=True)
     assert lost.get(timeout=20) is False
-    until(lambda: all(handle.error for handle in handles))
+    wait_until(lambda: all(handle.error for handle in handles))
     assert election.leader() is None
     assert sum("sys.exit(3)" in line for line in logged(caplog)) == 2
-    until(lambda: not any(one.name.startswith("folkmoot.sync ca") for one in threading.enumerate()))
+    wait_until(
+        lambda: not any(one.name.startswith("folkmoot.sync ca") for one in threading.enumerate())
+    )
 
 
 STARTS = {
@@ -449,5 +445,7 @@ def test_a_start_in_an_outage_logs_its_wait_and_times_out(start, api, monkeypatc
             with pytest.raises(folkmoot.OperationTimeout, match=address):
                 begin(timeout=0.01)
             waiting = in_thread(begin)
-            until(lambda: any("still waiting" in one and address in one for one in logged(caplog)))
+            wait_until(
+                lambda: any("still waiting" in one and address in one for one in logged(caplog))
+            )
             assert not waiting.done()

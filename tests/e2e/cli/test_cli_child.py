@@ -5,7 +5,6 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 import anyio
@@ -14,6 +13,7 @@ import pytest
 from folkmoot.cli.common.exits import NotExecutable, NotFound
 from folkmoot.cli.common.running import Signals
 from folkmoot.cli.jobs.child import find, run_guarded
+from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 
@@ -36,12 +36,6 @@ async def run(
         grace_s=grace_s,
         stop_timeout_s=stop_timeout_s,
     )
-
-
-async def until(holds: Callable[[], bool]) -> None:
-    with anyio.fail_after(10):
-        while not holds():  # noqa: ASYNC110 - of other processes
-            await anyio.sleep(0.01)
 
 
 async def wait_for(path: Path) -> str:

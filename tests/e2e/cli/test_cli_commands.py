@@ -27,6 +27,7 @@ from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.core.errors import Unavailable
 from folkmoot.primitives.coordination.latch import Latch
 from folkmoot.primitives.messaging.queue import Queue
+from tests.support.polling import wait_until
 
 
 @pytest.fixture(scope="module")
@@ -83,13 +84,6 @@ def start(cluster: LocalCluster) -> Iterator[Start]:
             return process
 
         yield start
-
-
-def until(holds: Callable[[], object]) -> None:
-    end = time.monotonic() + 20
-    while not holds():
-        assert time.monotonic() < end, "it did not come to hold"
-        time.sleep(0.05)
 
 
 def test_a_value_is_set_read_listed_and_deleted(run: Run) -> None:
@@ -303,7 +297,7 @@ def test_so_many_commands_run_as_there_are_permits(run: Run, start: Start, tmp_p
     def hold(name: str) -> Any:
         ready = tmp_path / name
         holder = start("semaphore", "s", "-n", "2", "--", "sh", "-c", f"touch {ready}; sleep 60")
-        until(ready.exists)
+        wait_until(ready.exists)
         return holder
 
     holders = [hold("one"), hold("two")]
@@ -464,7 +458,7 @@ def test_a_lock_that_is_held_is_waited_for_in_vain(run: Run, start: Start, tmp_p
     ready = tmp_path / "ready"
     holder = start("lock", "busy", "--", "sh", "-c", f"touch {ready}; exec sleep 60")
     try:
-        until(ready.exists)
+        wait_until(ready.exists)
         waited = run("lock", "busy", "--timeout", "0.2", "--", "touch", str(tmp_path / "ran"))
         assert waited.code == ExitCode.NOT_GRANTED
         assert not (tmp_path / "ran").exists()
@@ -492,7 +486,7 @@ def test_sigterm_frees_it_though_the_command_hangs(start: Start, tmp_path: Path,
     script = f"trap '' TERM INT; touch {ready}; while :; do sleep 0.05; done"
     options = ("--session-timeout", "60", "--stop-timeout", "0.5")
     holder = start(how, f"hangs-{how}", *options, "--", "sh", "-c", script)
-    until(ready.exists)
+    wait_until(ready.exists)
     waiter = start(how, f"hangs-{how}", "--", "touch", str(next_one))
     time.sleep(1)
     assert not next_one.exists()
@@ -508,15 +502,15 @@ def test_cron_remembers_sigterm_when_its_grant_is_lost(
     script = f"trap 'touch {told}' TERM; touch {ready}; while :; do sleep 0.05; done"
     options = ("--session-timeout", "2", "--grace", "0.2", "--stop-timeout", "60")
     cron = start("cron", *options, "winding-up", "* * * * * *", "sh", "-c", script)
-    until(ready.exists)
+    wait_until(ready.exists)
     cron.terminate()
-    until(told.exists)
+    wait_until(told.exists)
     cron.send_signal(signal.SIGSTOP)
 
     def is_lost() -> bool:
         return not json.loads(run("inspect", "winding-up", "--json").out)["description"]["worker"]
 
-    until(is_lost)
+    wait_until(is_lost)
     cron.send_signal(signal.SIGCONT)
     assert cron.wait(timeout=20) == ExitCode.OK
 
@@ -525,14 +519,14 @@ def test_waiting_is_given_up_on_sigterm(run: Run, start: Start, tmp_path: Path) 
     ready = tmp_path / "ready"
     holder = start("lock", "queue", "--", "sh", "-c", f"touch {ready}; exec sleep 60")
     try:
-        until(ready.exists)
+        wait_until(ready.exists)
         waiter = start("lock", "queue", "--", "true")
 
         def waiting() -> int:
             found = json.loads(run("inspect", "queue", "--json").out)
             return int(found["description"]["waiting"])
 
-        until(lambda: waiting() == 1)
+        wait_until(lambda: waiting() == 1)
         waiter.terminate()
         assert waiter.wait(timeout=20) == 128 + 15
         assert waiting() == 0, "withdrawn at once, not when its session expires"
@@ -548,7 +542,7 @@ def test_whoever_waits_goes_on_after_its_session_was_lost(
     """Reproduces a machine in reserve that was gone after an outage, when it was needed."""
     ready, next_one = tmp_path / "ready", tmp_path / "next"
     holder = start(how, f"lost-{how}", "--", "sh", "-c", f"touch {ready}; exec sleep 60")
-    until(ready.exists)
+    wait_until(ready.exists)
     short = ("--session-timeout", "1", "--grace", "0.2")
     waiter = start(how, f"lost-{how}", *short, "--", "touch", str(next_one))
 
@@ -556,11 +550,11 @@ def test_whoever_waits_goes_on_after_its_session_was_lost(
         description = json.loads(run("inspect", f"lost-{how}", "--json").out)["description"]
         return bool(description["waiting"])
 
-    until(waiting)
+    wait_until(waiting)
     waiter.send_signal(signal.SIGSTOP)
-    until(lambda: not waiting())
+    wait_until(lambda: not waiting())
     waiter.send_signal(signal.SIGCONT)
-    until(waiting)
+    wait_until(waiting)
     assert waiter.poll() is None
     holder.terminate()
     assert waiter.wait(timeout=20) == 0
@@ -573,13 +567,13 @@ def test_a_leader_runs_its_command_and_the_next_takes_over(
     script = f"echo $FOLKMOOT_ELECTION $FOLKMOOT_TOKEN >> {tmp_path}/leaders; exec sleep 60"
     first = start("elect", "e", "--value", "me", "--", "sh", "-c", script)
     leaders = tmp_path / "leaders"
-    until(lambda: leaders.exists() and leaders.read_text().count("\n") == 1)
+    wait_until(lambda: leaders.exists() and leaders.read_text().count("\n") == 1)
     found = json.loads(run("inspect", "e", "--json").out)
     assert found["description"]["leader"]["value"] == "me"
     second = start("elect", "e", "--", "sh", "-c", script)
     first.terminate()
     assert first.wait(timeout=20) == 128 + 15
-    until(lambda: leaders.read_text().count("\n") == 2)
+    wait_until(lambda: leaders.read_text().count("\n") == 2)
     second.terminate()
     second.wait(timeout=20)
     tokens = [int(line.split()[1]) for line in leaders.read_text().splitlines()]
@@ -639,7 +633,7 @@ def test_a_lost_lock_ends_the_command_with_79_before_another_has_it(
     )
     times = ("--session-timeout", "2", "--grace", "0.5")
     holder = start("lock", "lost", *times, "--", "sh", "-c", script)
-    until(ready.exists)
+    wait_until(ready.exists)
     stopped = time.monotonic()
     for server in cluster.servers:
         server.signal(signal.SIGSTOP)
@@ -651,7 +645,7 @@ def test_a_lost_lock_ends_the_command_with_79_before_another_has_it(
     wake = threading.Timer(4, wake_all)
     wake.start()
     try:
-        until(ended.exists)
+        wait_until(ended.exists)
         assert time.monotonic() - stopped < 2.0, "before the session's timeout is over"
         assert holder.wait(timeout=20) == ExitCode.GRANT_LOST
     finally:

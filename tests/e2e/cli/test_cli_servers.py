@@ -24,7 +24,8 @@ from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.local.processes import free_ports, plan, write_layout
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.transport.refusal_log import LINES_MAX
-from tests.support.cli.program import PROGRAM, run, until
+from tests.support.cli.program import PROGRAM, run
+from tests.support.polling import wait_until
 
 
 def is_running(pid: int) -> bool:
@@ -99,7 +100,7 @@ def test_a_killed_leader_is_told_and_another_leads() -> None:
             status = found.status()
             return status["leader"] not in (None, leader) and status["health"] == "degraded"
 
-        until(another)
+        wait_until(another)
         down = found.status()["members"][leader - 1]
         assert (down["role"], down["trouble"]) == ("down", "Connection refused")
         events = [json.loads(line) for line in found.stop(signal.SIGINT).splitlines()]
@@ -113,7 +114,7 @@ def test_up_stays_while_a_server_serves_that_was_started_again_by_hand(tmp_path:
         os.kill(first, signal.SIGKILL)
         again = subprocess.Popen([*PROGRAM, "server", "--config", str(data / "node-1.toml")])
         try:
-            until(lambda: found.status()["health"] == "healthy")
+            wait_until(lambda: found.status()["health"] == "healthy")
             os.kill(second, signal.SIGKILL)
             with pytest.raises(subprocess.TimeoutExpired):
                 found.process.wait(2)
@@ -126,7 +127,7 @@ def test_up_stays_while_a_server_serves_that_was_started_again_by_hand(tmp_path:
 def test_servers_do_not_outlive_an_up_that_is_killed() -> None:
     with up("--nodes", "1") as found:
         found.process.kill()
-        until(lambda: not any(is_running(pid) for pid in found.pids))
+        wait_until(lambda: not any(is_running(pid) for pid in found.pids))
         shutil.rmtree(found.ready["directory"])
 
 
@@ -225,7 +226,7 @@ def server(config: Path, *arguments: str) -> Iterator[subprocess.Popen[str]]:
     )
     try:
         assert process.stderr is not None
-        until(lambda: "data in" in process.stderr.readline())  # type: ignore[union-attr]
+        wait_until(lambda: "data in" in process.stderr.readline())  # type: ignore[union-attr]
         yield process
     finally:
         process.terminate()
@@ -252,7 +253,7 @@ def test_a_second_signal_stops_a_server_at_once_and_is_logged(
     slow = "import time; os.write = lambda n, b, w=os.write: n == 2 and time.sleep(0.1) or w(n, b)"
     machine = with_machine(tmp_path, monkeypatch, f"{buffering}; {slow}")
     with server(layout(tmp_path), machine) as process:
-        until(lambda: "leading" in process.stderr.readline())  # type: ignore[union-attr]
+        wait_until(lambda: "leading" in process.stderr.readline())  # type: ignore[union-attr]
         for number in (signal.SIGSTOP, signal.SIGHUP, signal.SIGTERM, signal.SIGCONT):
             process.send_signal(number)
         _, log = process.communicate(timeout=30)
@@ -267,7 +268,7 @@ def test_a_second_signal_does_not_lose_what_was_printed(
     slow = "import time; os.write = lambda n, b, w=os.write: n == 1 and time.sleep(0.1) or w(n, b)"
     machine = with_machine(tmp_path, monkeypatch, f"{prints}; {slow}")
     with server(layout(tmp_path), machine) as process:
-        until(lambda: "leading" in process.stderr.readline())  # type: ignore[union-attr]
+        wait_until(lambda: "leading" in process.stderr.readline())  # type: ignore[union-attr]
         for number in (signal.SIGSTOP, signal.SIGHUP, signal.SIGTERM, signal.SIGCONT):
             process.send_signal(number)
         assert "last words" in process.communicate(timeout=30)[1]
@@ -347,12 +348,12 @@ def test_a_server_goes_on_after_ctrl_s(tmp_path: Path) -> None:
     command = [*PROGRAM, "server", "--config", str(config)]
     with open(near) as screen, open(far), subprocess.Popen(command, stderr=far) as process:
         try:
-            until(lambda: "data in" in screen.readline())
+            wait_until(lambda: "data in" in screen.readline())
             termios.tcflow(far, termios.TCOOFF)
             for role in ("one", "another"):
                 knock(config, role)
             termios.tcflow(far, termios.TCOON)
-            until(lambda: "role 'another'" in screen.readline())
+            wait_until(lambda: "role 'another'" in screen.readline())
         finally:
             process.kill()
 
@@ -362,7 +363,7 @@ def test_a_second_signal_does_not_wait_for_a_handler_that_hangs(
 ) -> None:
     hangs = "import threading; h = logging.Handler(); h.flush = threading.Event().wait"
     with server(layout(tmp_path), with_machine(tmp_path, monkeypatch, hangs)) as process:
-        until(lambda: "leading" in process.stderr.readline())  # type: ignore[union-attr]
+        wait_until(lambda: "leading" in process.stderr.readline())  # type: ignore[union-attr]
         for number in (signal.SIGSTOP, signal.SIGHUP, signal.SIGTERM, signal.SIGCONT):
             process.send_signal(number)
         try:
@@ -418,7 +419,7 @@ def test_damaged_data_is_told_with_file_and_offset(tmp_path: Path) -> None:
     config = layout(tmp_path)
     for _ in range(2):  # a second start, so that a later entry follows the one that is damaged
         with server(config) as first:
-            until(lambda: "leading" in first.stderr.readline())  # type: ignore[union-attr]
+            wait_until(lambda: "leading" in first.stderr.readline())  # type: ignore[union-attr]
     segment = min((tmp_path / "node-1").rglob("*.seg"))
     data = bytearray(segment.read_bytes())
     used = len(data.rstrip(b"\0"))

@@ -10,7 +10,7 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +28,7 @@ from folkmoot.cli.local.processes import (
     write_layout,
 )
 from folkmoot.core.errors import OutcomeUnknown, Unavailable
+from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 
@@ -112,12 +113,6 @@ class Load:
                 self.unknown += 1
             except Unavailable:
                 await anyio.sleep(0.02)
-
-
-async def until(holds: Callable[[], Any], timeout_s: float = 20) -> None:
-    with anyio.fail_after(timeout_s):
-        while not holds():  # noqa: ASYNC110 - real processes
-            await anyio.sleep(0.02)
 
 
 async def test_saved_under_load_and_restored_as_a_new_cluster(

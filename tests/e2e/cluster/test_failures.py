@@ -21,6 +21,7 @@ import folkmoot
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.errors import OutcomeUnknown
+from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 
@@ -81,9 +82,7 @@ async def test_leader_killed_under_load_loses_no_acknowledged_increment(
                 before = tally.acknowledged
                 leader = await servers.wait_ready(20)
                 servers.server(leader).kill()
-                with anyio.fail_after(10):
-                    while tally.acknowledged < before + 50:  # noqa: ASYNC110 - real processes
-                        await anyio.sleep(0.02)
+                await until(lambda goal=before + 50: tally.acknowledged >= goal, 10)
                 servers.server(leader).start()
                 await servers.wait_ready(20)
             tasks.cancel_scope.cancel()
@@ -123,16 +122,12 @@ async def test_rolling_restart_under_load(servers: LocalCluster) -> None:
             for server in servers.servers:
                 server.signal(signal.SIGTERM)
                 assert server.process is not None
-                with anyio.fail_after(15):
-                    while server.running:  # noqa: ASYNC110 - a process
-                        await anyio.sleep(0.02)
+                await until(lambda server=server: not server.running, 15)
                 assert server.process.returncode == 0, server.last_words()
                 server.start()
                 await servers.wait_ready(20)
                 before = tally.acknowledged
-                with anyio.fail_after(10):
-                    while tally.acknowledged < before + 20:  # noqa: ASYNC110 - real processes
-                        await anyio.sleep(0.02)
+                await until(lambda goal=before + 20: tally.acknowledged >= goal, 10)
             tasks.cancel_scope.cancel()
         tally.unknown += 4
         tally.check(await counter.get())

@@ -12,7 +12,8 @@ import anyio
 import folkmoot
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
-from tests.support.cli.program import PROGRAM, until
+from tests.support.cli.program import PROGRAM
+from tests.support.polling import wait_until
 
 
 def accepts(port: int) -> bool:
@@ -35,7 +36,7 @@ def test_idle_connections_do_not_stop_a_server(tmp_path: Path) -> None:
         server = subprocess.Popen(command, stderr=subprocess.DEVNULL)
         idle.callback(server.wait, 20)
         idle.callback(server.terminate)
-        until(lambda: accepts(client_port))
+        wait_until(lambda: accepts(client_port))
         anyio.run(write_among_idle_clients, client_port, idle)
         assert server.poll() is None
 

@@ -18,6 +18,7 @@ from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, en
 from folkmoot.core.replica.membership import lifecycle as standing
 from folkmoot.node import Node
 from tests.support.core.sample_machines import Novelty
+from tests.support.polling import until
 from tests.support.wire import Raw, connect, frame, members, three_nodes
 
 pytestmark = pytest.mark.anyio
@@ -305,9 +306,8 @@ async def test_commands_beyond_the_servers_room_wait_with_the_client_which_then_
             led = {node.config.node_id: node for node in nodes}
             leader = led[nodes[0].status()["leader"]]
             links = [peer for node in nodes for peer in node.server.peers.links.values()]
-            with anyio.fail_after(20):  # or one that comes up later is not cut
-                while not all(peer.up for peer in links):  # noqa: ASYNC110
-                    await anyio.sleep(0.01)
+            # A link that came up later would not be cut.
+            await until(lambda: all(peer.up for peer in links), 20)
             for node in nodes:
                 if node is not leader:
                     for peer in node.server.peers.links.values():

@@ -27,6 +27,7 @@ from folkmoot.core.protocol.space_shortage import CLEAR_FACTOR
 from folkmoot.core.snapshot import compaction_policy as compacting
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.node import Node
+from tests.support.polling import until
 from tests.support.wire import members
 
 pytestmark = pytest.mark.anyio
@@ -270,9 +271,8 @@ async def test_what_is_deleted_becomes_room() -> None:
             assert await users.keys() == ["user-0"]
             storage = node.status()["storage"]
             assert storage["counters"]["compactions"] >= 3
-            with anyio.fail_after(5):  # writes resume while the last files are being rewritten
-                while stored_bytes(node) >= files.capacity_bytes // 4:  # noqa: ASYNC110
-                    await anyio.sleep(0.02)
+            # Writes resume while the last files are being rewritten.
+            await until(lambda: stored_bytes(node) < files.capacity_bytes // 4, 5)
 
 
 async def test_a_large_record_does_not_take_the_space_of_the_log():

@@ -6,8 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.gateway.harness import Api, running, until
+from tests.support.gateway.harness import Api, running
 from tests.support.gateway.nginx import nginx
+from tests.support.polling import until
 
 pytestmark = [
     pytest.mark.anyio,

@@ -22,19 +22,13 @@ from folkmoot.shared.layout import Layout
 from folkmoot.testing.servers import three_servers
 from tests import ROOT
 from tests.support.gateway.harness import PROGRAM, process
+from tests.support.polling import wait_until
 
 EXAMPLE = "sh", ROOT / "examples" / "gateway" / "increment.sh"
 
 
 def needs(*tools):
     return pytest.mark.skipif(not all(map(shutil.which, tools)), reason=f"needs {tools}")
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + 40
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 def acquire(http):

@@ -14,7 +14,8 @@ import folkmoot
 from folkmoot.cli.local.processes import local_cluster
 from folkmoot.gateway.settings import Limits
 from folkmoot.settings import certificates
-from tests.support.gateway.harness import PROGRAM, Api, problem, running, until
+from tests.support.gateway.harness import PROGRAM, Api, problem, running
+from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 

@@ -5,7 +5,8 @@ from contextlib import suppress
 
 import pytest
 
-from tests.support.shared import Shared, wait_until
+from tests.support.polling import wait_until
+from tests.support.shared import Shared
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 
 import folkmoot
 from tests.releases.old_processes import old_environment  # noqa: F401 - a fixture
-from tests.support.shared import wait_until
+from tests.support.polling import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
 forms = pytest.mark.parametrize("form", ["mutex", "lease"])

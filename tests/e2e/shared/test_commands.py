@@ -15,7 +15,8 @@ from folkmoot.cli.local.processes import free_ports
 from folkmoot.cli.storage.log import is_running
 from folkmoot.shared.control import query
 from tests import ROOT
-from tests.support.shared import standalone, wait_until
+from tests.support.polling import wait_until
+from tests.support.shared import standalone
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from folkmoot.cli.app import run
-from tests.support.shared import wait_until
+from tests.support.polling import wait_until
 
 OWN_PAGE = {"X-Folkmoot-Action": "1"}
 

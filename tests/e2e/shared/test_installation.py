@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from tests import ROOT
-from tests.support.shared import wait_until
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.slow
 

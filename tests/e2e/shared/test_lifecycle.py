@@ -15,8 +15,9 @@ import folkmoot.sync
 from folkmoot.shared import directory
 from folkmoot.shared.control import ServerInfo, query
 from tests.e2e.shared.machines import Other, Tally
+from tests.support.polling import wait_until
 from tests.support.primitives.every_primitive import use_all
-from tests.support.shared import can_lock, wait_until
+from tests.support.shared import can_lock
 
 HOLDER = """
 import folkmoot.sync, os, sys

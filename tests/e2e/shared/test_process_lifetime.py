@@ -17,7 +17,8 @@ from folkmoot.system import file_proof
 from folkmoot.system.process_proof import PROOF_FILE
 from tests.releases.archives import extract
 from tests.releases.old_data import Tally
-from tests.support.shared import can_lock, wait_until
+from tests.support.polling import wait_until
+from tests.support.shared import can_lock
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
 

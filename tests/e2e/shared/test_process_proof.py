@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from folkmoot.system.process_proof import PROOF_FILE, ProcessProof, ProofReader
-from tests.support.shared import wait_until
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 

@@ -10,7 +10,8 @@ import pytest
 import folkmoot.sync
 from folkmoot.core.errors import StorageError, Unavailable
 from folkmoot.system import receipts
-from tests.support.shared import standalone, wait_until
+from tests.support.polling import wait_until
+from tests.support.shared import standalone
 
 pytestmark = [
     pytest.mark.slow,

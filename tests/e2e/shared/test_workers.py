@@ -13,7 +13,7 @@ import pytest
 import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
 from tests import ROOT
-from tests.support.shared import wait_until
+from tests.support.polling import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -6,11 +6,11 @@ import subprocess
 import sys
 from contextlib import asynccontextmanager, contextmanager
 
-import anyio
 import httpx
 
 from folkmoot.gateway.server import serve
 from folkmoot.gateway.settings import Settings
+from tests.support.polling import until
 
 PROGRAM = sys.executable, "-m", "folkmoot"
 
@@ -94,21 +94,8 @@ def problem(response):
     return response.status_code, document["code"], document["applied"]
 
 
-async def until(condition):
-    with anyio.fail_after(15):
-        while not condition():  # noqa: ASYNC110
-            await anyio.sleep(0.005)
-
-
-async def until_state(read):
-    """Wait until an async function returns something true."""
-    with anyio.fail_after(15):
-        while not await read():  # noqa: ASYNC110
-            await anyio.sleep(0.005)
-
-
 async def until_waiting(api, path, count):
     async def has_them():
         return (await api.ok(f"GET {path}"))["waiting"] == count
 
-    await until_state(has_them)
+    await until(has_them)

@@ -1,9 +1,8 @@
 """Reading the log of `folkmoot.sync`, whose records a separate thread delivers."""
 
-import time
-
 from folkmoot.core.diagnostics import loggers
 from folkmoot.sync import thread
+from tests.support.polling import wait_until
 
 
 def logged(caplog):
@@ -14,8 +13,5 @@ def logged(caplog):
         loggers.client.warning(mark)
 
     thread.run(log_mark)
-    deadline = time.monotonic() + 10
-    while mark not in caplog.messages:
-        assert time.monotonic() < deadline
-        time.sleep(0.001)
+    wait_until(lambda: mark in caplog.messages, 10, interval_s=0.001)
     return [one for one in caplog.messages if one != mark]

@@ -13,7 +13,8 @@ from folkmoot.cli import app
 from folkmoot.gateway import server
 from folkmoot.gateway.settings import Limits, Settings
 from folkmoot.gateway.state import Gateway
-from tests.support.gateway.harness import problem, running, until
+from tests.support.gateway.harness import problem, running
+from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 

@@ -5,7 +5,8 @@ from urllib.parse import quote
 import pytest
 
 import folkmoot
-from tests.support.gateway.harness import problem, running, until
+from tests.support.gateway.harness import problem, running
+from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 

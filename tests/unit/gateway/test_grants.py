@@ -13,7 +13,8 @@ import folkmoot.sync
 from folkmoot.gateway import leases
 from folkmoot.gateway.server import serve
 from folkmoot.gateway.settings import Settings
-from tests.support.gateway.harness import Api, problem, running, until, until_state, until_waiting
+from tests.support.gateway.harness import Api, problem, running, until_waiting
+from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 
@@ -131,7 +132,7 @@ async def test_transfer_waits_for_the_leader(api):
     term = await api.ok("POST elections/e/campaign?ttl=20", "a")
     assert (await api.ok("GET elections/e"))["leader"]["value"] == "a"
     successor = asyncio.create_task(api.ok("POST elections/e/campaign?wait=20&priority=9"))
-    await until_state(election.candidates)
+    await until(election.candidates)
     await election.transfer_to((await election.candidates())[0])
     assert problem(await api.do(f"POST grants/{term['id']}/renew")) == LOST
     await anyio.sleep(0.1)

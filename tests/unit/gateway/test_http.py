@@ -8,7 +8,8 @@ import pytest
 
 from folkmoot.gateway import interruptions
 from folkmoot.gateway.settings import Limits
-from tests.support.gateway.harness import problem, running, until
+from tests.support.gateway.harness import problem, running
+from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 

@@ -7,7 +7,8 @@ import anyio
 import pytest
 
 import folkmoot
-from tests.support.gateway.harness import problem, running, until, until_waiting
+from tests.support.gateway.harness import problem, running, until_waiting
+from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 

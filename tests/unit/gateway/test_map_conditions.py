@@ -3,7 +3,8 @@
 import anyio
 import pytest
 
-from tests.support.gateway.harness import problem, until_state
+from tests.support.gateway.harness import problem
+from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 
@@ -55,7 +56,7 @@ async def test_a_read_that_waits(api, path):
         return (await proxy.describe()).watchers
 
     async def write():
-        await until_state(is_watched)
+        await until(is_watched)
         written.update(await api.ok(f"PUT {path}", "done"))
 
     async with anyio.create_task_group() as tasks:

@@ -7,7 +7,8 @@ import pytest
 
 from folkmoot.gateway import feeds
 from folkmoot.gateway.settings import Limits
-from tests.support.gateway.harness import running, until
+from tests.support.gateway.harness import running
+from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 

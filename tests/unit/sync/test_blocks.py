@@ -11,12 +11,6 @@ import folkmoot.sync
 from tests.support.primitives.simulated import pause
 
 
-@pytest.fixture
-def cluster():
-    with folkmoot.sync.open("memory://") as cluster:
-        yield cluster
-
-
 @pytest.fixture(params=["executor", "context"])
 def request_on_pool(request):
     """Run each call as another request on one thread, as an executor or as FastAPI does."""

@@ -14,12 +14,6 @@ import folkmoot
 import folkmoot.sync
 
 
-@pytest.fixture
-def cluster():
-    with folkmoot.sync.open("memory://") as cluster:
-        yield cluster
-
-
 @pytest.mark.parametrize("count", [1, 2])
 def test_callbacks_can_leave_their_own_or_each_others_block(cluster, count):
     table, done, together = cluster.map("m"), queue.Queue(), threading.Barrier(count)

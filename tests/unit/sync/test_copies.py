@@ -6,7 +6,6 @@ import gc
 import multiprocessing
 import pickle  # noqa: TID251 - as a process pool does
 import threading
-import time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 
 import attrs
@@ -16,6 +15,7 @@ import folkmoot
 import folkmoot.sync
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.sync.workers import sharing
+from tests.support.polling import wait_until
 
 URL = "folkmoot://127.0.0.1:1"
 """The fixture redirects it to a server in this process."""
@@ -49,13 +49,6 @@ def session_of(cluster):
 
 def is_free(cluster, name):
     return cluster.lock(name).describe().holder is None
-
-
-def eventually(condition):
-    deadline = time.monotonic() + 10
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.005)
 
 
 @pytest.mark.parametrize("api", [folkmoot, folkmoot.sync])
@@ -108,7 +101,7 @@ def test_a_dropped_copy_releases_its_grants_and_leaves_the_session(cluster):
     session = session_of(lock.cluster)
     del lock
     gc.collect()
-    eventually(lambda: is_free(cluster, "l"))
+    wait_until(lambda: is_free(cluster, "l"))
     assert session_of(pickled(cluster)) == session
 
 
@@ -116,7 +109,7 @@ def test_an_unused_session_ends(cluster, monkeypatch):
     monkeypatch.setattr(sharing, "LINGER_S", 0.01)
     client = pickled(cluster).start().session().cluster
     gc.collect()
-    eventually(lambda: client.state is folkmoot.ConnectionState.CLOSED)
+    wait_until(lambda: client.state is folkmoot.ConnectionState.CLOSED)
     assert session_of(pickled(cluster))
 
 
@@ -160,7 +153,7 @@ def test_closing_a_copy_stops_its_waiters_and_waits_for_its_blocks(cluster):
     with ThreadPoolExecutor(2) as pool:
         block, waiter = pool.submit(work), pool.submit(first.lock("b").acquire)
         assert inside.wait(10)
-        eventually(lambda: cluster.lock("b").describe().waiting == 1)
+        wait_until(lambda: cluster.lock("b").describe().waiting == 1)
         first.close()
         assert isinstance(block.exception(10), folkmoot.LockLost)
         assert isinstance(waiter.exception(10), folkmoot.SessionClosed)
@@ -180,7 +173,7 @@ def test_owned_keys_end_with_their_copy_once_the_others_are_idle(cluster, in_tra
             keys.set("k", 1, owned=True)
         first.close()
         held.check()
-    eventually(lambda: cluster.map("m").get("k") is None)
+    wait_until(lambda: cluster.map("m").get("k") is None)
     with lock:
         assert not is_free(cluster, "b")
 

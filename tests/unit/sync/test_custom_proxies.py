@@ -5,13 +5,13 @@ import pickle  # noqa: TID251 - as a process pool does
 import queue
 import subprocess
 import sys
-import time
 
 import pytest
 
 import folkmoot
 import folkmoot.sync
 from folkmoot import kit
+from tests.support.polling import wait_until
 from tests.unit.sync import typed_proxy
 
 
@@ -131,10 +131,8 @@ def test_watches_and_async_generators_become_iterators(cluster):
         assert next(scores) == 0
         board.submit(3)
         assert (changes.get(timeout=5), next(scores)) == (3, 3)
-    deadline = time.monotonic() + 10
-    while cluster.session().cluster.client.requests.all():  # the generator's watch ends too
-        assert time.monotonic() < deadline
-        time.sleep(0.005)
+    # The generator's watch ends too.
+    wait_until(lambda: not cluster.session().cluster.client.requests.all(), 10)
 
 
 def test_grants_are_those_of_threads(cluster):

@@ -9,15 +9,9 @@ import pytest
 
 import folkmoot.sync
 from folkmoot.sync import thread
-from tests.support.shared import wait_until
+from tests.support.polling import wait_until
 from tests.support.sync.interruptions import elsewhere
 from tests.support.sync.logs import logged
-
-
-@pytest.fixture
-def cluster():
-    with folkmoot.sync.open("memory://") as cluster:
-        yield cluster
 
 
 def finalize_in_loop(function):

@@ -11,12 +11,6 @@ import folkmoot.sync
 from folkmoot.sync.call import Call
 
 
-@pytest.fixture
-def cluster():
-    with folkmoot.sync.open("memory://") as cluster:
-        yield cluster
-
-
 def interrupt_after(monkeypatch, owner, name):
     """Raise KeyboardInterrupt once, when a method has done its work."""
     method = getattr(owner, name)

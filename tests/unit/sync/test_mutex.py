@@ -8,14 +8,8 @@ from datetime import timedelta
 import pytest
 
 import folkmoot.sync
-from tests.support.shared import wait_until
+from tests.support.polling import wait_until
 from tests.support.sync.interruptions import elsewhere
-
-
-@pytest.fixture
-def cluster():
-    with folkmoot.sync.open("memory://") as cluster:
-        yield cluster
 
 
 def test_a_mutex_and_a_lock_of_one_name_exclude_each_other(cluster):

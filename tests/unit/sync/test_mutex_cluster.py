@@ -10,7 +10,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from tests.support.shared import wait_until
+from tests.support.polling import wait_until
 from tests.support.sync.interruptions import SoftTimeLimit, is_a_moment, started
 
 pytestmark = pytest.mark.slow

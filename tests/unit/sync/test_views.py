@@ -13,12 +13,6 @@ import folkmoot.sync
 from folkmoot.cli.local.processes import free_ports
 
 
-@pytest.fixture
-def cluster():
-    with folkmoot.sync.open("memory://") as cluster:
-        yield cluster
-
-
 def test_threads_see_whole_transactions(cluster):
     table, done = cluster.map("m"), threading.Event()
     table.set_many({"0": 0, "last": 0})

@@ -23,12 +23,6 @@ SETTINGS = {
 }
 
 
-@pytest.fixture
-async def cluster():
-    async with folkmoot.open("memory://") as cluster:
-        yield cluster
-
-
 def configure(harness, **changes):
     result = harness.command(9, "folkmoot_configure", changes)
     harness.restart()

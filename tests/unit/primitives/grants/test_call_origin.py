@@ -16,12 +16,6 @@ def anyio_backend():
     return "asyncio"
 
 
-@pytest.fixture
-async def cluster():
-    async with folkmoot.open("memory://") as cluster:
-        yield cluster
-
-
 async def awaited(call):
     return await call
 

@@ -20,12 +20,6 @@ def anyio_backend():
     return "asyncio"
 
 
-@pytest.fixture
-async def cluster():
-    async with folkmoot.open("memory://") as cluster:
-        yield cluster
-
-
 @pytest.mark.parametrize("kind", ["map", "sorted_map"])
 async def test_conditions_compare_values(cluster, kind):
     m = getattr(cluster, kind)("m")

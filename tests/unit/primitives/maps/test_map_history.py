@@ -31,12 +31,6 @@ def small_pages(monkeypatch):
     monkeypatch.setattr(map_history, "PAGE_BLOCKS", 2)
 
 
-@pytest.fixture
-async def cluster():
-    async with folkmoot.open("memory://") as cluster:
-        yield cluster
-
-
 async def take(changes, count):
     with anyio.fail_after(60):
         return [await anext(changes) for _ in range(count)]

@@ -17,12 +17,6 @@ from tests.support.sampling import scaled
 
 
 @pytest.fixture
-async def cluster():
-    async with folkmoot.open("memory://") as cluster:
-        yield cluster
-
-
-@pytest.fixture
 def separate_frames(monkeypatch):
     """Deliver each command's events at a different time, as TCP does with large values."""
     receive, due = Connection.on_frames, {}

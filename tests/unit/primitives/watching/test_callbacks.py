@@ -8,18 +8,7 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.testing import simulate
-
-
-@pytest.fixture
-async def cluster():
-    async with folkmoot.open("memory://") as cluster:
-        yield cluster
-
-
-async def until(condition):
-    with anyio.fail_after(10):
-        while not condition():  # noqa: ASYNC110
-            await anyio.sleep(0.001)
+from tests.support.polling import until
 
 
 @pytest.mark.parametrize("api", [folkmoot, folkmoot.sync])
