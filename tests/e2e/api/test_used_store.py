@@ -9,13 +9,13 @@ from contextlib import contextmanager
 import pytest
 
 import folkmoot.sync
-from folkmoot.cli import app
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.replay_cost import replay_limit_us
 from folkmoot.core.server.member_loop import MemberLoop
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.live_copy import current_manifest
+from tests.support.cli.runner import cli
 from tests.support.core.shelf import Shelf
 from tests.support.polling import wait_until
 from tests.support.sampling import scaled
@@ -24,16 +24,6 @@ from tests.support.sampling import scaled
 @pytest.fixture
 def data(tmp_path):
     return tmp_path / "data"
-
-
-@pytest.fixture
-def cli(capsys):
-    def run(*words):
-        capsys.readouterr()
-        assert app.run([*map(str, words)]) == 0
-        return capsys.readouterr()
-
-    return run
 
 
 def take_locks(cluster, count):
@@ -123,8 +113,8 @@ def test_the_log_of_short_scripts_is_bounded(data, machines, end, monkeypatch):
 
 
 @pytest.mark.parametrize("machines", [[], [Shelf]], ids=["built-in", "custom"])
-def test_encrypted_starts_add_no_files(data, machines, cli, tmp_path, monkeypatch):
-    cli("keyring", "init", tmp_path / "keys")
+def test_encrypted_starts_add_no_files(data, machines, tmp_path, monkeypatch):
+    cli(["keyring", "init", tmp_path / "keys"])
     monkeypatch.setenv("FOLKMOOT_STORAGE_KEYRING", str(tmp_path / "keys"))
     for run in range(1, 9):
         with folkmoot.sync.open(data, machines=machines) as cluster:
@@ -133,11 +123,11 @@ def test_encrypted_starts_add_no_files(data, machines, cli, tmp_path, monkeypatc
     assert len(os.listdir(data / "log")) == 1
 
 
-def test_killed_scripts_finish_encrypting_a_directory(data, cli, tmp_path, monkeypatch):
+def test_killed_scripts_finish_encrypting_a_directory(data, tmp_path, monkeypatch):
     monkeypatch.setattr("folkmoot.core.server.housekeeping.Pace.pause_s", lambda *_: 0.2)
     with folkmoot.sync.open(data) as cluster:
         rewrite_prices(cluster)
-    cli("keyring", "init", tmp_path / "keys")
+    cli(["keyring", "init", tmp_path / "keys"])
     monkeypatch.setenv("FOLKMOOT_STORAGE_KEYRING", str(tmp_path / "keys"))
     with as_if_killed(monkeypatch) as freeze_upkeep, folkmoot.sync.open(data) as cluster:
         freeze_upkeep()
@@ -145,15 +135,15 @@ def test_killed_scripts_finish_encrypting_a_directory(data, cli, tmp_path, monke
     assert [path for path in data.glob("*/*") if b"x" * 100 in path.read_bytes()] == []
 
 
-def test_a_map_of_several_pages_is_read_from_the_past(data, cli):
+def test_a_map_of_several_pages_is_read_from_the_past(data):
     with folkmoot.sync.open(data) as cluster:
         rewrite_prices(cluster)
         cluster.map("large").set_many(dict.fromkeys("abcde", "x" * 200_000) | {"small": 5})
-    assert cli("log", "replay", data, "get", "large", "small").out == "5\n"
-    assert "does not decode" not in cli("log", "inspect", data, "--entries", "--values").out
+    assert cli(["log", "replay", data, "get", "large", "small"]).out == "5\n"
+    assert "does not decode" not in cli(["log", "inspect", data, "--entries", "--values"]).out
 
 
-def test_the_past_survives_compactions_and_backups_while_the_server_runs(data, cli, tmp_path):
+def test_the_past_survives_compactions_and_backups_while_the_server_runs(data, tmp_path):
     url = f"shared://{data}"
     with folkmoot.sync.open(url) as cluster:
         cluster.map("stock").set("pears", 5)
@@ -161,20 +151,20 @@ def test_the_past_survives_compactions_and_backups_while_the_server_runs(data, c
         cluster.map("stock").clear()
         with cluster.lock("early"):
             pass
-        cli("--url", url, "snapshot", "save", tmp_path / "backup.fm")
+        cli(["--url", url, "snapshot", "save", tmp_path / "backup.fm"])
         take_locks(cluster, 200)
     with folkmoot.sync.open(url) as cluster, cluster.lock("early"):
         assert storage(cluster)["first_index"] > before + 400
-        assert cli("log", "replay", data, "--until", before, "get", "stock", "pears").out == "5\n"
-        assert "log replay DIR explain early" in cli("--url", url, "explain", "early").err
-        assert cli("log", "replay", data, "explain", "early").out.count("granted") == 2
+        assert cli(["log", "replay", data, "--until", before, "get", "stock", "pears"]).out == "5\n"
+        assert "log replay DIR explain early" in cli(["--url", url, "explain", "early"]).err
+        assert cli(["log", "replay", data, "explain", "early"]).out.count("granted") == 2
         rows = [
-            *map(json.loads, cli("log", "inspect", data, "--entries", "--json").out.splitlines())
+            *map(json.loads, cli(["log", "inspect", data, "--entries", "--json"]).out.splitlines())
         ]
         assert [row["index"] for row in rows] == [1, *(r["index"] + r["count"] for r in rows[:-1])]
-        cli("snapshot", "save", tmp_path / "undo.fm", "--data", data, "--before", before + 1)
+        cli(["snapshot", "save", tmp_path / "undo.fm", "--data", data, "--before", before + 1])
     shutil.rmtree(data)
-    cli("snapshot", "restore", tmp_path / "undo.fm", "--embedded", "--data-dir", data)
+    cli(["snapshot", "restore", tmp_path / "undo.fm", "--embedded", "--data-dir", data])
     with folkmoot.sync.open(data) as cluster:
         assert cluster.map("stock").get("pears") == 5
 

@@ -16,17 +16,16 @@ from pathlib import Path
 from typing import Any
 
 import anyio
-import attrs
 import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.core.errors import Unavailable
 from folkmoot.primitives.coordination.latch import Latch
 from folkmoot.primitives.messaging.queue import Queue
+from tests.support.cli.runner import Done, cli
 from tests.support.polling import wait_until
 
 
@@ -39,13 +38,6 @@ def cluster() -> Iterator[LocalCluster]:
         anyio.run(found.stop)
 
 
-@attrs.frozen
-class Done:
-    code: int
-    out: str
-    err: str
-
-
 Run = Callable[..., Done]
 
 
@@ -54,11 +46,9 @@ def run(cluster: LocalCluster, capfd: pytest.CaptureFixture[str]) -> Run:
     """Run a command line in this process; its output is a pipe's."""
 
     def run(*arguments: str) -> Done:
-        capfd.readouterr()
-        code = app.run(["--url", cluster.url, *arguments])
-        captured = capfd.readouterr()
-        assert "Traceback" not in captured.err
-        return Done(code, captured.out, captured.err)
+        done = cli(arguments, code=None, url=cluster.url, capture=capfd)
+        assert "Traceback" not in done.err
+        return done
 
     return run
 

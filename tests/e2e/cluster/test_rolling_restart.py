@@ -15,15 +15,14 @@ from folkmoot.cli import app
 from folkmoot.cli.local.processes import local_cluster
 from folkmoot.cli.operate import member
 from folkmoot.settings import certificates
+from tests.support.cli.runner import cli
 from tests.support.cli.secure import PROGRAM, run
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 
 
-def check(capsys, line, code=0):
-    found, printed = app.run(["server", "--check", *line.split()]), capsys.readouterr()
-    assert found == code, f"{line}: {printed}"
-    return printed.out + printed.err
+def check(line, code=0):
+    return cli(["server", "--check", *line.split()], code).text
 
 
 @pytest.mark.parametrize("starts", [True, False])
@@ -57,7 +56,7 @@ def test_systemd_is_notified_without_a_leader_but_not_before_the_server_listens(
                 server.kill()
 
 
-def test_each_mistake_stops_the_restart_and_names_its_cause(tmp_path, monkeypatch, capsys):
+def test_each_mistake_stops_the_restart_and_names_its_cause(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(member, "HEALTHY_FOR_S", 0)
     certificates.make_authority(Path("other"), "test")
@@ -68,7 +67,7 @@ def test_each_mistake_stops_the_restart_and_names_its_cause(tmp_path, monkeypatc
         do("keyring init right.keys")
         do("keyring init wrong.keys")
         monkeypatch.setenv("FOLKMOOT_STORAGE_KEYRING", str(tmp_path / "right.keys"))
-        assert "no other member responded" in check(capsys, config)
+        assert "no other member responded" in check(config)
         assert not (cluster.directory / "node-1").exists()
         cluster.start()
         anyio.run(cluster.wait_ready, 60)
@@ -87,7 +86,7 @@ def test_each_mistake_stops_the_restart_and_names_its_cause(tmp_path, monkeypatc
             ("--cluster other", 73, "not 'other'"),
             (f"--set admin.listen={cluster.addresses[0]}", 73, "given twice"),
         ]:
-            assert cause in check(capsys, f"{config} {options}", code)
+            assert cause in check(f"{config} {options}", code)
 
         do("drain 3 --if-safe", 77, FOLKMOOT_TLS_DIRECTORY=f"{certs}/node-1")
         assert "is drained" in do("drain 3 --if-safe --timeout 30")
@@ -96,7 +95,7 @@ def test_each_mistake_stops_the_restart_and_names_its_cause(tmp_path, monkeypatc
         cluster.server(3).kill()
         assert "member 3 is down" in do("drain 1 --if-safe --timeout 30", 69)
         assert "down" in do("member wait 3 --timeout 0.1", 69)
-        check(capsys, config)
+        check(config)
         do("member wait 1")
         assert "is down: it may be stopped" in do("drain 3 --if-safe --timeout 30")
         do("member wait 9", 2)
@@ -105,12 +104,12 @@ def test_each_mistake_stops_the_restart_and_names_its_cause(tmp_path, monkeypatc
 
 
 @pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="needs root")
-def test_the_advised_command_repairs_a_wrong_owner(monkeypatch, capsys):
+def test_the_advised_command_repairs_a_wrong_owner(monkeypatch):
     def as_server(code):
         os.setresgid(7400, 7400, 0)
         os.setresuid(7400, 7400, 0)
         try:
-            return check(capsys, line, code)
+            return check(line, code)
         finally:
             os.setresuid(0, 0, 0)
             os.setresgid(0, 0, 0)
@@ -124,7 +123,7 @@ def test_the_advised_command_repairs_a_wrong_owner(monkeypatch, capsys):
         app.run(["keyring", "init", "keys"])
         Path("data").mkdir(0o700)
         Path("data/LOCK").touch(0o600)
-        check(capsys, line)  # as root, which may import everything
+        check(line)  # as root, which may import everything
         subprocess.run(["chown", "-R", "7400:7400", "."], check=True)
         for name in "keys", "certs/node-1/tls.key", "data", "data/LOCK":
             os.chown(name, 0, 0)
@@ -158,24 +157,22 @@ def sole_server():
         ("--tls other/node-1", 73, "not signed by an authority"),
     ],
 )
-def test_check_of_a_running_sole_server(sole_server, options, code, cause, monkeypatch, capsys):
+def test_check_of_a_running_sole_server(sole_server, options, code, cause, monkeypatch):
     monkeypatch.chdir(sole_server.directory)
     port = sole_server.addresses[0].rpartition(":")[2]
     with socket.create_server(("127.0.0.1", 0)) as other:
         options = options.format(port=port, taken=other.getsockname()[1])
         line = f"--config node-1.toml --tls certs/node-1 --timeout 30 {options}"
-        assert cause in check(capsys, line, code)
+        assert cause in check(line, code)
 
 
-def test_a_relative_tls_directory_follows_the_working_directory(
-    sole_server, tmp_path, monkeypatch, capsys
-):
+def test_a_relative_tls_directory_follows_the_working_directory(sole_server, tmp_path, monkeypatch):
     certificates.make_authority(tmp_path / "certs", "test")
     certificates.issue(tmp_path / "certs", "node", "1")
     line = f"--config {sole_server.server(1).config_path} --tls certs/node-1 --timeout 30"
     for directory, code in (sole_server.directory, 0), (tmp_path, 73):
         monkeypatch.chdir(directory)
-        check(capsys, line, code)
+        check(line, code)
 
 
 def test_a_sole_server_is_not_told_to_restore_others(sole_server):

@@ -1,4 +1,4 @@
-"""Run the command line in this process, and prepare a data directory for it."""
+"""Prepare a data directory for the command line."""
 
 from __future__ import annotations
 
@@ -7,11 +7,6 @@ from pathlib import Path
 import anyio
 
 import folkmoot
-from folkmoot.cli import app
-
-
-def run(line: str) -> int:
-    return app.run(line.split())
 
 
 def plant(directory: str) -> object:

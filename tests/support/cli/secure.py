@@ -3,31 +3,28 @@
 from __future__ import annotations
 
 import contextlib
-import io
 import subprocess
 import sys
 from collections.abc import Iterator
 
 import pytest
 
-from folkmoot.cli import app
+from tests.support.cli.runner import cli
 
 PROGRAM = sys.executable, "-m", "folkmoot"
 
 
 def run(url: str, line: str, code: int = 0, **environment: str) -> str:
     """Run a command: in this process, which is quicker, unless it would change the process."""
-    words, said = ["--url", url, *line.split()], io.StringIO()
+    words = ["--url", url, *line.split()]
     with pytest.MonkeyPatch.context() as patch:
         for name, value in environment.items():
             patch.setenv(name, value)
-        if {"--", "server", "bench", "watch", "export"} & {*words}:
-            done = subprocess.run([*PROGRAM, *words], input="", capture_output=True, text=True)
-            found, text = done.returncode, done.stdout + done.stderr
-        else:
-            with contextlib.redirect_stdout(said), contextlib.redirect_stderr(said):
-                found, text = app.run(words), said.getvalue()
-    assert found == code, f"{line}: {text}"
+        if not {"--", "server", "bench", "watch", "export"} & {*words}:
+            return cli(words, code).text
+        done = subprocess.run([*PROGRAM, *words], input="", capture_output=True, text=True)
+    text = done.stdout + done.stderr
+    assert done.returncode == code, f"{line}: {text}"
     return text
 
 

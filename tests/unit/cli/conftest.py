@@ -1,7 +1,6 @@
 """Run commands in this process, against a server in another thread."""
 
 import io
-import shlex
 import sys
 from unittest import mock
 
@@ -10,9 +9,9 @@ from anyio.from_thread import start_blocking_portal
 
 import folkmoot.sync
 from folkmoot import Node, NodeConfig
-from folkmoot.cli import app
 from folkmoot.cli.local.processes import free_ports
 from folkmoot.core.replica.membership import lifecycle
+from tests.support.cli.runner import cli
 
 
 @pytest.fixture(scope="module")
@@ -43,9 +42,8 @@ def shell(server_url, application, capsys, monkeypatch, tmp_path):
     def run(line, code=0, stdin=b""):
         data = stdin.encode() if isinstance(stdin, str) else stdin
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(data)))
-        result = app.run(["--url", server_url, *shlex.split(line)])
-        out, run.stderr = capsys.readouterr()
-        assert result == code, run.stderr
-        return (run.stderr if code else out).removesuffix("\n")
+        done = cli(line, code, url=server_url, capture=capsys)
+        run.stderr = done.err
+        return (done.err if code else done.out).removesuffix("\n")
 
     return run

@@ -15,6 +15,7 @@ import pytest
 from folkmoot.cli import app
 from folkmoot.cli.common.options import CliCommand, Options
 from folkmoot.cli.common.report import wants_json
+from tests.support.cli.runner import cli
 
 LAZY = {
     "rich",
@@ -68,11 +69,8 @@ def test_every_command_takes_the_common_options(name: str, command: click.Comman
 
 
 @pytest.mark.parametrize("arguments", [["--json", "version"], ["version", "--json"]])
-def test_common_options_stand_before_or_after_the_command(
-    arguments: list[str], capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert app.run(arguments) == 0
-    assert set(json.loads(capsys.readouterr().out)) == {"folkmoot", "python", "platform"}
+def test_common_options_stand_before_or_after_the_command(arguments: list[str]) -> None:
+    assert set(json.loads(cli(arguments).out)) == {"folkmoot", "python", "platform"}
 
 
 def test_what_is_typed_last_wins(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -112,27 +110,20 @@ def test_a_configuration_names_the_cluster_where_nobody_else_does(
 
 
 @pytest.mark.parametrize(("arguments", "has"), [([], "demo"), (["leader"], "transfer")])
-def test_a_name_that_needs_a_command_shows_its_help(
-    arguments: list[str], has: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert app.run([*arguments, "--help"]) == 0
-    shown = capsys.readouterr().out
+def test_a_name_that_needs_a_command_shows_its_help(arguments: list[str], has: str) -> None:
+    shown = cli([*arguments, "--help"]).out
     assert has in shown
-    assert app.run(arguments) == 2
-    assert capsys.readouterr().err == shown, "and nothing else"
+    assert cli(arguments, code=2).err == shown, "and nothing else"
 
 
 @pytest.mark.parametrize("words", ["", "set", "leader", "leader transfer"])
-def test_help_may_be_asked_for_as_a_command(words: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert app.run([*words.split(), "--help"]) == 0
-    shown = capsys.readouterr().out
-    assert app.run(["help", *words.split()]) == 0
-    assert capsys.readouterr().out == shown
+def test_help_may_be_asked_for_as_a_command(words: str) -> None:
+    shown = cli([*words.split(), "--help"]).out
+    assert cli(["help", *words.split()]).out == shown
 
 
-def test_a_hint_does_not_recommend_what_has_just_failed(capsys: pytest.CaptureFixture[str]) -> None:
-    assert app.run(["status", "--url", "folkmoot://127.0.0.1:1"]) == 69
-    said = capsys.readouterr().err
+def test_a_hint_does_not_recommend_what_has_just_failed() -> None:
+    said = cli("status --url folkmoot://127.0.0.1:1", code=69).err
     assert "folkmoot up` starts a local cluster" in said
     assert "folkmoot status`" not in said
 
@@ -159,11 +150,8 @@ def test_a_hint_does_not_recommend_what_has_just_failed(capsys: pytest.CaptureFi
         (["config", "show", "--set", "raft.heartbeat_s=99"], "between 0.001 and 60"),
     ],
 )
-def test_wrong_usage_exits_with_2_and_no_traceback(
-    arguments: list[str], said: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert app.run(arguments) == 2
-    captured = capsys.readouterr()
+def test_wrong_usage_exits_with_2_and_no_traceback(arguments: list[str], said: str) -> None:
+    captured = cli(arguments, code=2)
     assert said in captured.err
     assert captured.out == ""
     assert "Traceback" not in captured.err
@@ -212,55 +200,47 @@ def test_what_a_guarded_command_is_told_is_not_told_to_us() -> None:
     assert not wants_json(["lock", "l", "--", "report", "--json"])
 
 
-def test_json_for_the_guarded_command_is_not_for_us(capsys: pytest.CaptureFixture[str]) -> None:
-    assert app.run(["lock", "l", "no-such-command", "--json"]) == 127
-    assert capsys.readouterr().err == "folkmoot: no-such-command was not found\n"
+def test_json_for_the_guarded_command_is_not_for_us() -> None:
+    done = cli("lock l no-such-command --json", code=127)
+    assert done.err == "folkmoot: no-such-command was not found\n"
 
 
-def test_a_bug_is_json_too_with_its_traceback(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_bug_is_json_too_with_its_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(options: Options) -> None:
         raise TypeError("ours")
 
     monkeypatch.setattr("folkmoot.cli.about.tell_version", fail)
-    assert app.run(["version", "--json"]) == 70
-    error = json.loads(capsys.readouterr().err)["error"]
+    error = json.loads(cli("version --json", code=70).err)["error"]
     assert (error["code"], error["message"]) == ("internal", "this is a bug: TypeError: ours")
     assert "in fail" in error["traceback"]
-    assert app.run(["version"]) == 70
-    assert "Traceback" in capsys.readouterr().err
+    assert "Traceback" in cli("version", code=70).err
 
 
-def test_an_error_cannot_drive_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
-    assert app.run(["lock", "l", "--", "\x1b]0;title\x07"]) == 127
-    assert capsys.readouterr().err == "folkmoot: '\\x1b]0;title\\x07' was not found\n"
+def test_an_error_cannot_drive_the_terminal() -> None:
+    done = cli(["lock", "l", "--", "\x1b]0;title\x07"], code=127)
+    assert done.err == "folkmoot: '\\x1b]0;title\\x07' was not found\n"
 
 
-def test_debug_shows_the_traceback(capsys: pytest.CaptureFixture[str]) -> None:
-    assert app.run(["--debug", "config", "validate", "missing.toml"]) == 2
-    assert "Traceback" in capsys.readouterr().err
+def test_debug_shows_the_traceback() -> None:
+    assert "Traceback" in cli("--debug config validate missing.toml", code=2).err
 
 
 def test_a_config_file_is_shown_with_its_origins(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "node.toml"
     path.write_text('data_dir = "here"\n[raft]\nheartbeat_s = 0.2\n')
     monkeypatch.setenv("FOLKMOOT_RAFT_WINDOW_BATCHES", "7")
-    assert app.run(["--config", str(path), "config", "show", "--origin"]) == 0
-    out = capsys.readouterr().out
+    out = cli(["--config", path, "config", "show", "--origin"]).out
     assert f"heartbeat_s = 0.2  # {path}, raft.heartbeat_s" in out
     assert "window_batches = 7  # environment, FOLKMOOT_RAFT_WINDOW_BATCHES" in out
     assert f'data_dir = "{tmp_path}/here"' in out, "relative to the file, not to where we are"
-    assert app.run(["config", "validate", str(path), "--json"]) == 0
-    assert json.loads(capsys.readouterr().out)["valid"] is True
+    assert json.loads(cli(["config", "validate", path, "--json"]).out)["valid"] is True
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_completion_scripts_are_printed(shell: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert app.run(["completion", shell]) == 0
-    assert "_FOLKMOOT_COMPLETE" in capsys.readouterr().out
+def test_completion_scripts_are_printed(shell: str) -> None:
+    assert "_FOLKMOOT_COMPLETE" in cli(["completion", shell]).out
 
 
 def complete(*words: str) -> subprocess.CompletedProcess[str]:
@@ -337,13 +317,9 @@ def test_streams_that_are_closed_or_full_do_no_harm(how: str, code: int, said: s
 
 
 @pytest.mark.parametrize("arguments", [["--version"], ["--version", "--json"]])
-def test_the_version_is_an_option_too(
-    arguments: list[str], capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert app.run(arguments) == 0
-    by_option = capsys.readouterr().out
-    assert app.run(["version", *arguments[1:]]) == 0
-    assert capsys.readouterr().out == by_option
+def test_the_version_is_an_option_too(arguments: list[str]) -> None:
+    by_option = cli(arguments).out
+    assert cli(["version", *arguments[1:]]).out == by_option
 
 
 def test_both_names_and_the_module_run_the_same_program() -> None:

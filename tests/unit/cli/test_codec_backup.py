@@ -3,7 +3,7 @@
 import pytest
 
 import folkmoot.sync
-from folkmoot.cli import app
+from tests.support.cli.runner import cli
 
 
 @pytest.mark.slow
@@ -11,8 +11,8 @@ def test_record_survives_backup_and_restore(tmp_path):
     old, backup, new = (str(tmp_path / name) for name in ("old", "backup", "new"))
     with folkmoot.sync.open(tmp_path / "old") as cluster:
         cluster.map("m", codec="json").set("k", 4)
-    assert app.run(["snapshot", "save", backup, "--data", old]) == 0
-    assert app.run(["snapshot", "restore", backup, "--embedded", "--data-dir", new]) == 0
+    cli(["snapshot", "save", backup, "--data", old])
+    cli(["snapshot", "restore", backup, "--embedded", "--data-dir", new])
     with folkmoot.sync.open(tmp_path / "new") as cluster:
         assert cluster.map("m").get("k") == 4
         assert cluster.codec_of("m") == "json"

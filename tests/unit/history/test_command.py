@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from folkmoot.cli import app
+from tests.support.cli.runner import cli
 from tests.support.history.stories import told
 
 GOOD = told("map: good\na: set('<k>', 'x') -> 5\nb: read get('<k>') -> 'x'")
@@ -18,10 +18,11 @@ Run = Callable[..., tuple[int, str]]
 
 
 @pytest.fixture
-def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Run:
+def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
     def run(history: str, *args: str) -> tuple[int, str]:
         Path("h").write_text(history)
-        return app.run(["check", "h", *args]), capsys.readouterr().out
+        done = cli(["check", "h", *args], code=None)
+        return done.code, done.out
 
     monkeypatch.chdir(tmp_path)
     return run

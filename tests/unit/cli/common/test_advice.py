@@ -1,19 +1,18 @@
 """Common mistakes get advice that fits their cause."""
 
-from folkmoot.cli import app
 from folkmoot.cli.common.exits import Absent, ExitCode, failure_of
 from folkmoot.core.errors import ConnectionLost
-from tests.support.cli.in_process import plant, run
+from tests.support.cli.in_process import plant
+from tests.support.cli.runner import cli
 
 
-def test_option_after_cron_expression(capsys):
-    assert app.run(["cron", "c", "* * * * *", "--timezone", "UTC", "true"]) == ExitCode.NOT_FOUND
-    assert "put options before the other arguments" in capsys.readouterr().err
+def test_option_after_cron_expression():
+    done = cli(["cron", "c", "* * * * *", "--timezone", "UTC", "true"], ExitCode.NOT_FOUND)
+    assert "put options before the other arguments" in done.err
 
 
-def test_cron_help_states_the_default_zone(capsys):
-    assert app.run(["cron", "--help"]) == 0
-    assert "The default time zone is UTC" in capsys.readouterr().out
+def test_cron_help_states_the_default_zone():
+    assert "The default time zone is UTC" in cli("cron --help").out
 
 
 def test_peer_port_is_not_reported_as_a_stopped_cluster():
@@ -25,19 +24,18 @@ def test_key_that_resembles_a_connection_error_gets_no_advice():
     assert failure_of(Absent("'TLS: x' is not in map 'm'")).hint == ""
 
 
-def test_arguments_are_not_listed_as_options(capsys):
-    assert app.run(["get", "--help"]) == 0
-    options = capsys.readouterr().out.partition("Options:")[2]
+def test_arguments_are_not_listed_as_options():
+    options = cli("get --help").out.partition("Options:")[2]
     assert "--raw" in options
     assert "KEY" not in options
 
 
-def test_recover_prints_a_start_command_with_tls_and_keyring(tmp_path, monkeypatch, capsys):
+def test_recover_prints_a_start_command_with_tls_and_keyring(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     plant("data")
     for line in ("certs init", "certs issue node 1", "keyring init keys"):
-        assert run(line) == 0
+        cli(line)
     monkeypatch.setenv("FOLKMOOT_TLS_DIRECTORY", "certs/node-1")
     monkeypatch.setenv("FOLKMOOT_STORAGE_KEYRING", "keys")
-    assert run("recover data --force-new-cluster --yes --address 127.0.0.1:1,127.0.0.1:2") == 0
-    assert "--tls SERVER_CERT_DIR --set storage.keyring=keys" in capsys.readouterr().err
+    done = cli("recover data --force-new-cluster --yes --address 127.0.0.1:1,127.0.0.1:2")
+    assert "--tls SERVER_CERT_DIR --set storage.keyring=keys" in done.err

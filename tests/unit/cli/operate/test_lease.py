@@ -9,7 +9,7 @@ import time
 import pytest
 
 import folkmoot
-from tests.support.cli.in_process import run
+from tests.support.cli.runner import cli
 
 EXCLUSIVE = ["lock x", "lock x --write", "elect x", "semaphore x"]
 
@@ -209,22 +209,18 @@ def test_a_leader_ends_its_command_before_it_yields(shell, create, application):
     assert seen == [True]
 
 
-def test_offline_tools_tell_leases_from_sessions(tmp_path, monkeypatch, capsys):
+def test_offline_tools_tell_leases_from_sessions(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with folkmoot.sync.open(tmp_path / "data") as cluster:
         lease = cluster.lease(60)
         lease.renew(7200)
         cluster.lock("x").acquire(lease=lease)
 
-    def output(line):
-        assert run(line) == 0
-        return capsys.readouterr()
-
-    assert f"for lease {lease.number}" in output("log inspect data --entries").out
-    saved = json.loads(output("snapshot save backup --data data --json").out)
+    assert f"for lease {lease.number}" in cli("log inspect data --entries").out
+    saved = json.loads(cli("snapshot save backup --data data --json").out)
     assert (saved["sessions"], saved["leases"]) == (0, 1)
-    assert "leases\t1" in output("snapshot inspect backup").out
-    restored = json.loads(output("snapshot restore backup --data-dir new --embedded --json").out)
+    assert "leases\t1" in cli("snapshot inspect backup").out
+    restored = json.loads(cli("snapshot restore backup --data-dir new --embedded --json").out)
     assert (restored["sessions_ended"], restored["leases_ended"]) == (0, 1)
-    advice = output("recover data --force-new-cluster --yes --address 127.0.0.1:1,127.0.0.1:2").err
+    advice = cli("recover data --force-new-cluster --yes --address 127.0.0.1:1,127.0.0.1:2").err
     assert "holders of leases may rely on their locks for up to 7," in advice

@@ -1,19 +1,18 @@
 """Leases on a server with TLS, tokens, rules and quotas."""
 
 import json
-import shlex
 
 import pytest
 from anyio.from_thread import start_blocking_portal
 
 from folkmoot import Node, NodeConfig, TlsConfig
-from folkmoot.cli import app
 from folkmoot.cli.local.processes import plan
 from folkmoot.settings import certificates
+from tests.support.cli.runner import cli
 
 
 @pytest.fixture
-def run(tmp_path, monkeypatch, capsys):
+def run(tmp_path, monkeypatch):
     """Return a function that runs a command as the administrator, or with a token."""
     certificates.make_authority(tmp_path, "here")
     certificates.issue(tmp_path, "node", "1")
@@ -26,10 +25,8 @@ def run(tmp_path, monkeypatch, capsys):
         with monkeypatch.context() as patch:
             if token:
                 patch.setenv("FOLKMOOT_TLS_TOKEN", token)
-            result = app.run(shlex.split(line))
-        out, error = capsys.readouterr()
-        assert result == code, error
-        return (error if code else out).strip()
+            done = cli(line, code)
+        return (done.err if code else done.out).strip()
 
     node = Node(NodeConfig(members=(member,), tls=TlsConfig(directory=f"{tmp_path}/node-1")))
     with start_blocking_portal() as portal, portal.wrap_async_context_manager(node):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from folkmoot.cli import app
 from folkmoot.cli.common.options import Options
 from folkmoot.cli.operate.server import member_config
 from folkmoot.system.free_memory import FreeMemory
+from tests.support.cli.runner import cli
 
 MIB = 1 << 20
 
@@ -30,7 +30,7 @@ def test_a_server_program_keeps_a_reserve_unless_it_is_told_otherwise(
 
 
 @pytest.mark.parametrize("free_bytes", [20 << 20, 1 << 30, None])
-def test_a_server_reports_too_little_memory_before_anything_else(free_bytes, monkeypatch, capsys):
+def test_a_server_reports_too_little_memory_before_anything_else(free_bytes, monkeypatch):
     monkeypatch.setattr(FreeMemory, "__call__", lambda self: free_bytes)
-    assert app.run(["server", "--set", "unknown=1"]) == 2
-    assert ("raise its memory limit" in capsys.readouterr().err) == (free_bytes == 20 << 20)
+    done = cli("server --set unknown=1", code=2)
+    assert ("raise its memory limit" in done.err) == (free_bytes == 20 << 20)

@@ -6,13 +6,13 @@ from pathlib import Path
 import anyio
 import pytest
 
-from folkmoot.cli import app
 from folkmoot.cli.operate.check import with_limits
 from folkmoot.core.errors import PermissionDenied
 from folkmoot.core.replica.admin.dispatch import ADMIN_OPERATIONS
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.views import queues
 from folkmoot.views.problems import State
+from tests.support.cli.runner import cli
 
 
 @pytest.fixture(autouse=True)
@@ -29,12 +29,8 @@ def jobs(application):
 
 
 @pytest.fixture
-def run(server_url, capsys):
-    def run(line):
-        app.run(["--url", server_url, "--json", *line.split()])
-        return json.loads(capsys.readouterr().out)
-
-    return run
+def run(server_url):
+    return lambda line: json.loads(cli(f"--json {line}", code=None, url=server_url).out)
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
 from tests.support.cli.directories import contents, small_cluster, write_directory
+from tests.support.cli.runner import cli
 
 
 @pytest.fixture
@@ -25,10 +25,9 @@ def damage(path: Path, at: int) -> None:
     path.write_bytes(data)
 
 
-def test_what_is_there_is_shown(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_what_is_there_is_shown(directory: Path) -> None:
     before = contents(directory)
-    assert app.run(["log", "inspect", str(directory), "--json"]) == 0
-    found = json.loads(capsys.readouterr().out)
+    found = json.loads(cli(["log", "inspect", directory, "--json"]).out)
     assert found["node_id"] == 1
     assert found["cluster_id"] == b"cluster-of-tests".hex()
     assert found["log_last_index"] > found["compaction_index"] > 60
@@ -44,83 +43,64 @@ def test_what_is_there_is_shown(directory: Path, capsys: pytest.CaptureFixture[s
     assert contents(directory) == before, "it only reads"
 
 
-def test_a_pipe_gets_a_line_for_each_thing(
-    directory: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert app.run(["log", "inspect", str(directory)]) == 0
-    lines = [line.split("\t") for line in capsys.readouterr().out.splitlines()]
+def test_a_pipe_gets_a_line_for_each_thing(directory: Path) -> None:
+    lines = cli(["log", "inspect", directory]).rows
     fields = {line[0]: line[1] for line in lines if len(line) == 2}
     assert fields["directory"] == str(directory).replace("\\", r"\\")
     assert {line[0] for line in lines if len(line) > 2} == {"segment", "snapshot"}
 
 
-def test_entries_are_listed_without_values_unless_asked_for(
-    directory: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert app.run(["log", "inspect", str(directory), "--entries"]) == 0
-    lines = [line.split("\t") for line in capsys.readouterr().out.splitlines()]
+def test_entries_are_listed_without_values_unless_asked_for(directory: Path) -> None:
+    lines = cli(["log", "inspect", directory, "--entries"]).rows
     last = lines[-1]
     assert (last[3], last[4]) == ("commands", "1")
     assert json.loads(last[6]) == ["shelf 'shelf' put/2"]
     index = int(last[0])
     arguments = ["--entries", "--values", "--from", str(index), "--json"]
-    assert app.run(["log", "inspect", str(directory), *arguments]) == 0
-    (row,) = map(json.loads, capsys.readouterr().out.splitlines())
+    (row,) = map(json.loads, cli(["log", "inspect", directory, *arguments]).out.splitlines())
     assert row["operations"] == [[["shelf", "shelf", 1, {}], "put", ["late", 2]]]
     assert row["index"] == index
 
 
-def test_a_healthy_directory_verifies(directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_healthy_directory_verifies(directory: Path) -> None:
     before = contents(directory)
-    assert app.run(["log", "verify", str(directory)]) == 0
-    captured = capsys.readouterr()
+    captured = cli(["log", "verify", directory])
     assert (captured.out, captured.err) == ("", "")
     assert contents(directory) == before, "it only reads"
 
 
-def test_all_damage_is_listed_with_file_and_offset(
-    directory: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_all_damage_is_listed_with_file_and_offset(directory: Path) -> None:
     state = next((directory / "prefix").glob("*.state"))
     segment = min((directory / "log").glob("*.seg"))
     damage(state, 200)
     used = len(segment.read_bytes().rstrip(b"\0"))
     damage(segment, used - 60)
-    assert app.run(["log", "verify", str(directory)]) == ExitCode.STORAGE
-    rows = [line.split("\t") for line in capsys.readouterr().out.splitlines()]
+    rows = cli(["log", "verify", directory], ExitCode.STORAGE).rows
     found = {row[0]: (int(row[1]), row[2]) for row in rows}
     assert found == {
         f"prefix/{state.name}": (128, "damage"),
         f"log/{segment.name}": (found[f"log/{segment.name}"][0], "damage"),
     }
     assert 512 < found[f"log/{segment.name}"][0] <= used - 60
-    assert app.run(["log", "inspect", str(directory), "--json"]) == ExitCode.STORAGE
-    assert json.loads(capsys.readouterr().out)["damage"] == 2
-    assert app.run(["log", "inspect", str(directory), "--entries"]) == ExitCode.STORAGE
-    captured = capsys.readouterr()
+    done = cli(["log", "inspect", directory, "--json"], ExitCode.STORAGE)
+    assert json.loads(done.out)["damage"] == 2
+    captured = cli(["log", "inspect", directory, "--entries"], ExitCode.STORAGE)
     assert "at offset 128" in captured.err
     assert captured.out, "what verifies is listed all the same"
 
 
-def test_a_process_that_has_it_is_told_and_not_disturbed(
-    directory: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_process_that_has_it_is_told_and_not_disturbed(directory: Path) -> None:
     lock = directory / "LOCK"
     lock.write_text(f"pid {os.getpid()} on {socket.gethostname()} since 2026-01-01T00:00:00Z\n")
     before = contents(directory)
-    assert app.run(["log", "verify", str(directory)]) == 0
-    assert f"in use by pid {os.getpid()}" in capsys.readouterr().err
+    assert f"in use by pid {os.getpid()}" in cli(["log", "verify", directory]).err
     assert contents(directory) == before
     lock.write_text(f"pid {os.getpid()} on another-host since 2026-01-01T00:00:00Z\n")
-    assert app.run(["log", "verify", str(directory)]) == 0
-    assert capsys.readouterr().err == ""
+    assert cli(["log", "verify", directory]).err == ""
 
 
 @pytest.mark.parametrize("command", ["inspect", "verify"])
-def test_what_is_no_data_directory_is_told(
-    command: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert app.run(["log", command, str(tmp_path)]) == ExitCode.USAGE
-    assert "is not a Folkmoot data directory" in capsys.readouterr().err
-    assert app.run(["log", command, str(tmp_path / "none")]) == ExitCode.USAGE
+def test_what_is_no_data_directory_is_told(command: str, tmp_path: Path) -> None:
+    assert "is not a Folkmoot data directory" in cli(["log", command, tmp_path], ExitCode.USAGE).err
+    cli(["log", command, str(tmp_path / "none")], ExitCode.USAGE)
     assert not (tmp_path / "none").exists()

@@ -19,6 +19,7 @@ from folkmoot.core.storage.known_faults import NAME, write_known_faults
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.cli.directories import contents, small_cluster, write_directory
 from tests.support.cli.failing_shelf import LackingShelf
+from tests.support.cli.runner import cli
 from tests.support.core.members import REGISTRY, Members
 from tests.support.core.shelf import Tally
 
@@ -144,9 +145,7 @@ def test_a_mark_on_one_member_alone_is_told_to_the_others_from_its_snapshot_too(
     assert not member.replica.multiplexer.directory.broken
 
 
-def test_only_what_the_log_says_is_marked(
-    stopped: Stopped, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_only_what_the_log_says_is_marked(stopped: Stopped) -> None:
     directory = stopped.directories[stopped.follower]
     before = contents(directory)
     index, resource_id = stopped.index, stopped.resource_id
@@ -156,8 +155,7 @@ def test_only_what_the_log_says_is_marked(
         (1, "put", "entry 1 is not a command (initialize)"),
     ):
         line = ["log", "quarantine", str(directory), str(at), str(resource_id), call]
-        assert app.run(line) == ExitCode.USAGE
-        assert said in capsys.readouterr().err
+        assert said in cli(line, ExitCode.USAGE).err
     now = {name: found for name, found in contents(directory).items() if name != "LOCK"}
     assert now == before
 

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.transport.codec import pack
 from tests.support.cli.directories import contents, small_cluster, write_directory
+from tests.support.cli.runner import cli
 from tests.support.core.members import Members
 
 STOCK, SOLD, LOCK = ([name, kind, 1, {}] for name, kind in (
@@ -29,7 +29,7 @@ def world() -> Members:
 
 
 @pytest.fixture
-def ask(world: Members, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Ask:
+def ask(world: Members, tmp_path: Path) -> Ask:
     """Ask the state of its directory as of an entry, or a time."""
     directory = tmp_path / "node-1"
 
@@ -37,15 +37,13 @@ def ask(world: Members, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> A
         if not directory.exists():
             write_directory(directory, world)
         before = contents(directory)
-        capsys.readouterr()
         machines = ("--machine", shelf, "--machine", "tests.support.core.shelf:Tally")
         line = ["log", "replay", str(directory), *machines, "--until", str(until), *command]
-        code = app.run([*line, "--json"])
+        done = cli([*line, "--json"], code=None)
         assert contents(directory).keys() - {"LOCK"} == before.keys() - {"LOCK"}
-        told = capsys.readouterr()
-        return (
-            json.loads(told.out) if code == 0 else (code, json.loads(told.err)["error"]["message"])
-        )
+        if done.code:
+            return done.code, json.loads(done.err)["error"]["message"]
+        return json.loads(done.out)
 
     return ask
 

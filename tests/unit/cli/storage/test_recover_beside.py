@@ -14,7 +14,8 @@ from folkmoot.core.errors import DirectoryLocked
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.primitives.maps.map_machine import MapMachine
-from tests.support.cli.in_process import plant, run
+from tests.support.cli.in_process import plant
+from tests.support.cli.runner import cli
 
 RECOVER = "recover data --force-new-cluster --yes --address a:1,a:2"
 
@@ -22,8 +23,8 @@ RECOVER = "recover data --force-new-cluster --yes --address a:1,a:2"
 def test_a_backup_with_a_like_name_stays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     plant("data")
-    assert run("snapshot save new.backup --data data") == 0
-    assert run("recover data --to new --force-new-cluster --yes --address a:1,a:2") == 0
+    cli("snapshot save new.backup --data data")
+    cli("recover data --to new --force-new-cluster --yes --address a:1,a:2")
     assert sorted(one.name for one in tmp_path.iterdir()) == ["data", "new", "new.backup"]
 
 
@@ -33,7 +34,7 @@ def test_a_directory_with_a_like_name_stays(
     monkeypatch.chdir(tmp_path)
     plant("data")
     plant("data.recovered")
-    assert run("recover data --force-new-cluster --yes --address a:1,a:2") == 0
+    cli("recover data --force-new-cluster --yes --address a:1,a:2")
     assert plant("data.recovered") == "planted-value"
 
 
@@ -57,7 +58,7 @@ def test_ctrl_c_in_a_machine_is_no_fault_of_it(
 ) -> None:
     """Reproduces a map that was left out, by a command that went on and exited with 0."""
     let_maps_raise(monkeypatch, KeyboardInterrupt)
-    assert run(line) == 130
+    cli(line, code=130)
     assert [one.name for one in tmp_path.iterdir()] == ["data"]
 
 
@@ -72,7 +73,7 @@ def test_nor_is_one_that_has_made_something_else_fail(monkeypatch: pytest.Monkey
             raise LookupError
 
     monkeypatch.setattr(Multiplexer, "apply", interrupted)
-    assert run(RECOVER) == 130
+    cli(RECOVER, code=130)
 
 
 @pytest.mark.usefixtures("data")
@@ -82,27 +83,21 @@ def test_an_error_that_is_its_own_cause_is_left_out(monkeypatch: pytest.MonkeyPa
         raise error from error
 
     monkeypatch.setattr(MapMachine, "_put", fail)
-    assert run(RECOVER) == 0
+    cli(RECOVER)
 
 
 @pytest.mark.usefixtures("data")
-def test_the_bump_is_the_one_that_is_given(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(f"{RECOVER} --bump 5000") == 0
-    capsys.readouterr()
-    assert run("--json snapshot save after --data data") == 0
-    assert 5000 < json.loads(capsys.readouterr().out)["index"] < 5100
+def test_the_bump_is_the_one_that_is_given() -> None:
+    cli(f"{RECOVER} --bump 5000")
+    assert 5000 < json.loads(cli("--json snapshot save after --data data").out)["index"] < 5100
 
 
 @pytest.mark.usefixtures("data")
-def test_what_is_left_out_is_told(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_what_is_left_out_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     let_maps_raise(monkeypatch, MemoryError)
-    assert run(f"{RECOVER} --json") == 0
-    (left,) = json.loads(capsys.readouterr().out)["left_out"]
+    (left,) = json.loads(cli(f"{RECOVER} --json").out)["left_out"]
     assert "which is broken" in left
-    assert run(RECOVER) == 0
-    assert f"left out: {left}" in capsys.readouterr().err
+    assert f"left out: {left}" in cli(RECOVER).err
 
 
 @pytest.mark.usefixtures("data")
@@ -115,7 +110,7 @@ def test_no_server_starts_before_the_exchange(monkeypatch: pytest.MonkeyPatch) -
         exchange(made, old)
 
     monkeypatch.setattr(recover, "exchange", try_to_start)
-    assert run(RECOVER) == 0
+    cli(RECOVER)
 
 
 @pytest.mark.usefixtures("data")
@@ -128,32 +123,29 @@ def test_the_original_is_kept_by_a_second_try(monkeypatch: pytest.MonkeyPatch) -
         raise KeyboardInterrupt
 
     monkeypatch.setattr(recover, "exchange", interrupted)
-    assert run(RECOVER) == 130
-    assert run(RECOVER) == 0
+    cli(RECOVER, code=130)
+    cli(RECOVER)
     assert Path("data.interrupted-1/MANIFEST").read_bytes() == original
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("data")
 def test_tokens_rise_when_an_older_backup_is_restored_after_a_recovery() -> None:
-    assert run("snapshot save backup --data data") == 0
+    cli("snapshot save backup --data data")
     for _ in range(3):
-        assert run(RECOVER) == 0
-    assert run("snapshot save after --data data") == 0
+        cli(RECOVER)
+    cli("snapshot save after --data data")
     tokens = []
     for name, bump in ("after", "--bump 1"), ("backup", ""):
-        assert run(f"snapshot restore {name} --embedded --data-dir of-{name} {bump}") == 0
+        cli(f"snapshot restore {name} --embedded --data-dir of-{name} {bump}")
         with folkmoot.sync.open(f"./of-{name}") as cluster:
             tokens.append(cluster.lock("l").acquire().token)
     assert tokens[1] > tokens[0] + 1_000_000
 
 
 @pytest.mark.usefixtures("data")
-def test_a_member_that_would_join_is_not_restored_as_a_cluster_of_one(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
+def test_a_member_that_would_join_is_not_restored_as_a_cluster_of_one() -> None:
     """Reproduces three holders of one lock, on three servers that were restored alike."""
-    assert run("snapshot save backup --data data") == 0
+    cli("snapshot save backup --data data")
     line = "snapshot restore backup --data-dir new --address a:1,a:2 --set join.addresses=b:2"
-    assert run(line) == 2
-    assert "a separate cluster" in capsys.readouterr().err
+    assert "a separate cluster" in cli(line, code=2).err

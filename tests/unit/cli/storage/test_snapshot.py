@@ -22,6 +22,7 @@ from folkmoot.core.storage.backup_file import BackupWriter
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.log_store import LogStore
 from tests.support.cli.directories import contents, small_cluster, write_directory
+from tests.support.cli.runner import cli
 from tests.support.core.members import STORAGE, Members
 
 MEMBER = "1=127.0.0.1:7999,127.0.0.1:7998"
@@ -132,9 +133,7 @@ def test_what_is_before_an_entry_that_no_server_can_apply_is_saved(
     assert restore(path, tmp_path / "new", *MACHINES) == 0
 
 
-def test_all_but_the_resource_that_stops_the_servers_is_saved_and_restored(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_all_but_the_resource_that_stops_the_servers_is_saved_and_restored(tmp_path: Path) -> None:
     world = small_cluster()
     world.put("poison", 1)
     index = world.leader.replica.multiplexer.index
@@ -142,8 +141,7 @@ def test_all_but_the_resource_that_stops_the_servers_is_saved_and_restored(
     directory, path = write_directory(tmp_path / "node-1", world), tmp_path / "backup"
     lacking = ("--machine", "tests.support.cli.failing_shelf:LackingShelf", *MACHINES[2:])
     arguments = ["snapshot", "save", str(path), "--data", str(directory), *lacking]
-    assert app.run([*arguments, "--json"]) == 0
-    saved = json.loads(capsys.readouterr().out)
+    saved = json.loads(cli([*arguments, "--json"]).out)
     (left_out,) = saved["left_out"]
     assert left_out.startswith("shelf 'shelf' (resource ")
     assert f"which is broken: at entry {index} 'put' stopped the servers" in left_out
@@ -152,9 +150,7 @@ def test_all_but_the_resource_that_stops_the_servers_is_saved_and_restored(
 
 
 @pytest.mark.parametrize("lost", ["shelf", "late"])
-def test_all_but_the_resources_whose_machine_is_lost_is_saved(
-    lost: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_all_but_the_resources_whose_machine_is_lost_is_saved(lost: str, tmp_path: Path) -> None:
     """The shelf is in the snapshot, the other resource is created in the log behind it."""
     world = small_cluster()
     world.do([["late", "scratch", 1, {}], "add", [1]])
@@ -163,10 +159,10 @@ def test_all_but_the_resources_whose_machine_is_lost_is_saved(
     shelf, scratch = MACHINES[:2], ("--machine", "tests.support.core.scratch:Scratch")
     served = [*(scratch if lost == "shelf" else shelf), *MACHINES[2:]]
     arguments = ["snapshot", "save", str(path), "--data", str(directory), *served]
-    assert app.run([*arguments, "--without-type", "other"]) == ExitCode.USAGE
-    assert f"a machine is missing here for {row[2]} {lost!r} (unknown" in capsys.readouterr().err
-    assert app.run([*arguments, "--without-type", row[2], "--json"]) == 0
-    (left_out,) = json.loads(capsys.readouterr().out.splitlines()[-1])["left_out"]
+    done = cli([*arguments, "--without-type", "other"], ExitCode.USAGE)
+    assert f"a machine is missing here for {row[2]} {lost!r} (unknown" in done.err
+    done = cli([*arguments, "--without-type", row[2], "--json"])
+    (left_out,) = json.loads(done.out.splitlines()[-1])["left_out"]
     assert f"{lost!r} (resource {row[1]}), which is broken" in left_out
     assert restore(path, tmp_path / "new", *served) == 0
 
@@ -186,9 +182,8 @@ def test_what_is_before_an_entry_is_saved_where_that_is_asked_for(
     assert app.run(["snapshot", "save", "x", "--before", "7"]) == ExitCode.USAGE
 
 
-def test_what_is_in_it_is_shown(saved: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert app.run(["snapshot", "inspect", str(saved), "--json"]) == 0
-    found = json.loads(capsys.readouterr().out)
+def test_what_is_in_it_is_shown(saved: Path) -> None:
+    found = json.loads(cli(["snapshot", "inspect", saved, "--json"]).out)
     by_name = {one["name"]: one for one in found["resources"]}
     assert by_name["shelf"]["entries"] == 10
     assert (by_name["tally"]["type"], by_name["tally"]["entries"]) == ("tally", 1)
@@ -196,8 +191,7 @@ def test_what_is_in_it_is_shown(saved: Path, capsys: pytest.CaptureFixture[str])
     assert (found["sessions"], found["epoch"]) == (1, 0)
     assert found["cluster_id"] == b"cluster-of-tests".hex()
     assert found["size_bytes"] == saved.stat().st_size
-    assert app.run(["snapshot", "inspect", str(saved)]) == 0
-    lines = capsys.readouterr().out.splitlines()
+    lines = cli(["snapshot", "inspect", saved]).out.splitlines()
     assert f"index\t{found['index']}" in lines
     assert [line.split("\t")[:3] for line in lines if line.startswith("resource\t")] == [
         ["resource", one["name"], one["type"]] for one in found["resources"]
@@ -262,12 +256,9 @@ def test_a_file_that_is_there_is_replaced_only_by_force(
         (["restore", "{0}/none", "--member", MEMBER, "--data-dir", "{0}/new"], "is not a file"),
     ],
 )
-def test_what_is_asked_wrongly_is_told(
-    arguments: list[str], said: str, saved: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_what_is_asked_wrongly_is_told(arguments: list[str], said: str, saved: Path) -> None:
     filled = [one.format(saved.parent) for one in arguments]
-    assert app.run(["snapshot", *filled]) == ExitCode.USAGE
-    captured = capsys.readouterr()
+    captured = cli(["snapshot", *filled], ExitCode.USAGE)
     assert said in captured.err
     assert sorted(one.name for one in saved.parent.iterdir()) == ["backup", "node-1"]
 
@@ -414,20 +405,18 @@ def test_the_directory_of_a_program_is_restored_for_it(tmp_path: Path) -> None:
     assert anyio.run(count, before) == 1
     assert save(path, before) == 0
     where = ["--embedded", "--data-dir", str(after)]
-    assert app.run(["snapshot", "restore", str(path), *where]) == 0
-    assert app.run(["snapshot", "restore", str(path), *where, "--member", MEMBER]) == ExitCode.USAGE
+    cli(["snapshot", "restore", path, *where])
+    cli(["snapshot", "restore", path, *where, "--member", MEMBER], ExitCode.USAGE)
     assert anyio.run(count, after) == 2
 
 
-def test_a_resource_whose_machine_cannot_tell_its_state_is_left_out(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_resource_whose_machine_cannot_tell_its_state_is_left_out(tmp_path: Path) -> None:
     world = small_cluster()
     world.do([["tally", "tally", 1, {}], "put", ["late", 3]])
     directory, path = write_directory(tmp_path / "node-1", world), tmp_path / "backup"
     machines = (*MACHINES[:2], "--machine", "tests.support.cli.failing_shelf:SpeechlessTally")
-    assert app.run(["snapshot", "save", str(path), "--data", str(directory), *machines]) == 0
-    assert "tally 'tally' (resource" in capsys.readouterr().err
+    done = cli(["snapshot", "save", path, "--data", directory, *machines])
+    assert "tally 'tally' (resource" in done.err
     assert restore(path, tmp_path / "new", *MACHINES[:2]) == 0
 
 
@@ -452,7 +441,7 @@ def test_a_directory_is_recovered_where_it_is_and_stays_its_owners(directory: Pa
     link.symlink_to(directory)
     os.chown(directory, owner, -1)
     how = ["--force-new-cluster", "--yes", "--address", MEMBER.removeprefix("1="), *MACHINES]
-    assert app.run(["recover", str(link), *how]) == 0
+    cli(["recover", link, *how])
     assert link.is_symlink()
     assert directory.with_name("node-1.before-1").is_dir()
     assert {one.stat().st_uid for one in (directory, *directory.rglob("*"))} == {owner}
