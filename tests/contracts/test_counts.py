@@ -25,6 +25,7 @@ from folkmoot.core.config import NodeConfig, StorageConfig
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.node import Node
 from folkmoot.testing import simulate, virtual_time
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
 from tests.support.wire import members
 
@@ -33,11 +34,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 PACKAGE = os.path.dirname(folkmoot.__file__) + os.sep
 UNCOUNTED = "folkmoot.testing", "folkmoot.transport.codec"
 """The simulation is not the product, and the codec's work varies with random secrets."""
-
-
-@pytest.fixture(scope="module")
-def anyio_backend() -> tuple[str, dict[str, Any]]:
-    return "asyncio", {"use_uvloop": False}
 
 
 @contextlib.asynccontextmanager

@@ -13,6 +13,7 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics import unapplied
 from folkmoot.sync import log_thread
 from tests import ROOT
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.gateway.harness import running
 
 pytestmark = pytest.mark.anyio
@@ -66,11 +67,6 @@ ELSEWHERE = {
     "grace": "unit/cli/test_unused_options.py",
     "tooz_option": "e2e/frameworks/test_tooz.py",
 }
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"
 
 
 async def job(cluster):

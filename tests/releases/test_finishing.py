@@ -13,13 +13,9 @@ from folkmoot.core.protocol.releases import AUTOMATIC_LEVEL, RELEASES
 from folkmoot.core.state.machine import needs_level
 from folkmoot.primitives.data.counter_machine import CounterMachine
 from tests.releases.old_store import announce_level, level
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 
 pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"
 
 
 class Notes(folkmoot.Machine):

@@ -26,6 +26,7 @@ from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.releases.archives import ARCHIVES, extract
 from tests.releases.old_data import Tally
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.core.members import finish
 
 pytestmark = pytest.mark.anyio
@@ -47,11 +48,6 @@ class FailsToRestore(Tally):
 class LacksCommand(folkmoot.Machine):
     type_name = Tally.type_name
     __init__, snapshot, restore = Tally.__init__, Tally.snapshot, Tally.restore
-
-
-@pytest.fixture(scope="module")
-def anyio_backend():
-    return "asyncio"
 
 
 @pytest.fixture(scope="module")

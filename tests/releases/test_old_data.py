@@ -19,16 +19,12 @@ from folkmoot.cli.local.processes import LocalCluster, LocalServer, plan
 from tests.releases import old_data
 from tests.releases.archives import ARCHIVES, extract, older_ones_rotate
 from tests.releases.old_data import PARTS, Tally, configure, read, read_grants, write
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 
 pytestmark = pytest.mark.anyio
 
 MACHINE = "tests.releases.old_data:Tally"
 ENCRYPTED = [one for one in ARCHIVES if one not in ("b0092ac6", "ef5a9e7b", "0.1.0")]
-
-
-@pytest.fixture(scope="module")
-def anyio_backend() -> str:
-    return "asyncio"
 
 
 @pytest.fixture(params=older_ones_rotate(ARCHIVES))

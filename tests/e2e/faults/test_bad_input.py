@@ -17,16 +17,12 @@ from folkmoot.core.protocol.batch import COMMANDS_HEADER
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.replica.membership import lifecycle as standing
 from folkmoot.node import Node
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.core.sample_machines import Novelty
 from tests.support.polling import until
 from tests.support.wire import Raw, connect, frame, members, three_nodes
 
 pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture(scope="module")
-def anyio_backend() -> tuple[str, dict[str, Any]]:
-    return "asyncio", {"use_uvloop": False}
 
 
 @pytest.fixture(autouse=True)

@@ -29,14 +29,10 @@ from folkmoot.core.state.machine import Context, Machine, command
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.node import Node
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.wire import members
 
 pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture(scope="module")
-def anyio_backend() -> tuple[str, dict[str, Any]]:
-    return "asyncio", {"use_uvloop": False}
 
 
 async def fill(directory: str, count: int) -> None:

@@ -27,6 +27,7 @@ from folkmoot.core.protocol.space_shortage import CLEAR_FACTOR
 from folkmoot.core.snapshot import compaction_policy as compacting
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.node import Node
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
 from tests.support.wire import members
 
@@ -34,11 +35,6 @@ pytestmark = pytest.mark.anyio
 
 STORAGE = StorageConfig(segment_bytes=1 << 16, reserve_bytes=1 << 19)
 QUICK = ClientConfig(session_timeout_s=1.0)
-
-
-@pytest.fixture(scope="module")
-def anyio_backend() -> tuple[str, dict[str, Any]]:
-    return "asyncio", {"use_uvloop": False}
 
 
 @pytest.fixture

@@ -20,13 +20,9 @@ from folkmoot.cli.local.processes import LocalCluster, local_cluster
 from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.server.audit_trail import PER_SECOND_MAX, WAITING_MAX, AuditTrail
 from folkmoot.settings import certificates
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 
 pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture(scope="module")
-def anyio_backend() -> str:
-    return "asyncio"
 
 
 @pytest.fixture(scope="module")

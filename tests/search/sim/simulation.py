@@ -479,3 +479,11 @@ def clean(options: Options, script: Script | None) -> Outcome:
     the same.
     """
     return simulate(options, script)
+
+
+def fails_by(checker, options, script=None):
+    try:
+        simulate(options, script, tail=1)
+    except Failure as failure:
+        return failure.what.startswith(checker)
+    return False

@@ -15,7 +15,7 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import SessionTable
 from folkmoot.primitives.base.grant_machine import HeldMachine
 from tests.search.sim.options import Options
-from tests.search.sim.simulation import Failure, clean, simulate
+from tests.search.sim.simulation import clean, fails_by, simulate
 from tests.search.sim.trace import WITH_LEASES
 from tests.support.sampling import scaled
 
@@ -103,17 +103,9 @@ def test_a_bug_is_caught_by_a_run_that_is_clean_without_it(bug):
     runs = (attrs.evolve(options, seed=seed) for seed in SEEDS)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(owner, name, broken)
-        caught = next((run for run in runs if _fails_by(checker, run)), None)
+        caught = next((run for run in runs if fails_by(checker, run)), None)
     assert caught is not None, f"{checker} does not notice in {len(SEEDS)} seeds that {bug}"
     clean(caught, None)
-
-
-def _fails_by(checker, options):
-    try:
-        simulate(options, tail=1)
-    except Failure as failure:
-        return failure.what.startswith(checker)
-    return False
 
 
 def test_random_runs_with_leases_are_clean_and_reach_every_case():

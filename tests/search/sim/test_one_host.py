@@ -17,7 +17,7 @@ from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.tail_marker import TailMarker
 from tests.search.sim.one_host import COUNTED
 from tests.search.sim.options import Options
-from tests.search.sim.simulation import Failure, simulate
+from tests.search.sim.simulation import fails_by, simulate
 from tests.support.sampling import scaled
 
 LOCKS = Options(
@@ -140,21 +140,13 @@ def _rewritten(function, old, new):
     return found[function.__name__].__code__
 
 
-def _fails_by(checker, options, script=None):
-    try:
-        simulate(options, script, tail=1)
-    except Failure as failure:
-        return failure.what.startswith(checker)
-    return False
-
-
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_bug_is_caught_by_a_run_that_is_clean_without_it(bug):
     function, old, new, options, checker = BUGS[bug]
     runs = (attrs.evolve(options, seed=seed) for seed in range(60))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(function, "__code__", _rewritten(function, old, new))
-        caught = next((run for run in runs if _fails_by(checker, run)), None)
+        caught = next((run for run in runs if fails_by(checker, run)), None)
     assert caught is not None, f"{checker} does not notice that {bug}"
     simulate(caught)
 
@@ -195,7 +187,7 @@ def test_a_token_that_is_ahead_of_the_index_is_synced(monkeypatch):
     simulate(LOCKS, script)
     faulty = _rewritten(T._is_covered_lock, "resource.machine.stays_until", "0")
     monkeypatch.setattr(T._is_covered_lock, "__code__", faulty)
-    assert _fails_by(TAIL, LOCKS, script)
+    assert fails_by(TAIL, LOCKS, script)
 
 
 @pytest.mark.every_run
@@ -209,4 +201,4 @@ def test_a_lock_command_that_overflows_a_watcher_is_synced(monkeypatch):
     options = attrs.evolve(LOCKS, small_limits=True, session_timeout_s=30)
     assert simulate(options, script).counts["batches synced after a loss"]
     monkeypatch.setattr(T, "_on_loss", lambda *_: None)
-    assert _fails_by(TAIL, options, script)
+    assert fails_by(TAIL, options, script)

@@ -13,7 +13,7 @@ from folkmoot.core.state.access.quotas import Quotas
 from folkmoot.core.state.sessions import SessionTable
 from tests.search.sim.options import Options
 from tests.search.sim.releases import NewTill
-from tests.search.sim.simulation import Failure, clean, simulate
+from tests.search.sim.simulation import clean, fails_by
 
 POLICY = Options(clients=1, work_rate=1.0, policy_rate=6.0, compacts=True, crash_rate=0.3, hold_s=2)
 RELEASES = Options(work_rate=1.0, upgrade_rate=0.6, prefer_leader=0.0)
@@ -59,14 +59,6 @@ def test_a_bug_is_caught_by_a_run_that_is_clean_without_it(bug: str) -> None:
     runs = (attrs.evolve(options, seed=seed) for seed in SEEDS)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(owner, name, broken)
-        caught = next((run for run in runs if _fails_by(checker, run)), None)
+        caught = next((run for run in runs if fails_by(checker, run)), None)
     assert caught is not None, f"{checker} does not notice in {len(SEEDS)} seeds that {bug}"
     clean(caught, None)
-
-
-def _fails_by(checker: str, options: Options) -> bool:
-    try:
-        simulate(options, tail=1)
-    except Failure as failure:
-        return failure.what.startswith(checker)
-    return False

@@ -16,13 +16,9 @@ from folkmoot.admin.metrics import families, render
 from folkmoot.core.client.client import Client
 from tests import ROOT
 from tests.support.alerts import FILES, RULES, SLOW, STORIES, needs_prometheus, promtool
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 
 pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend() -> str:
-    return "asyncio"
 
 
 @pytest.fixture

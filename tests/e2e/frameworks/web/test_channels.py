@@ -12,17 +12,13 @@ from asgiref.sync import async_to_sync
 
 import folkmoot
 from folkmoot.integrations.channels import ChannelLayer, _inbox, _store
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
 from tests.support.sampling import scaled
 
 pytestmark = pytest.mark.anyio
 other_settings = pytest.mark.filterwarnings("ignore:topic .* exists")
 END = {"type": "end"}
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"
 
 
 @pytest.fixture

@@ -11,16 +11,12 @@ import folkmoot.integrations.limits
 from folkmoot.cli.local.processes import plan
 from folkmoot.core.replica.membership import lifecycle
 from folkmoot.integrations.channels import ChannelLayer
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until
 
 pytestmark = pytest.mark.anyio
 HOUR = 3600
 """The timeout. A call that waited for it would never let the test end."""
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"
 
 
 async def test_an_outage(tmp_path, monkeypatch):

@@ -10,17 +10,13 @@ from folkmoot.cli.common.output import Output, jsonable, to_json
 from folkmoot.cli.contents.resources import for_people
 from folkmoot.core.diagnostics.printable import printable
 from folkmoot.views.units import duration, size
+from tests.support.cli.fakes import Terminal
 
 ROWS: list[dict[str, Any]] = [
     {"name": "a\tb", "size": 1, "more": b"\xff"},
     {"name": "c", "size": None, "more": b"x"},
 ]
 COLUMNS = {"name": "name", "size": "size"}
-
-
-class Terminal(io.StringIO):
-    def isatty(self) -> bool:
-        return True
 
 
 def written(file: io.StringIO, *, as_json: bool = False) -> str:

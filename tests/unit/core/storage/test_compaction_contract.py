@@ -10,11 +10,10 @@ import pytest
 
 from folkmoot.core.errors import StorageError
 from folkmoot.core.protocol.snapshot_data import Frozen
-from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.stored_snapshot import file_names
 from tests.support.storage.harness import Disk, open_log
-from tests.support.storage.history import Compactor, Contents, contents, equal
-from tests.support.storage.transfers import Source, begun, install, receive
+from tests.support.storage.history import Compactor, contents, equal
+from tests.support.storage.transfers import Source, begun, install, receive, snapshot_of
 
 
 def compacting(disk: Disk, **options: Any) -> Compactor:
@@ -23,10 +22,6 @@ def compacting(disk: Disk, **options: Any) -> Compactor:
         compactor.write(30, value_bytes=100)
         compactor.compact()
     return compactor
-
-
-def snapshot_of(store: LogStore) -> Contents:
-    return contents(store.snapshot.read_back())
 
 
 def test_a_snapshot_is_there_after_reopening_and_goes_on(disk: Disk) -> None:

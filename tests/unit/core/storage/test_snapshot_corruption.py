@@ -18,7 +18,6 @@ from folkmoot.core.protocol.snapshot_data import Frozen, Ledger
 from folkmoot.core.protocol.snapshot_files import ArchiveTable, FileKind, SnapshotFileEntry
 from folkmoot.core.storage import manifest
 from folkmoot.core.storage.compaction import Compaction
-from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.snapshot_blocks import (
     CRC_FROM,
@@ -35,7 +34,7 @@ from folkmoot.transport.codec import pack
 from tests.support.storage.golden import COMPACTED, golden_compacted_disk
 from tests.support.storage.harness import OWNER, open_log
 from tests.support.storage.history import Contents, contents, equal
-from tests.support.storage.transfers import Source, receive
+from tests.support.storage.transfers import Source, disk_of, receive
 
 DISK = golden_compacted_disk()
 NAMES = sorted(name for name in DISK if name.startswith("prefix/"))
@@ -431,8 +430,3 @@ def test_any_bytes_in_place_of_files_are_refused_when_they_are_read(data: st.Dat
     assert not found.is_read
     with pytest.raises(AssertionError, match="before all of it was read back"):
         store.incoming.move(store.snapshot)
-
-
-def disk_of(store: LogStore) -> MemoryFiles:
-    assert isinstance(store._files, MemoryFiles)
-    return store._files

@@ -7,13 +7,9 @@ from unittest import mock
 import pytest
 
 import folkmoot
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 
 pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"
 
 
 async def awaited(call):

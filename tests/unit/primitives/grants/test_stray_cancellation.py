@@ -8,13 +8,9 @@ import anyio
 import pytest
 
 import folkmoot
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 
 pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend() -> str:
-    return "asyncio"
 
 
 async def await_what_was_cancelled(_: object) -> None:

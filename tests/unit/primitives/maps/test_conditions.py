@@ -9,15 +9,11 @@ import folkmoot
 from folkmoot.primitives.maps._expiry import EPOCH
 from folkmoot.primitives.maps.counter_map_machine import CounterMapMachine
 from folkmoot.testing import simulate
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.primitives.harness import Harness
 
 pytestmark = pytest.mark.anyio
 VALUE, REORDERED = {"a": 1, "b": 2}, {"b": 2, "a": 1}
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"
 
 
 @pytest.mark.parametrize("kind", ["map", "sorted_map"])

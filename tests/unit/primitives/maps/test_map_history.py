@@ -14,15 +14,11 @@ from folkmoot.primitives.maps import map_history
 from folkmoot.primitives.maps.map_machine import MapMachine
 from folkmoot.testing import Simulation, virtual_time
 from tests.search.sim.checks.map_history import replay
+from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.primitives.harness import Harness
 from tests.support.state.transactions import new_log
 
 pytestmark = pytest.mark.anyio
-
-
-@pytest.fixture
-def anyio_backend():
-    return "asyncio"
 
 
 @pytest.fixture(autouse=True)
