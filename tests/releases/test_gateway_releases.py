@@ -12,6 +12,7 @@ import folkmoot.sync
 from folkmoot.cli.local.processes import local_cluster
 from tests.releases.old_processes import old_environment  # noqa: F401 - a fixture
 from tests.support.gateway.harness import problem, process
+from tests.support.servers import ready_cluster
 
 pytestmark = pytest.mark.timeout(180)
 
@@ -29,9 +30,7 @@ def as_old(old_environment, tmp_path, monkeypatch):  # noqa: F811
 
 
 def test_old_gateway_keeps_its_promises_with_new_servers(as_old):
-    with local_cluster(nodes=1, port=0) as servers:
-        servers.start()
-        anyio.run(servers.wait_ready, 30)
+    with ready_cluster(nodes=1) as servers:
         with as_old(), process(servers.url, "--max-ttl", "3") as (child, http):
             assert http.post("/v1/leases").status_code == 404, "it is the old gateway"
             grant = http.post("/v1/locks/l/acquire").json()

@@ -12,7 +12,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.cli.local.processes import local_cluster
+from tests.support.servers import ready_cluster
 
 WARNINGS = ("-W", "default", "-W", "ignore:This process:DeprecationWarning")
 """All, but for that of Python 3.12 about forks of a process with threads: this thread stands still.
@@ -21,9 +21,7 @@ WARNINGS = ("-W", "default", "-W", "ignore:This process:DeprecationWarning")
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[folkmoot.sync.Cluster]:
-    with local_cluster(nodes=1, port=0) as servers:
-        servers.start()
-        anyio.run(servers.wait_ready, 30.0)
+    with ready_cluster(nodes=1) as servers:
         with folkmoot.sync.open(servers.url) as cluster:
             yield cluster
         anyio.run(servers.stop)

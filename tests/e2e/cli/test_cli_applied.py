@@ -6,13 +6,12 @@ import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-import anyio
 import pytest
 
 import folkmoot.sync
 from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
-from folkmoot.cli.local.processes import local_cluster
+from tests.support.servers import ready_cluster
 
 Outcome = Callable[[str], tuple[int, str]]
 CHANGED = (ExitCode.OUTCOME_UNKNOWN, "yes")
@@ -21,9 +20,7 @@ CHANGED = (ExitCode.OUTCOME_UNKNOWN, "yes")
 @pytest.fixture(scope="module")
 def url() -> Iterator[str]:
     """With TLS, which tokens and rules need."""
-    with local_cluster(port=0, tls=True) as servers:
-        servers.start()
-        anyio.run(servers.wait_ready, 30.0)
+    with ready_cluster(tls=True) as servers:
         yield servers.url
 
 

@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import shutil
 
-import anyio
 import pytest
 
-from folkmoot.cli.local.processes import local_cluster
 from tests.support.monitoring import is_whole, until
+from tests.support.servers import ready_cluster
 
 
 def test_it_is_told_to_join_and_not_warned_afterwards(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reproduces a warning that it would begin a cluster of its own, though it lists the others."""
-    with local_cluster(port=0) as cluster:
-        cluster.start()
-        anyio.run(cluster.wait_ready, 30)
+    with ready_cluster() as cluster:
         until(lambda: is_whole(cluster))
         server = cluster.server(3)
         server.kill()

@@ -17,8 +17,9 @@ from pathlib import Path
 import anyio
 import pytest
 
-from folkmoot.cli.local.processes import local_cluster, plan
+from folkmoot.cli.local.processes import plan
 from tests.support.examples import EXAMPLES, lines_of
+from tests.support.servers import ready_cluster
 
 PRINTS = {
     "charge_once": [
@@ -156,9 +157,7 @@ def run_as_process(name: str, url: str) -> str:
 
 
 def test_the_readmes_three_run_against_real_servers() -> None:
-    with local_cluster(nodes=3, port=0) as servers:
-        servers.start()
-        anyio.run(servers.wait_ready, 20)
+    with ready_cluster(nodes=3) as servers:
         for name in ("charge_once", "scheduler", "react"):
             check(name, run_as_process(name, servers.url))
         again = run_as_process("charge_once", servers.url)
@@ -181,9 +180,7 @@ def test_a_restart_leaves_no_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     """Another one waits to lead all the time, and never does."""
     monkeypatch.setenv("OFFER_FILE", str(tmp_path / "offer"))
     program = str(EXAMPLES / "restart.py")
-    with local_cluster(nodes=3, port=0) as servers:
-        servers.start()
-        anyio.run(servers.wait_ready, 20)
+    with ready_cluster(nodes=3) as servers:
         url, tokens = servers.url, [0]
         elect = "-m", "folkmoot", "elect", "scheduler", "--", "echo", "the rival leads"
         with lines_of(url, program) as (old, lines):
@@ -207,9 +204,7 @@ def test_a_restart_leaves_no_gap(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 def test_what_runs_until_ctrl_c() -> None:
     """The scheduler passes to another process when one is killed; the flags follow the CLI."""
     scheduler, react = str(EXAMPLES / "scheduler.py"), str(EXAMPLES / "react.py")
-    with local_cluster(nodes=3, port=0) as servers:
-        servers.start()
-        anyio.run(servers.wait_ready, 20)
+    with ready_cluster(nodes=3) as servers:
         url = servers.url
         with (
             lines_of(url, scheduler, "alpha") as (alpha, alphas),

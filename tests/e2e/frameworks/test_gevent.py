@@ -10,11 +10,10 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
-import anyio
 import pytest
 
 import folkmoot.sync
-from folkmoot.cli.local.processes import local_cluster
+from tests.support.servers import ready_cluster
 
 HERE = Path(__file__).parent
 BASICS = ["exclusion", "interruption", "loss", "other_callers"]
@@ -23,9 +22,7 @@ ORDERS = ["before_import", "after_open", "without_threads"]
 
 @contextmanager
 def server(*, tls=False):
-    with local_cluster(nodes=1, port=0, tls=tls) as servers:
-        servers.start()
-        anyio.run(servers.wait_ready, 30.0)
+    with ready_cluster(nodes=1, tls=tls) as servers:
         yield servers.url.replace("127.0.0.1", "localhost")
 
 

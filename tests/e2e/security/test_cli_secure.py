@@ -12,8 +12,9 @@ import pytest
 from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.members import ask
-from folkmoot.cli.local.processes import TLS_VARIABLE, LocalCluster, local_cluster, plan
+from folkmoot.cli.local.processes import TLS_VARIABLE, LocalCluster, plan
 from tests.support.cli.secure import run, running
+from tests.support.servers import ready_cluster
 
 LINES = [
     "set m k v; get m k; keys m; items m; watch m --initial --count 1; ls; inspect m; del m k",
@@ -30,9 +31,7 @@ LINES = [
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with local_cluster(port=0, tls=True) as found:
-        found.start()
-        anyio.run(found.wait_ready, 20)
+    with ready_cluster(tls=True) as found:
         yield found
 
 
@@ -102,9 +101,7 @@ def test_restore_and_recover(tmp_path: Path) -> None:
     (place,) = plan(1, 0)
     address = f"--address {place.peer_address},{place.client_address}"
     url = f"folkmoots://{place.client_address}"
-    with local_cluster(port=0, tls=True) as old:
-        old.start()
-        anyio.run(old.wait_ready, 20)
+    with ready_cluster(tls=True) as old:
         anyio.run(certificates_are_known, old)
         run(old.url, "set m k kept")
         run(old.url, f"snapshot save {tmp_path}/backup")

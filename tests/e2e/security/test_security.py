@@ -15,15 +15,14 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.cli.common.exits import ExitCode
-from folkmoot.cli.local.processes import LocalCluster, local_cluster
+from folkmoot.cli.local.processes import LocalCluster
 from folkmoot.settings import certificates
+from tests.support.servers import ready_cluster
 
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    with local_cluster(nodes=3, port=0, tls=True) as found:
-        found.start()
-        anyio.run(found.wait_ready, 20)
+    with ready_cluster(nodes=3, tls=True) as found:
         yield found
         anyio.run(found.stop)
 
