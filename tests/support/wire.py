@@ -10,13 +10,13 @@ from typing import Any
 import anyio
 import attrs
 
-from folkmoot.cli.local.processes import free_ports
-from folkmoot.core.config import LimitsConfig, Member, NodeConfig
+from folkmoot.cli.local.processes import plan
+from folkmoot.core.config import LimitsConfig, Member
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, decode, encode
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.types import NodeId
 from folkmoot.node import Node
 from folkmoot.transport.frame import FrameReader
+from tests.support.nodes import Nodes
 from tests.support.polling import until
 
 ANSWER_S = 10.0
@@ -82,15 +82,7 @@ def frame(frame_type: int, body: bytes, *, claim: int | None = None) -> bytes:
 
 
 def members(count: int) -> tuple[Member, ...]:
-    ports = free_ports(2 * count)
-    return tuple(
-        Member(
-            node_id=NodeId(number + 1),
-            peer_address=f"127.0.0.1:{ports[2 * number]}",
-            client_address=f"127.0.0.1:{ports[2 * number + 1]}",
-        )
-        for number in range(count)
-    )
+    return tuple(plan(count, 0))
 
 
 @contextlib.asynccontextmanager
@@ -98,14 +90,7 @@ async def three_nodes(
     limits: LimitsConfig | None = None, machines: Sequence[type[Machine]] = ()
 ) -> AsyncIterator[list[Node]]:
     """Three members in this process, in memory, over real sockets. The first has `machines`."""
-    everyone = members(3)
-    async with contextlib.AsyncExitStack() as stack:
-        nodes: list[Node] = []
-        for member in everyone:
-            config = NodeConfig(
-                node_id=member.node_id, members=everyone, limits=limits or LimitsConfig()
-            )
-            own = () if nodes else machines
-            nodes.append(await stack.enter_async_context(Node(config, machines=own)))
-        await until(lambda: nodes[0].status()["cluster_id"], 20)
-        yield nodes
+    three = Nodes(limits=limits or LimitsConfig())
+    async with three.node(1, machines) as first, three.node(2) as second, three.node(3) as third:
+        await until(lambda: first.status()["cluster_id"])
+        yield [first, second, third]

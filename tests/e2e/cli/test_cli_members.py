@@ -16,21 +16,10 @@ from typing import Any
 import attrs
 import pytest
 
-from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
 from tests.support.cli.program import PROGRAM
+from tests.support.cli.runner import Done, cli
 from tests.support.servers import Servers
-
-
-@attrs.frozen
-class Done:
-    code: int
-    out: str
-    err: str
-
-    @property
-    def rows(self) -> list[list[str]]:
-        return [line.split("\t") for line in self.out.splitlines()]
 
 
 @attrs.frozen
@@ -43,11 +32,9 @@ class Operator:
     def run(self, *arguments: str) -> Done:
         """Run a command line in this process; its output is a pipe's."""
         up = [self.servers.client[n] for n, one in self.servers.processes.items() if not one.poll()]
-        self.capture.readouterr()
-        code = app.run(["--url", "folkmoot://" + ",".join(up), *arguments])
-        captured = self.capture.readouterr()
-        assert "Traceback" not in captured.err, captured.err
-        return Done(code, captured.out, captured.err)
+        done = cli(arguments, code=None, url="folkmoot://" + ",".join(up), capture=self.capture)
+        assert "Traceback" not in done.err, done.err
+        return done
 
     def does(self, *arguments: str) -> Done:
         """The same, which must succeed."""
