@@ -192,7 +192,7 @@ def _history(histories: list[list[list[float]]]) -> list[list[float]]:
 async def overview(talk: Conversation, given: Parameters) -> object:
     """List the first resources, and the last losses: a lock that was lost may be in no list."""
     found = await resources(talk, given)
-    lately = dict.fromkeys(reversed(talk.server.replica.multiplexer.journal.lately_lost))
+    lately = dict.fromkeys(reversed(talk.server.replica.multiplexer.journal.recently_lost))
     names = [name for name in lately if talk.may("read", name)][:LOSSES_MAX]
     losses = [_last_loss(explanation(name, await talk.ask("explain", name))) for name in names]
     return found | {"losses": [one for one in losses if one]}

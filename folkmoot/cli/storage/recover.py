@@ -182,7 +182,9 @@ def _warn_of_leases(options: Options, state: Multiplexer) -> None:
     table = state.sessions
     # This member may have missed a renewal, so each lease counts for at least its TTL.
     left_ms = [max(one.timeout_ms, table.leases.expiry(one) - state.time) for one in table.leases]
-    left_ms += [table.over_at(one) - state.time for one in table.leaving.values() if one.is_lease]
+    left_ms += [
+        table.release_time(one) - state.time for one in table.leaving.values() if one.is_lease
+    ]
     if (held_ms := max(left_ms, default=0)) > 0:
         options.notice(
             f"holders of leases may rely on their locks for up to {math.ceil(held_ms / 1000):,} s "

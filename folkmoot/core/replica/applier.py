@@ -94,7 +94,7 @@ class Applier:
                 if batch.log_time >= self._comparison.due_at:
                     self._comparison.take()
                 is_due = compacting.applied(size_bytes)
-                if is_due or state.is_pressing or self._maintenance.awaits_deadline:
+                if is_due or state.has_earlier_deadline or self._maintenance.awaits_deadline:
                     self._timer.look()
             local.raft.applied(state.index)
 

@@ -26,7 +26,7 @@ from folkmoot.core.storage.log_store import LogStore
 def expect_success(state: Multiplexer, store: LogStore, reports: Reports, *, is_sole: bool) -> None:
     """Tell a restored state which entries have succeeded before, and so must not fail now."""
     settled = reports.settled if is_sole else 0  # otherwise old entries may be uncommitted
-    earlier = [*store.applied.faults, *(reports.told() if is_sole else ())]
+    earlier = [*store.applied.faults, *(reports.reported() if is_sole else ())]
     state.expect(max(settled, _recorded_index(store)), earlier)
 
 

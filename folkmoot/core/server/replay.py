@@ -89,7 +89,7 @@ class Replay:
         self.members = effective(base, configurations)
         faults = reports.faults()
         missing.check([*self._store.known_faults, *faults])
-        self.state.foresee(faults)
+        self.state.add_known_faults(faults)
         self._expect(reports)
 
     def _expect(self, reports: Reports) -> None:
@@ -120,7 +120,7 @@ class Replay:
         freeze = yield from self._freeze()
         if freeze.failed:
             # As a server does: one more entry tries those machines, and breaks those that fail.
-            self.state.give_up_freeze()
+            self.state.abort_freeze()
             store, unsaved = self._store, [one.resource_id for one in freeze.failed]
             entry = encode_findings(store.identity.node_id, [], unsaved)
             batch = encode_batch(store.last_term, store.last_index + 1, self.state.time, [entry])

@@ -103,7 +103,7 @@ def restored(
     if not store.compaction.index:
         fresh = kind(registry, limits)
         fresh.levels = configuration.levels
-        fresh.foresee(store.known_faults)
+        fresh.add_known_faults(store.known_faults)
         return fresh, configuration
     source = store.snapshot.read_back()
     steps = kind.restoring(registry, limits, source, store.known_faults)
@@ -150,7 +150,7 @@ def _recover_raft(
         now=environment.clock(),
     )
     missing.check([*store.known_faults, *reports.faults()])
-    state.foresee(reports.faults())
+    state.add_known_faults(reports.faults())
     expect_success(state, store, reports, is_sole=raft.configuration.is_alone(config.node_id))
     return raft
 

@@ -23,7 +23,7 @@ class Trial(Replay):
 
     def _expect(self, reports: Reports) -> None:
         store = self._store
-        earlier = [*store.applied.faults, *reports.told(store.identity.node_id)]
+        earlier = [*store.applied.faults, *reports.reported(store.identity.node_id)]
         # One more, for the entry with which `compact` examines a machine that cannot be saved.
         self.state.expect(store.last_index + 1, earlier)
 

@@ -153,7 +153,7 @@ class CompactionPolicy:
             case Effect.FREEZE:
                 self._freeze()
             case Effect.DISCARD_FREEZE:
-                self._multiplexer.give_up_freeze()
+                self._multiplexer.abort_freeze()
             case Effect.WRITE:
                 self._write(self._serialized())
             case Effect.RETRY:
@@ -310,7 +310,7 @@ class CompactionPolicy:
 
     def shrink(self, now: float) -> None:
         """Make the snapshot as small as possible: a follower has no space for it."""
-        if self._multiplexer.anything_died:
+        if self._multiplexer.may_have_garbage:
             self.request(self._multiplexer.index)
         self._minimize(now)
 
@@ -399,7 +399,7 @@ class CompactionPolicy:
         """Request a compaction: while writes are rejected, no segment fills to trigger one."""
         state = self._multiplexer
         acked_bytes = self._frozen_unacked_bytes - state.sessions.kept.size_bytes
-        has_shrunk = state.anything_died or acked_bytes >= self._config.segment_bytes
+        has_shrunk = state.may_have_garbage or acked_bytes >= self._config.segment_bytes
         if not (self._applied_bytes and self._budget.can_compact):
             return
         if has_shrunk:

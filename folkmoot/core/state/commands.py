@@ -43,7 +43,7 @@ from folkmoot.core.protocol.lease_scope import ATTEMPT_AT, LEASE_AT, acts_for_le
 from folkmoot.core.protocol.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
 from folkmoot.core.state.answers import INT_MAX, INT_MIN, BadAnswer, carry, carry_error
 from folkmoot.core.state.apply_results import Results, Untaken
-from folkmoot.core.state.context import TOLD_MAX, EntryContext
+from folkmoot.core.state.context import BATCH_WORK_MAX, EntryContext
 from folkmoot.core.state.entry_frame import EntryFrame
 from folkmoot.core.state.fencing import check_scope
 from folkmoot.core.state.leases.table import Lease
@@ -59,7 +59,7 @@ from folkmoot.core.state.resource_directory import TOGETHER, Directory, deleted
 from folkmoot.core.state.resource_types import UnknownType
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
-from folkmoot.core.state.transactions import BESIDE, Answers, TransactionRunner
+from folkmoot.core.state.transactions import TRANSACTION_FAULT_PREFIX, Answers, TransactionRunner
 
 _SMALL = frozenset({bool, type(None)})
 """Types of answers that nobody has to look at."""
@@ -141,7 +141,7 @@ class CommandRunner:
                 break
             if fault.is_command and index <= entry:
                 reference, name, *rest = operations[entry - index]
-                if name == TOGETHER or fault.error.startswith(BESIDE):
+                if name == TOGETHER or fault.error.startswith(TRANSACTION_FAULT_PREFIX):
                     continue  # another resource's: see core/state/transactions.py
                 operations[entry - index] = [reference, FailingName(fault, name), *rest]
         return operations
@@ -151,7 +151,7 @@ class CommandRunner:
     ) -> None:
         """Apply the session's next commands, as far as the bounds on kept answers let them."""
         context, opened = self._context, session.opened
-        handed, time = context.handed, context.time
+        machine_context, time = context.machine_context, context.time
         changes, period = self._changes, self._changes.period
         bytes_max = self._sessions.kept.bound(self._limits.session_result_bytes_max)
         bytes_free = room_bytes = bytes_max - session.result_bytes
@@ -174,13 +174,17 @@ class CommandRunner:
                     if resource.touched < period or resource.tallies:
                         changes.touch_resource(resource)
                     context.resource = resource
-                    handed.index, handed.time, handed.session = index, time, session.id
+                    machine_context.index, machine_context.time, machine_context.session = (
+                        index,
+                        time,
+                        session.id,
+                    )
                     _, name, args = operation
                     command = resource.commands.get(name)
                     if command and (is_checked or tuple(map(type, args)) in command.plain):
-                        value = command.function(resource.machine, handed, *args)
+                        value = command.function(resource.machine, machine_context, *args)
                     else:
-                        value = resource.call(handed, name, args)
+                        value = resource.call(machine_context, name, args)
                     kind = type(value)
                     if kind not in _SMALL and (kind is not int or not INT_MIN <= value <= INT_MAX):
                         value, size_bytes = carry(value)
@@ -235,10 +239,10 @@ class CommandRunner:
             positions = range(1 + len(operations))
             answers = Answers([None] * len(positions), dict.fromkeys(positions, cut))
         else:
-            is_judged = self._sessions.policy.is_active
+            has_policy = self._sessions.policy.is_active
             self._context.provisional.begin_transaction()
             try:
-                answers = self._together.do(session, operations, is_judged=is_judged)
+                answers = self._together.do(session, operations, has_policy=has_policy)
             finally:
                 self._context.provisional.end_transaction()
         size_bytes = answers.size_bytes
@@ -273,7 +277,7 @@ class CommandRunner:
 
     def _room(self, session: Session) -> int:
         """Return how many answers may still be kept; 0 where the batch has done very much."""
-        if session.ended or self._context.told > 2 * TOLD_MAX:
+        if session.ended or self._context.told > 2 * BATCH_WORK_MAX:
             return 0
         return max(0, self._limits.session_window - (session.sequence - session.low_water))
 
@@ -352,7 +356,7 @@ class CommandRunner:
             self._changes.touch_resource(resource)
         context.resource = resource
         value, size_bytes = carry(resource.call(context.for_machine(), name, args))
-        context.name_retained()
+        context.record_retaining_resource()
         if not existing:
             directory.add(resource)
         answer = [resource.id, value, note]
@@ -410,7 +414,7 @@ class CommandRunner:
                 Fault.of(context.index, DIRECTORY, repr(name), f"raised {type(error).__name__}"),
             ) from error
         if type(reference) is list:
-            context.name_retained()
+            context.record_retaining_resource()
         if resource.id not in self._directory.resources:
             self._directory.add(resource)
         return context.quarantine(resource, repr(name), error, what)

@@ -36,7 +36,7 @@ from folkmoot.core.state.context_checks import (
     pack_event,
 )
 from folkmoot.core.state.deadlines import Deadlines
-from folkmoot.core.state.events import KEPT, OF_SERVERS, PendingEvents, wrong_kind
+from folkmoot.core.state.events import KEPT, SERVER_EVENT_KINDS, PendingEvents, wrong_kind
 from folkmoot.core.state.journal import NOTE_MAX, Journal
 from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine_faults import (
@@ -55,42 +55,42 @@ if TYPE_CHECKING:
     from folkmoot.core.state.snapshot_freeze import Changes
 
 T = TypeVar("T")
-TOLD_MAX = 50_000
+BATCH_WORK_MAX = 50_000
 """What a batch does, about: an event for one session is 1, and so is whatever else takes some 2 us.
 Behind them each frame has one more command that publishes, and behind twice as many none: the
 others come again in later batches.
 """
-ASIDE_MAX = 3_000
+CLEANUP_WORK_MAX = 3_000
 """The same for what no command of the batch does: one batch sees to sessions that ended, or
 did not read, which takes some 10 ms; then the next ones go on.
 """
-FIRST_ASIDE_MAX = 50_000
+FIRST_RELEASE_CLEANUP_WORK_MAX = 50_000
 """The same in entries of 0.1.0."""
-FLOOD_MAX = 200_000
+BATCH_EVENTS_MAX = 200_000
 """Events in one batch. It stops before, but one command, transaction or end of a session may go
 that far. Beyond it those that may be dropped are left out, and sessions are told to look anew. So
 no machine stalls the servers with thousands of changes for thousands of watchers.
 """
-LOSS = 10
+HOOK_WORK = 10
 """As how many events it counts that a machine hears of a session's end, or of one that does not
 read.
 """
-WORDS_MAX = 1000
+BROKEN_MESSAGE_MAX = 1000
 """Characters of what sessions are told of a broken resource: that is never too large an event."""
 ITEMS_MAX = 1 << 24
 """Items that one entry may own: more than fit into the largest frame."""
-_NONE_MAY = 1 << 64
+_RETAIN_FORBIDDEN = 1 << 64
 """As `EntryContext.retained`: an index that no entry has."""
 
 
-class _Nobody:
+class _NoResource:
     """Stands for `EntryContext.resource` while no machine may change anything."""
 
     def __getattr__(self, name: str) -> NoReturn:
         raise UsageError(STALE_CONTEXT)
 
 
-_NOBODY = cast("Resource", _Nobody())
+_NO_RESOURCE = cast("Resource", _NoResource())
 
 
 class ReadContext:
@@ -143,14 +143,15 @@ class EntryContext(ReadContext):
     """The context of a command, a deadline, or the end of a session.
 
     - `resource` is the one whose machine is being called; deadlines and events are booked to it. It
-      has been touched before (see core/state/snapshot_freeze.py). It is `_NOBODY` between batches,
-      and while a machine is called without a context: one that has kept its own, and uses it in a
-      query, would change one server alone.
+      has been touched before (see core/state/snapshot_freeze.py). It is `_NO_RESOURCE` between
+      batches, and while a machine is called without a context: one that has kept its own, and uses
+      it in a query, would change one server alone.
     - `effect` is the index of the last entry whose COMMAND published, superseded or touched a
       deadline: a command that raises a CommandError must not have done so, nor retained.
     - `retained` is the index of the last entry that came to own items; beyond all indexes while a
       machine is called that is not executing a command.
-    - Between entries `unsettled` is False, and `overflowed`, `flooded` and `bereft` are empty.
+    - Between entries `unsettled` is False, and `overflowed`, `flooded` and `maybe_unused` are
+    empty.
     """
 
     __slots__ = (
@@ -165,8 +166,8 @@ class EntryContext(ReadContext):
         "_speaks_itself",
         "_superseded_items",
         "audited",
-        "bereft",
         "dirty",
+        "earlier_faults",
         "effect",
         "ending",
         "epoch",
@@ -174,13 +175,14 @@ class EntryContext(ReadContext):
         "first_index",
         "flooded",
         "folkmoot_attempt",
-        "handed",
         "is_first_release",
         "is_full",
         "journal",
         "known",
         "lease",
         "levels",
+        "machine_context",
+        "maybe_unused",
         "overflowed",
         "provisional",
         "publications",
@@ -192,7 +194,6 @@ class EntryContext(ReadContext):
         "settled",
         "silent_work",
         "told",
-        "told_faults",
         "unsettled",
     )
 
@@ -206,7 +207,7 @@ class EntryContext(ReadContext):
     ) -> None:
         """`broken` is the directory's."""
         super().__init__(sessions)
-        self.resource = _NOBODY
+        self.resource = _NO_RESOURCE
         self.journal = Journal()
         self.effect = 0
         self.retained = 0
@@ -232,7 +233,7 @@ class EntryContext(ReadContext):
         """Sessions that an administrator ends with this entry, and how."""
         self.audited: list[Audited] = []
         """What this batch has done that belongs into the audit trail."""
-        self.bereft: set[int] = set()
+        self.maybe_unused: set[int] = set()
         """Resources that may have no session and nothing to keep any more."""
         self.dirty: dict[int, None] = {}
         """Sessions with new events in this batch."""
@@ -242,10 +243,10 @@ class EntryContext(ReadContext):
         """Faults of entries that are to be applied yet, by entry and resource, in that order."""
         self.settled = 0
         """Up to this entry a machine failed only where that was told; else it has changed since."""
-        self.told_faults: Container[tuple[int, int]] = ()
+        self.earlier_faults: Container[tuple[int, int]] = ()
         """Where it was, by entry and resource."""
         self.told = 0
-        """What this batch has done: see TOLD_MAX."""
+        """What this batch has done: see BATCH_WORK_MAX."""
         self.silent_work: dict[int, int] = {}
         """By resource: what it did at the index `published` that was no event."""
         self.publications: dict[int, list[int]] = {}
@@ -255,10 +256,10 @@ class EntryContext(ReadContext):
         self._sent_by: Counter[int] = Counter()
         """The same by resource, at the index `published`."""
         self.flooded: dict[int, Resource] = {}
-        """Resources of which events were left out in this entry (FLOOD_MAX)."""
+        """Resources of which events were left out in this entry (BATCH_EVENTS_MAX)."""
         self.published = 0
         self.is_full = False
-        """Whether this batch has told more than TOLD_MAX."""
+        """Whether this batch has told more than BATCH_WORK_MAX."""
         self.first_index = 0
         """Index of the batch's first entry."""
         self._speaks_itself = False
@@ -266,10 +267,10 @@ class EntryContext(ReadContext):
         self._broken = broken
         self._deadlines = deadlines
         self._changes = changes
-        changes.withhold = self.withhold
+        changes.clear_resource = self.clear_resource
         self.begin_period()
         self.provisional = ProvisionalClaims(self, sessions, changes, deadlines)
-        self.handed = MachineContext(self)
+        self.machine_context = MachineContext(self)
         """What machines have of this."""
         self._count_max = limits.session_events_max
         self._bytes_max = limits.session_event_bytes_max
@@ -285,11 +286,15 @@ class EntryContext(ReadContext):
         """Whether the restrictions apply that came after 0.1.0 and that level 2 lifts."""
         return level_of(self.levels, PROGRAM) == 1 and not self.is_first_release
 
-    def aside_max(self, *, is_going_on: bool = False) -> int:
-        """Return ASIDE_MAX; or what 0.1.0 had, at first and where a later batch goes on."""
+    def cleanup_work_max(self, *, is_continuation: bool = False) -> int:
+        """Return CLEANUP_WORK_MAX; or what 0.1.0 had, at first and where a later batch goes on."""
         if self.is_first_release:
-            return FIRST_ASIDE_MAX // 4 if is_going_on else FIRST_ASIDE_MAX
-        return ASIDE_MAX
+            return (
+                FIRST_RELEASE_CLEANUP_WORK_MAX // 4
+                if is_continuation
+                else FIRST_RELEASE_CLEANUP_WORK_MAX
+            )
+        return CLEANUP_WORK_MAX
 
     @staticmethod
     def accept() -> None:
@@ -367,7 +372,7 @@ class EntryContext(ReadContext):
     def count_work(self, count: int) -> None:
         """Count work that no machine does, or that stays done whatever becomes of it."""
         self.told += count
-        if self.told > TOLD_MAX:
+        if self.told > BATCH_WORK_MAX:
             self.is_full = self.unsettled = True
 
     def _forget_entry(self) -> None:
@@ -396,7 +401,7 @@ class EntryContext(ReadContext):
         resource_id = self.resource.id
         if not isinstance(kind, str):
             raise wrong_kind(kind)
-        if kind in OF_SERVERS and not self._speaks_itself:
+        if kind in SERVER_EVENT_KINDS and not self._speaks_itself:
             if self._is_level_1:
                 raise wrong_kind(kind)
             kind = ESCAPED[kind]
@@ -407,7 +412,7 @@ class EntryContext(ReadContext):
             return
         targets: Iterable[int] = (sessions,) if type(sessions) is int else sessions  # type: ignore[assignment]
         if self._sessions.leases.by_number or isinstance(targets, (set, frozenset)):
-            targets = self._addressees(targets)
+            targets = self._recipients(targets)
         reached = self.publications.setdefault(resource_id, [])
         event = b""
         source = KEPT if keep else resource_id
@@ -416,7 +421,7 @@ class EntryContext(ReadContext):
         try:
             for target in targets:
                 session = self._sessions.get(target)
-                if session is None or (is_ruled and not self._may_hear(session)):
+                if session is None or (is_ruled and not self._may_read(session)):
                     passed += 1
                     continue
                 session_id = session.id  # `target` may be True, or 2.0
@@ -445,7 +450,7 @@ class EntryContext(ReadContext):
             self.told = told
             if passed:
                 self.worked(passed)
-        if told > TOLD_MAX:
+        if told > BATCH_WORK_MAX:
             self.is_full = self.unsettled = True
 
     def folkmoot_publish_all(
@@ -459,13 +464,13 @@ class EntryContext(ReadContext):
         queues = [
             one.events
             for one in map(self._sessions.get, sessions)
-            if one and not one.is_lease and source not in one.events.lost and self._may_hear(one)
+            if one and not one.is_lease and source not in one.events.lost and self._may_read(one)
         ]
         kept = self._sessions.kept
         is_within_limits = (
             len(queues) == len(sessions)
             and source not in self.flooded
-            and self.sent + count <= FLOOD_MAX
+            and self.sent + count <= BATCH_EVENTS_MAX
             and kept.size_bytes + size_bytes * len(queues) <= kept.bytes_max
             and all(one.count + len(events) <= self._count_max for one in queues)
             and all(one.size_bytes + size_bytes <= self._bytes_max for one in queues)
@@ -481,7 +486,7 @@ class EntryContext(ReadContext):
         self._sent_by[source] += count
         self.count_work(count)
 
-    def _addressees(self, targets: Iterable[int]) -> list[int]:
+    def _recipients(self, targets: Iterable[int]) -> list[int]:
         """Return the addressees of an event in order, with each lease's followers in its place."""
         found = sorted(targets) if isinstance(targets, (set, frozenset)) else list(targets)
         leases = self._sessions.leases.by_number
@@ -498,7 +503,7 @@ class EntryContext(ReadContext):
         """Say whether an event that may be dropped is left out, and note it."""
         resource = self.resource
         if resource.id not in self.flooded:
-            if self.sent <= FLOOD_MAX or self.is_first_release:
+            if self.sent <= BATCH_EVENTS_MAX or self.is_first_release:
                 return False
             self.flooded[resource.id] = resource
             self.unsettled = True
@@ -515,7 +520,7 @@ class EntryContext(ReadContext):
                     self._sessions.cut[session.id] = session
         self.flooded.clear()
 
-    def _may_hear(self, session: Session) -> bool:
+    def _may_read(self, session: Session) -> bool:
         return self._sessions.policy.allows(session.identity, "read", self.resource.name)
 
     def set_deadline(self, key: str, time: int) -> None:
@@ -581,22 +586,26 @@ class EntryContext(ReadContext):
         else:
             self._changes.ledger.superseded_parts.extend(parts)
 
-    def withhold(self) -> None:
+    def clear_resource(self) -> None:
         """Let no machine change anything until the next one is called with a context."""
-        self.resource = _NOBODY
+        self.resource = _NO_RESOURCE
 
     def for_machine(self) -> MachineContext:
         """Return what the next call of a machine is to see."""
-        handed = self.handed
-        handed.index, handed.time, handed.session = self.index, self.time, self.session
-        return handed
+        machine_context = self.machine_context
+        machine_context.index, machine_context.time, machine_context.session = (
+            self.index,
+            self.time,
+            self.session,
+        )
+        return machine_context
 
     @property
     def is_half_full(self) -> bool:
-        """Whether this batch has told more than half of TOLD_MAX."""
-        return 2 * self.told > TOLD_MAX
+        """Whether this batch has told more than half of BATCH_WORK_MAX."""
+        return 2 * self.told > BATCH_WORK_MAX
 
-    def name_retained(self) -> None:
+    def record_retaining_resource(self) -> None:
         """Note what resource the entry named, if it owns items: it does not say the id."""
         if self.retained == self.index:
             self._changes.ledger.named[self.index] = self.resource.id
@@ -610,21 +619,21 @@ class EntryContext(ReadContext):
         self.publish(sessions, kind, payload, keep=True)
         self._speaks_itself = False
 
-    def lose(self, resource: Resource, session_id: int) -> None:
+    def notify_session_ended(self, resource: Resource, session_id: int) -> None:
         """Tell a machine that it has lost a session. The marks are the caller's to remove."""
-        self.count_work(LOSS)
+        self.count_work(HOOK_WORK)
         self.journal.left(resource.name, session_id, self.time, self.index)
-        self.call_aside(resource, "session_ended", session_id)
-        self.note_bereft(resource)
+        self.call_hook(resource, "session_ended", session_id)
+        self.collect_later(resource)
 
     def resync(self, resource: Resource, session: Session) -> None:
         """Tell a session that it has missed events of a resource, and its machine to send none."""
-        self.count_work(LOSS)
+        self.count_work(HOOK_WORK)
         if resource.id in session.opened:
-            self.call_aside(resource, "cut_subscriptions", session.id)
+            self.call_hook(resource, "cut_subscriptions", session.id)
         self.publish_for(resource, session.id, "resync")
 
-    def call_aside(self, resource: Resource, method: str, *args: object) -> bool:
+    def call_hook(self, resource: Resource, method: str, *args: object) -> bool:
         """Call a method of a resource's machine that is no command; say whether its answer is true.
 
         False where it fails.
@@ -632,11 +641,11 @@ class EntryContext(ReadContext):
         self._changes.touch_resource(resource)
         self.resource = resource
         before = self.session, self.retained
-        self.session, self.retained = 0, _NONE_MAY
+        self.session, self.retained = 0, _RETAIN_FORBIDDEN
         answer = False
         try:
             if self.known:
-                self.heed(resource, call_of(method, args))
+                self.raise_if_known(resource, call_of(method, args))
             answer = bool(getattr(resource.hooks, method)(self.for_machine(), *args))
         except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
             self.quarantine(resource, call_of(method, args), error)
@@ -652,26 +661,26 @@ class EntryContext(ReadContext):
         self._changes.touch_resource(resource)
         try:
             if self.known:
-                self.heed(resource, call_of(question, args))
-            self.withhold()
+                self.raise_if_known(resource, call_of(question, args))
+            self.clear_resource()
             found = getattr(resource.hooks, question)
             return answer(found(*args) if callable(found) else found)
         except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
             self.quarantine(resource, call_of(question, args), error)
             return answer()
 
-    def examine(self, resource: Resource) -> None:
+    def check_serializable(self, resource: Resource) -> None:
         """Have a machine say what its state is, as a freeze does, and break it where it cannot."""
         self._changes.touch_resource(resource)
         call = f"{resource.record_method}()"
         try:
-            self.heed(resource, call)
-            self.withhold()
+            self.raise_if_known(resource, call)
+            self.clear_resource()
             resource.pack_state(resource.record_method)
         except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
             self.quarantine(resource, call, error)
 
-    def heed(self, resource: Resource, call: str) -> None:
+    def raise_if_known(self, resource: Resource, call: str) -> None:
         """Raise KnownFault where a machine is known to fail in the call that is to come."""
         fault = self.known.get((self.index, resource.id))
         if fault is not None and fault.call == bounded(call):
@@ -694,10 +703,10 @@ class EntryContext(ReadContext):
         else:
             what = what or f"raised {type(error).__name__}"
             fault = Fault.of(self.index, resource.id, call, what)
-            if self.index <= self.settled and (self.index, resource.id) not in self.told_faults:
+            if self.index <= self.settled and (self.index, resource.id) not in self.earlier_faults:
                 raise changed(where, fault, error) from error
         self._take_back(resource.id)
-        self.count_work(LOSS)
+        self.count_work(HOOK_WORK)
         self._deadlines.drop(resource.id)
         self.provisional.forget_resource(resource.id)
         if resource.by_entries:
@@ -707,7 +716,7 @@ class EntryContext(ReadContext):
         for session_id in resource.sessions:
             self._sessions.watches.changed(resource.id, session_id)
         answer = broken(where, fault)
-        self.publish_for(resource, resource.sessions, "broken", str(answer)[:WORDS_MAX])
+        self.publish_for(resource, resource.sessions, "broken", str(answer)[:BROKEN_MESSAGE_MAX])
         self.note("broken", 0, why=str(fault)[: NOTE_MAX // 2])
         self.effect = 0
         self.failed.append(ResourceFailed(where, fault, error))
@@ -739,7 +748,7 @@ class EntryContext(ReadContext):
                 overflowing.pop(resource_id, None)
                 if not overflowing:
                     del self.overflowed[session.id]
-        self.is_full = self.told > TOLD_MAX
+        self.is_full = self.told > BATCH_WORK_MAX
 
     def over_bounds(self, events: PendingEvents) -> bool:
         """Whether a session's pending events pass one of their two bounds."""
@@ -759,14 +768,14 @@ class EntryContext(ReadContext):
         """Whether a session can be told more that is not to be dropped."""
         return 2 * events.count <= self._count_max and 2 * events.size_bytes <= self._bytes_max
 
-    def note_bereft(self, resource: Resource) -> None:
+    def collect_later(self, resource: Resource) -> None:
         """Look at the end of the entry whether the resource is to be collected."""
-        self.bereft.add(resource.id)
+        self.maybe_unused.add(resource.id)
         self.unsettled = True
 
     def _retain_many(self, count: int) -> None:
         """Retain several items, or those of a machine that is held to its word, or raise."""
-        if self.retained == _NONE_MAY:
+        if self.retained == _RETAIN_FORBIDDEN:
             raise UsageError("retain() outside of a command")
         if self.retained == self.index:
             raise UsageError("retain() twice in one entry")

@@ -160,7 +160,7 @@ class BlockedTasks:
                 if not found:
                     del index[resource_id]
 
-    def circle(
+    def find_cycle(
         self, task: BlockedTask, is_before: IsBefore, held_up: HeldUp, affords: Affords
     ) -> list[tuple[int, BlockedTask]]:
         """Return why a task that was added would never go on; empty if it may.

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable
 from itertools import takewhile
 
 from folkmoot.core.state.apply_results import Applied, Flooded
-from folkmoot.core.state.context import LOSS, EntryContext
+from folkmoot.core.state.context import HOOK_WORK, EntryContext
 from folkmoot.core.state.deadlines import Deadlines, Due
 from folkmoot.core.state.machine_faults import KnownFault, ResourceFailed
 from folkmoot.core.state.resource_directory import Directory
@@ -31,7 +31,7 @@ from folkmoot.core.state.snapshot_freeze import Changes
 
 DUE_MAX = 800
 """Deadlines that a batch fires: some 10 ms of work."""
-FIRST_DUE_MAX = 2000
+FIRST_RELEASE_DUE_MAX = 2000
 """The same in entries of 0.1.0."""
 DUE_SHARE = 256
 """It fires one in so many of all that there are on top. Else a client that goes on setting more
@@ -89,14 +89,14 @@ class EntryFrame:
     def expire_leases(self) -> None:
         """End the leases that are due, as many as one batch can afford."""
         context, leases = self.context, self._sessions.leases
-        told_max = context.told + context.aside_max()
-        while context.told < told_max and (lease := leases.first()) is not None:
+        work_max = context.told + context.cleanup_work_max()
+        while context.told < work_max and (lease := leases.first()) is not None:
             if leases.expiry(lease) > context.time:
                 return
             self.end(lease, "expired")
-            context.count_work(LOSS)
+            context.count_work(HOOK_WORK)
 
-    def relieve(self) -> None:
+    def shed_unread(self) -> None:
         """Make room where clients leave much unread: those that leave most are cut first.
 
         What cannot be dropped, grants and answers, may take a quarter of all. Beyond it the
@@ -132,25 +132,25 @@ class EntryFrame:
         leaving = sessions.leaving.values() if time >= sessions.leave_at else ()
         if not (sessions.cut or leaving):
             return
-        told_max = context.told + context.aside_max(is_going_on=True)
-        work = [one for one in leaving if sessions.over_at(one) <= time]
+        work_max = context.told + context.cleanup_work_max(is_continuation=True)
+        work = [one for one in leaving if sessions.release_time(one) <= time]
         if work and len(work) + len(sessions.cut) > 1 and not context.is_first_release:
             oldest = min(work, key=lambda one: one.id)
-            share = context.aside_max() // OLDEST_SHARE + 1
-            self._ends.tell_resources(oldest, context.told + share)
+            share = context.cleanup_work_max() // OLDEST_SHARE + 1
+            self._ends.notify_resources(oldest, context.told + share)
             if not oldest.opened:
                 work.remove(oldest)
-            told_max = max(told_max, context.told + 1)  # the next has its turn in any case
+            work_max = max(work_max, context.told + 1)  # the next has its turn in any case
         work += sessions.cut.values()
         for session in sorted(work, key=_what_is_left):
-            tell = self._ends.tell_resources if session.ended else self._tell_session
-            tell(session, told_max)
-            if context.told >= told_max:
+            tell = self._ends.notify_resources if session.ended else self._send_resyncs
+            tell(session, work_max)
+            if context.told >= work_max:
                 return
         if leaving:
-            sessions.leave_at = min(map(sessions.over_at, leaving), default=0)
+            sessions.leave_at = min(map(sessions.release_time, leaving), default=0)
 
-    def forget_full(self) -> None:
+    def pause_blocked_resyncs(self) -> None:
         """Pass over sessions that were cut and have no room, until they acknowledge something: so
         those are left who can be told more, on each server alike, and also behind a restore.
         """
@@ -168,16 +168,16 @@ class EntryFrame:
     def _fire(self, find: Callable[[int, int], list[Due]]) -> None:
         """Fire what is due, as far as one batch goes."""
         context, deadlines = self.context, self._deadlines
-        due_max = self.extra_work + (FIRST_DUE_MAX if context.is_first_release else DUE_MAX)
+        due_max = self.extra_work + (FIRST_RELEASE_DUE_MAX if context.is_first_release else DUE_MAX)
         for due in find(context.time, due_max + len(deadlines) // DUE_SHARE):
             if context.is_half_full:
                 break  # the batch's own commands may tell as much again
             resource = self._directory.resources[due[1]]
             self._changes.touch_resource(resource)
             if deadlines.claim(due):
-                context.call_aside(resource, "on_deadline", due[2])
+                context.call_hook(resource, "on_deadline", due[2])
                 if not resource.sessions:
-                    context.note_bereft(resource)
+                    context.collect_later(resource)
 
     def leave(self) -> None:
         """Settle what the entry left."""
@@ -194,9 +194,9 @@ class EntryFrame:
                 first = next(iter(context.flooded.values()))
                 self.applied.flooded = Flooded(first.describe(), len(first.sessions))
             context.settle_flooded()
-        if context.bereft:
-            self._directory.collect(context.bereft, context)
-            context.bereft.clear()
+        if context.maybe_unused:
+            self._directory.collect(context.maybe_unused, context)
+            context.maybe_unused.clear()
         context.unsettled = False
 
     def _settle(self, session_id: int) -> None:
@@ -210,7 +210,7 @@ class EntryFrame:
         if discarded or context.over_share(session.events):
             self._cut(session, discarded)
 
-    def settle_known(self, last_index: int) -> None:
+    def apply_known_faults(self, last_index: int) -> None:
         """Break what is known to have broken up to the end of a batch, if it did not by itself.
 
         A machine that was mended may not come to the call that failed; and what failed may have
@@ -237,13 +237,13 @@ class EntryFrame:
         """End a session (see `SessionEnd.end`)."""
         self._ends.end(session, reason, self.applied, early=early)
 
-    def _tell_session(self, session: Session, told_max: int) -> None:
+    def _send_resyncs(self, session: Session, work_max: int) -> None:
         """Tell a session of which resources it has lost events, as far as the batch has room, and
         the session: it cannot lose what it is told here.
         """
         context, lost = self.context, session.events.lost
         self._changes.touch_session(session)
-        for resource_id in as_many_as_fit(context, lost, told_max):
+        for resource_id in as_many_as_fit(context, lost, work_max):
             if not context.has_room(session.events):
                 break
             resource = self._directory.resources.get(resource_id)
@@ -268,7 +268,7 @@ class EntryFrame:
         for resource_id in [one for one in lost if one not in self._directory.resources]:
             del lost[resource_id]
         self._sessions.cut[session.id] = session
-        self._tell_session(session, context.aside_max())
+        self._send_resyncs(session, context.cleanup_work_max())
         if context.over_bounds(session.events):
             self.end(session, "expired", early=True)
 

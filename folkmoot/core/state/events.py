@@ -21,7 +21,7 @@ from typing import Any
 from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.unacknowledged_bytes import EVENT_BYTES, KeptTotal, weight_of_events
 
-OF_SERVERS = frozenset({"resync", "deleted", "broken"})
+SERVER_EVENT_KINDS = frozenset({"resync", "deleted", "broken"})
 """Kinds of events by which the servers speak of a resource themselves."""
 KEPT = 0
 """The source of an event that is never dropped."""

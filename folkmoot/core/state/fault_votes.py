@@ -169,7 +169,7 @@ class Reports:
                 batch.release()
             yield batch
 
-    def told(self, node_id: int | None = None) -> set[Key]:
+    def reported(self, node_id: int | None = None) -> set[Key]:
         """Return where that member has found a fault; by default, where any member has."""
         return {
             key
@@ -328,7 +328,7 @@ class Findings:
         """Say at once what is not in the log yet: it may have been lost with the last leader."""
         self._say_at = 0.0
 
-    def say(self, now: float) -> Group | None:
+    def next_report(self, now: float) -> Group | None:
         """Return what is to go into the log now; it comes again until it is there."""
         if now < self.deadline():
             return None
@@ -346,7 +346,7 @@ class Findings:
         return encode_findings(self.node_id, faults, unsaved[:FAULTS_MAX])
 
     def deadline(self) -> float:
-        """When `say` has something to say."""
+        """When `next_report` has something to say."""
         if self._unsaid or self._unsaved:
             return self._say_at
         return self._remind_at if self._open else math.inf

@@ -181,7 +181,7 @@ class Journal:
         self._count = 0
         self._untold: deque[EndedSession] = deque()
         """A session for each item that was added to its `untold`, oldest first."""
-        self.lately_lost: deque[str] = deque(maxlen=NAME_MAX)
+        self.recently_lost: deque[str] = deque(maxlen=NAME_MAX)
         """The names of the resources with the last losses."""
         self.dropped: list[str] = []
         """`Applied.dropped` of the current batch."""
@@ -198,7 +198,7 @@ class Journal:
             self._by_name.move_to_end(name)
         found.append(happening)
         if happening[2] in LOSSES and happening[5]:
-            self.lately_lost.append(name)
+            self.recently_lost.append(name)
         self._count += 1
         if len(found) > 2 * NAME_MAX:
             kept = _worth_keeping(found[:NAME_MAX])

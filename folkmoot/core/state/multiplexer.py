@@ -119,7 +119,7 @@ class Multiplexer:
         """
         self.replay_us = 0
         """The estimated time to replay all batches that this object has applied. Not replicated."""
-        self.is_pressing = False
+        self.has_earlier_deadline = False
         """Whether `next_deadline` may be earlier than before the last batch."""
         self._usable = True
         self._handlers: dict[int, Callable[[Group, int], None]] = {
@@ -154,7 +154,7 @@ class Multiplexer:
         self.time = batch.log_time
         applied = self._frame.begin(batch.first_index, batch.log_time)
         if is_new_second and self.sessions.kept.is_much:
-            self._frame.relieve()
+            self._frame.shed_unread()
         index = batch.first_index
         for group in batch.groups:
             self._frame.context.index = index
@@ -167,10 +167,10 @@ class Multiplexer:
             f"groups up to entry {index - 1}, batch up to {batch.last_index}"
         )
         if self._frame.context.known:
-            self._frame.settle_known(batch.last_index)
+            self._frame.apply_known_faults(batch.last_index)
         if self.sessions.cut:
-            self._frame.forget_full()
-        self._frame.context.withhold()
+            self._frame.pause_blocked_resyncs()
+        self._frame.context.clear_resource()
         self.replay_us += (
             BATCH_US
             + ENTRY_US * (batch.last_index - self.index)
@@ -181,7 +181,7 @@ class Multiplexer:
         self.index = batch.last_index
         self._usable = True
         deadlines, sessions = self._deadlines, self.sessions
-        self.is_pressing = bool(deadlines.is_earlier or sessions.leaving or sessions.cut)
+        self.has_earlier_deadline = bool(deadlines.is_earlier or sessions.leaving or sessions.cut)
         deadlines.is_earlier = False
         return applied
 
@@ -269,7 +269,7 @@ class Multiplexer:
                     session = self.sessions.get(decode_session_id(group.payload))
                     yield from [] if session is None else list(session.opened)
 
-    def foresee(self, faults: Iterable[Fault]) -> None:
+    def add_known_faults(self, faults: Iterable[Fault]) -> None:
         """Have machines fail where they are known to have failed, in entries that are to come.
 
         Where that entry is applied already, and the resource is sound here, it breaks with the next
@@ -283,11 +283,14 @@ class Multiplexer:
     def expect(self, settled: int, told: Collection[tuple[int, int]]) -> None:
         """Raise MachineFault for a new failure up to the entry `settled`, and break nothing.
 
-        `told` has the log index and resource ID of the earlier failures. Those given to `foresee`
-        count too, so call that first.
+        `told` has the log index and resource ID of the earlier failures. Those given to
+        `add_known_faults` count too, so call that first.
         """
         context = self._frame.context
-        context.settled, context.told_faults = settled, EarlierFaults([*told, *self.known_faults])
+        context.settled, context.earlier_faults = (
+            settled,
+            EarlierFaults([*told, *self.known_faults]),
+        )
 
     def query(self, session: int, operation: list[Any], identity: str = "") -> Any:
         """Answer a read, `[resource, name, args]`, from the present state. Changes nothing. It has
@@ -358,7 +361,7 @@ class Multiplexer:
         return self._frame.context.index
 
     @property
-    def anything_died(self) -> bool:
+    def may_have_garbage(self) -> bool:
         """Whether the next snapshot may be smaller: items have died, or records may have shrunk."""
         ledger = self._changes.ledger
         have_died = ledger.superseded or ledger.superseded_parts or ledger.deleted
@@ -396,9 +399,9 @@ class Multiplexer:
         self._frame.context.begin_period()
         return freeze
 
-    def give_up_freeze(self) -> None:
+    def abort_freeze(self) -> None:
         """Give up the freeze that is under way; the next one has all that it had."""
-        self._changes.give_up()
+        self._changes.abort_freeze()
         self._frame.context.begin_period()
 
     @classmethod
@@ -426,12 +429,12 @@ class Multiplexer:
         found.unix_offset = restore.unix_offset
         found.journal.begin(restore.time, restore.unix_offset or 0)
         found._changes.begin(found.index)
-        found._frame.forget_full()
+        found._frame.pause_blocked_resyncs()
         for resource_id in restore.broken:
             found._changes.touch_resource(found.directory.resources[resource_id])
             found._changes.ledger.deleted.append(resource_id)
             found._frame.context.provisional.forget_resource(resource_id)
-        found.foresee(known)
+        found.add_known_faults(known)
         found._frame.context.begin_period()
         return found
 
@@ -632,7 +635,7 @@ class Multiplexer:
             for resource_id in found.unsaved:
                 resource = self.directory.resources.get(resource_id)
                 if resource is not None and resource.record_method:
-                    self._frame.context.examine(resource)
+                    self._frame.context.check_serializable(resource)
 
     def _loss_report(self, group: Group, index: int) -> None:
         with suppress(RemoteProtocolError):

@@ -54,7 +54,7 @@ class _Entry(Protocol):
 
     def count_work(self, count: int) -> None: ...
 
-    def call_aside(self, resource: Resource, method: str, *args: object) -> bool: ...
+    def call_hook(self, resource: Resource, method: str, *args: object) -> bool: ...
 
 
 class _Request(NamedTuple):
@@ -162,7 +162,7 @@ class ProvisionalClaims:
             self.forget(key)
             holder = self._sessions.get(owner) or self._sessions.leaving.get(owner)
             if holder is not None and (resource := holder.opened.get(resource_id)) is not None:
-                self._context.call_aside(resource, "folkmoot_drop_claim", owner, request)
+                self._context.call_hook(resource, "folkmoot_drop_claim", owner, request)
 
     def restore(self, sessions: Iterable[Session]) -> None:
         """Build the index for restored sessions."""

@@ -67,10 +67,10 @@ class Rehearsal(Trials):
         except BaseException as error:  # a faulty custom machine must not stop this server
             raise BadCommand(f"not applied: a machine raised {text_of(error, repr)}") from error
 
-    def _make(self, reference: list[Any], number: int, beside: int) -> Resource:
+    def _make(self, reference: list[Any], number: int, pending: int) -> Resource:
         """Unlike `Directory.make`, leave no broken resource behind if the constructor fails."""
         name, type_name, version, config = reference
-        self._directory.check_creation(self._context, beside)
+        self._directory.check_creation(self._context, pending)
         machine = self._directory.types.try_machine(type_name, config)
         return Resource(number, name, type_name, version, config, self._session.id, machine)
 

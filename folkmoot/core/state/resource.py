@@ -118,7 +118,7 @@ class Resource:
         else:
             self.tallies.append((tally, term))
 
-    def give_up(self, fault: Fault) -> None:
+    def mark_broken(self, fault: Fault) -> None:
         """Be broken from now on."""
         self.machine = BrokenMachine(fault)
         self.__attrs_post_init__()

@@ -46,7 +46,7 @@ from folkmoot.core.state.access.policy import CLIENT
 from folkmoot.core.state.access.quotas import Quotas
 from folkmoot.core.state.access.usage import stored_bytes
 from folkmoot.core.state.codecs import CodecRecords
-from folkmoot.core.state.context import LOSS, TOLD_MAX, EntryContext, ReadContext
+from folkmoot.core.state.context import BATCH_WORK_MAX, HOOK_WORK, EntryContext, ReadContext
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.deadlock import NAMED_MAX, BlockedTask, Claim, Place, deadlock
 from folkmoot.core.state.leases.commands import LeaseCommands
@@ -99,7 +99,7 @@ LEASE_OPENED_MIN = 8
 AHEAD_MAX = 100_000
 """A deletion waits for so many entries at most: a machine may want to stay for ever."""
 SEARCH_WORK_MAX = 20_000
-"""The work (see TOLD_MAX) after which the search for a deadlock is given up."""
+"""The work (see BATCH_WORK_MAX) after which the search for a deadlock is given up."""
 WALK_WORK_MAX = 500
 """What it counts at most that a machine goes through its claims: 1 for each KiB that it stores."""
 CONSTRUCTOR = "__init__()"
@@ -194,7 +194,7 @@ class Directory(LeaseCommands):
             resource = session.opened.get(resource_id)
             if resource is None:
                 continue
-            if context.call_aside(resource, "keeps_open", session.id):
+            if context.call_hook(resource, "keeps_open", session.id):
                 kept.append(resource_id)
                 continue
             self._leave(context, session, resource)
@@ -277,10 +277,12 @@ class Directory(LeaseCommands):
         session = self._session(context)
         self._changes.touch_session(session)
         kept = [one for one in dict.fromkeys([*ids, *session.taken]) if one in session.opened]
-        for resource_id in _some(context, sorted(session.opened.keys() - kept)[:OFFERED_MAX]):
+        for resource_id in _within_budget(
+            context, sorted(session.opened.keys() - kept)[:OFFERED_MAX]
+        ):
             self._leave(context, session, session.opened[resource_id])
-        for resource_id in _some(context, kept if session.heir is None else []):
-            context.call_aside(session.opened[resource_id], "session_offered", session.id)
+        for resource_id in _within_budget(context, kept if session.heir is None else []):
+            context.call_hook(session.opened[resource_id], "session_offered", session.id)
         context.resource = self.itself
         session.heir = secret_hash, tuple(kept)
         self._sessions.drop_witness(session)  # the offer must outlive the process
@@ -312,12 +314,12 @@ class Directory(LeaseCommands):
         self._changes.touch_session(session)
         until = context.time + min(within_ms, OFFERED_MAX_MS)
         names = _Names()
-        for resource in _some(context, found):  # the rest ends with the old session
+        for resource in _within_budget(context, found):  # the rest ends with the old session
             names.append(resource.name)
             self.mark_open(resource, session.id)
             session.taken = (*session.taken[-OFFERED_MAX:], resource.id)
-            context.call_aside(resource, "hand_over", old.id, session.id, until)
-        context.count_work(LOSS * len(names))  # only now: it is no reason to leave one out
+            context.call_hook(resource, "hand_over", old.id, session.id, until)
+        context.count_work(HOOK_WORK * len(names))  # only now: it is no reason to leave one out
         context.end_later(old, "closed")
         return names
 
@@ -348,7 +350,7 @@ class Directory(LeaseCommands):
         self._changes.touch_session(session)
         tasks.add(session, task)
         asks = partial(self._is_before, context), partial(self._held_up, context)
-        links = tasks.circle(task, *asks, partial(_affords, context, context.told))
+        links = tasks.find_cycle(task, *asks, partial(_affords, context, context.told))
         if links:
             tasks.remove(session, number)
             context.resource = self.resources[links[0][0]]
@@ -489,9 +491,9 @@ class Directory(LeaseCommands):
                 rows.append((task.session, context.client_name(task.session), *row))
         return rows
 
-    def admit(self, context: EntryContext, operation: _Plain, beside: int = 0) -> None:
+    def admit(self, context: EntryContext, operation: _Plain, pending: int = 0) -> None:
         """Raise where the rules or a quota forbid a command that is to be applied now, behind so
-        many others `beside` it in its transaction.
+        many others `pending` it in its transaction.
         """
         policy = self._sessions.policy
         if type(operation[1]) is FailingName:
@@ -500,7 +502,7 @@ class Directory(LeaseCommands):
             if policy.is_on:
                 self.authorizer.check(context.identity, operation, True)
             if policy.quotas:
-                self.quotas.check_command(context, operation, beside)
+                self.quotas.check_command(context, operation, pending)
         except CommandError as error:
             context.resource = self.itself
             if isinstance(error, PermissionDenied):
@@ -618,23 +620,23 @@ class Directory(LeaseCommands):
         config: dict[str, object],
         *,
         number: int = 0,
-        beside: int = 0,
+        pending: int = 0,
     ) -> Resource:
         """Make a new resource, with this entry's index as id, or `number`, with so many new ones
-        `beside` it. `add` enters it, or it never was.
+        `pending` it. `add` enters it, or it never was.
 
         Where its machine refuses the configuration, the resource is entered broken, and
         ResourceBroken raised. The server that took the command has tried it
         (core/replica/serving/admission.py), so most likely the members' machines differ, and they
         are to compare what they found.
         """
-        self.check_creation(context, beside)
+        self.check_creation(context, pending)
         creator, config = _creator(context), without_claim(config)
         new = partial(Resource, number or context.index, name, type_name, version, config, creator)
         resource = new(Machine({}))
         try:
-            context.heed(resource, CONSTRUCTOR)
-            context.withhold()
+            context.raise_if_known(resource, CONSTRUCTOR)
+            context.clear_resource()
             resource = new(self.types.new_machine(type_name, config))
             if resource.machine.folkmoot_is_configured:
                 resource.machine.folkmoot_created(resource.id)
@@ -644,14 +646,14 @@ class Directory(LeaseCommands):
         context.resource = self.itself
         return resource
 
-    def check_creation(self, context: EntryContext, beside: int) -> None:
-        """Raise LimitExceeded unless there is room for one resource, and `beside` others."""
-        if len(self.resources) + beside >= self._limits.resources_max:
+    def check_creation(self, context: EntryContext, pending: int) -> None:
+        """Raise LimitExceeded unless there is room for one resource, and `pending` others."""
+        if len(self.resources) + pending >= self._limits.resources_max:
             raise LimitExceeded(
                 f"there are {len(self.resources)} resources, as many as resources_max allows"
             )
         if isinstance(creator := _creator(context), str):
-            self.quotas.check(creator, "resources", self.quotas.created[creator] + beside)
+            self.quotas.check(creator, "resources", self.quotas.created[creator] + pending)
 
     def make_broken(
         self,
@@ -694,13 +696,13 @@ class Directory(LeaseCommands):
             self._sessions.watches.closed(session, resource)
         resource.sessions.clear()
 
-    def check_open(self, resource: Resource | None, session: Session, *, beside: int = 0) -> None:
+    def check_open(self, resource: Resource | None, session: Session, *, pending: int = 0) -> None:
         """Raise LimitExceeded if a session has too much open to open this (None: a new one), and so
-        many `beside` it.
+        many `pending` it.
 
         To be asked before anything of the command is done.
         """
-        if len(session.opened) + beside >= OPENED_MAX and (
+        if len(session.opened) + pending >= OPENED_MAX and (
             resource is None or resource.id not in session.opened
         ):
             raise LimitExceeded(
@@ -741,8 +743,8 @@ class Directory(LeaseCommands):
             if resource is None or resource.sessions:
                 continue
             try:
-                context.heed(resource, "idle()")
-                context.withhold()
+                context.raise_if_known(resource, "idle()")
+                context.clear_resource()
                 machine = resource.hooks  # one that has to stay goes with its next use
                 is_idle = machine.idle() and (
                     context.is_first_release or machine.stays_until <= context.index
@@ -833,7 +835,7 @@ class Directory(LeaseCommands):
         others: Sequence[Claim],
     ) -> Collection[Claim]:
         """Ask a resource who waits in vain while others stay."""
-        context.count_work(LOSS + len(waiting) + len(others))
+        context.count_work(HOOK_WORK + len(waiting) + len(others))
         resource = self.resources.get(resource_id)
         if resource is None:
             return ()
@@ -846,7 +848,7 @@ class Directory(LeaseCommands):
         """Have a living session leave a resource, with all that it has there."""
         del session.opened[resource.id]
         self._sessions.watches.closed(session, resource)
-        context.lose(resource, session.id)
+        context.notify_session_ended(resource, session.id)
         resource.sessions.discard(session.id)
 
     def _session(self, context: EntryContext) -> Session:
@@ -861,16 +863,16 @@ Directory.folkmoot_actions = {
 }
 
 
-def _some(context: EntryContext, things: Sequence[T]) -> Iterator[T]:
+def _within_budget(context: EntryContext, things: Sequence[T]) -> Iterator[T]:
     """Go through things until what is done with them is as much work as a batch may be."""
-    told_max = context.told + TOLD_MAX
-    return takewhile(lambda _: context.told <= told_max, things)
+    work_max = context.told + BATCH_WORK_MAX
+    return takewhile(lambda _: context.told <= work_max, things)
 
 
-def _affords(context: EntryContext, told_before: int, claims: int) -> bool:
+def _affords(context: EntryContext, work_before: int, claims: int) -> bool:
     """Count the claims that a search for a deadlock goes through; say whether it may go on."""
     context.count_work((claims + 1) // 2)
-    return context.told - told_before <= SEARCH_WORK_MAX
+    return context.told - work_before <= SEARCH_WORK_MAX
 
 
 def _creator(context: EntryContext) -> int | str:

@@ -13,7 +13,7 @@ from itertools import islice
 from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.protocol.lease_scope import LEASE_ENDED
 from folkmoot.core.state.apply_results import Applied, Ended
-from folkmoot.core.state.context import LOSS, EntryContext
+from folkmoot.core.state.context import HOOK_WORK, EntryContext
 from folkmoot.core.state.journal import CLOSED, EXITED, OFFERED, UNREAD, EndedSession
 from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.resource import Resource
@@ -63,27 +63,27 @@ class SessionEnd:
         if session.awaited:
             context.provisional.remove_asker(session)
         if not early or not left.opened:
-            self.tell_resources(left, context.aside_max())
+            self.notify_resources(left, context.cleanup_work_max())
         ended = applied.leases_ended if session.is_lease else applied.ended
         ended.append(Ended(session.id, reason, context.index))
 
-    def tell_resources(self, session: Session, told_max: int) -> None:
+    def notify_resources(self, session: Session, work_max: int) -> None:
         """Tell machines that a session has ended: all, or as many as the batch has room for."""
         context, opened = self._context, session.opened
         self._changes.touch_session(session)
-        for resource_id in as_many_as_fit(context, opened, told_max):
+        for resource_id in as_many_as_fit(context, opened, work_max):
             resource = opened.pop(resource_id)
             self._sessions.watches.closed(session, resource)
-            context.lose(resource, session.id)
+            context.notify_session_ended(resource, session.id)
             resource.sessions.remove(session.id)
         if not opened:
             self._sessions.remove_leaving(session)
             self._changes.remove_session(session)
 
 
-def as_many_as_fit(context: EntryContext, waiting: Iterable[int], told_max: int) -> Iterator[int]:
+def as_many_as_fit(context: EntryContext, waiting: Iterable[int], work_max: int) -> Iterator[int]:
     """Go through the first of some resources, as long as the batch has told less than that."""
-    for resource_id in list(islice(waiting, max(told_max - context.told, 0) // LOSS + 1)):
-        if context.told >= told_max:
+    for resource_id in list(islice(waiting, max(work_max - context.told, 0) // HOOK_WORK + 1)):
+        if context.told >= work_max:
             return
         yield resource_id

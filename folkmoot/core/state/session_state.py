@@ -208,7 +208,7 @@ class Session:
         answers = [pack_checked(one) for one in results]
         return pack_checked([*fields, answers, events, opened, choices, blocked, heir, taken])
 
-    def what_is_left(self, *, early: bool) -> Session:
+    def ended_copy(self, *, early: bool) -> Session:
         """Return what resources still need of this session, which ends now."""
         opened, self.opened = self.opened, {}
         order = sorted(opened)

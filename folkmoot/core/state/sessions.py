@@ -199,7 +199,7 @@ class SessionTable:
             self.leases.remove(session)
         else:
             self._remove_connected(session)
-        left = session.what_is_left(early=early)
+        left = session.ended_copy(early=early)
         self.add_leaving(left)
         self.leave_at = 0
         return left
@@ -248,7 +248,7 @@ class SessionTable:
             return _NEVER_MS
         return max(session.last_seen, self.floor) + session.timeout_ms
 
-    def over_at(self, session: Session) -> int:
+    def release_time(self, session: Session) -> int:
         """Return the log time from which on no client counts on what a session held that has ended.
 
         An election gives it no more time: no sign of life of it can be on its way.

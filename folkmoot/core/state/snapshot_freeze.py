@@ -54,7 +54,7 @@ class Changes:
         """The items of this period."""
         self.freezing: Freeze | None = None
         """The freeze whose records are being serialised."""
-        self.withhold: Callable[[], None] = lambda: None
+        self.clear_resource: Callable[[], None] = lambda: None
         """Called before a machine may be asked for its state in the middle of an entry: were it to
         use a context then, one that it has kept, it would change one server alone.
         """
@@ -77,7 +77,7 @@ class Changes:
                 tally.invalidate(term)
             resource.tallies = None
         if resource.touched < self.period:
-            self.withhold()
+            self.clear_resource()
             resource.touched = self.period
             self._note((RecordKind.RESOURCE, resource.id), resource)
             if resource.type_name == "queue":
@@ -93,7 +93,7 @@ class Changes:
         """Note that a resource breaks, whatever its machine is, and break it."""
         resource.touched = 0
         self.touch_resource(resource)
-        resource.give_up(fault)
+        resource.mark_broken(fault)
 
     def add_session(self, session: Session) -> None:
         """Note a new session."""
@@ -114,7 +114,7 @@ class Changes:
 
     def remove_resource(self, resource: Resource) -> None:
         """Note that a resource is about to go, with all deadlines."""
-        self.withhold()
+        self.clear_resource()
         self._remove((RecordKind.RESOURCE, resource.id))
         if resource.type_name == "queue":
             self.queues.forget(resource.name)
@@ -135,7 +135,7 @@ class Changes:
         self.begin(index)
         return self.freezing
 
-    def give_up(self) -> None:
+    def abort_freeze(self) -> None:
         """Give up the freeze: what had changed before it counts as changed since the last one."""
         freeze, self.freezing = self.freezing, None
         assert freeze is not None, "no freeze is under way"

@@ -55,7 +55,7 @@ if TYPE_CHECKING:
     from folkmoot.core.state.sessions import Session
     from folkmoot.core.state.snapshot_freeze import Changes
 
-BESIDE = "was done together with"
+TRANSACTION_FAULT_PREFIX = "was done together with"
 """How the fault begins of a resource that only shared the entries of one that failed."""
 EVENTS_MAX = 100_000
 """What all of them may tell who watches or waits: they cannot be cut short as a frame can."""
@@ -193,7 +193,7 @@ class Trials:
         if context.known:
             if any(type(one[1]) is FailingName for one in plan.operations):
                 return True  # all were, and one failed when it was done
-            context.heed(resource, _call(name, position))
+            context.raise_if_known(resource, _call(name, position))
         if resource.name not in plan.tried:
             plan.events = _checked_events(plan.events + resource.hooks.count_claims())
         plan.events = _checked_events(plan.events + resource.hooks.events_of(name, args))
@@ -263,15 +263,15 @@ class Trials:
                 raise ResourceTypeError(text)
         where = reference[0] if found is None else found.name
         if where not in plan.opened and (found is None or found.id not in session.opened):
-            directory.check_open(found, session, beside=len(plan.opened))
+            directory.check_open(found, session, pending=len(plan.opened))
             plan.opened.add(where)
         if found is None:
             index = context.index + 1 + position
             found = plan.made[where] = self._make(reference, index, len(plan.made))
         return found
 
-    def _make(self, reference: list[Any], number: int, beside: int) -> Resource:
-        return self._directory.make(self._context, *reference, number=number, beside=beside)
+    def _make(self, reference: list[Any], number: int, pending: int) -> Resource:
+        return self._directory.make(self._context, *reference, number=number, pending=pending)
 
 
 class TransactionRunner(Trials):
@@ -295,16 +295,16 @@ class TransactionRunner(Trials):
         self._fail = fail
         self._miss = miss
 
-    def do(self, session: Session, operations: Sequence[list[Any]], *, is_judged: bool) -> Answers:
+    def do(self, session: Session, operations: Sequence[list[Any]], *, has_policy: bool) -> Answers:
         """Do the commands behind a marker, whose entry the context is at.
 
-        `is_judged`: there are rules or quotas to keep to.
+        `has_policy`: there are rules or quotas to keep to.
         """
         context, count, trial = self._context, len(operations), self._trial
         context.count_work(PART * count)
         trial.time, trial.session, trial.work = context.time, session.id, 0
         trial.folkmoot_attempt = None
-        plain = None if is_judged or context.known else _plain(session, operations)
+        plain = None if has_policy or context.known else _plain(session, operations)
         refused = self._try_plain(plain) if plain else self._try_all(Plan(session, operations))
         if refused is None:
             return self._apply_all(session, operations, plain)
@@ -405,7 +405,7 @@ class TransactionRunner(Trials):
             if resource.fault is None:
                 fault = context.known.get((context.index, resource.id))
                 cause = error if fault is None else KnownFault(fault)
-                what = f"{BESIDE} {str(failed)!r}, which failed"
+                what = f"{TRANSACTION_FAULT_PREFIX} {str(failed)!r}, which failed"
                 context.quarantine(resource, repr(name), cause, what)
 
 

@@ -28,7 +28,7 @@ class FaultReporter:
     def turn(self, now: float) -> None:
         """Propose the findings that are due."""
         if not self.findings.is_quiet and self._may_tell_findings:
-            found = self.findings.say(now)
+            found = self.findings.next_report(now)
             if found is not None:
                 self._outstanding.add_findings(found)
 

@@ -118,16 +118,16 @@ class Quotas:
         """Forget the previous frame's sum."""
         self._sum = None
 
-    def check_command(self, context: EntryContext, operation: list[Any], beside: int) -> None:
+    def check_command(self, context: EntryContext, operation: list[Any], pending: int) -> None:
         """Raise LimitExceeded if a command needs a quota that is used up.
 
-        `beside` is the number of earlier commands in its transaction, which are not applied yet.
+        `pending` is the number of earlier commands in its transaction, which are not applied yet.
         """
         identity, directory = context.identity, self._directory
         quota = self._sessions.policy.quota_of(identity)
         reference, name, args = operation[0], operation[1], operation[2]
         if "watches" in quota:
-            self._check_watches(context, name, beside)
+            self._check_watches(context, name, pending)
         if "bytes" not in quota:
             return
         is_named = type(reference) is list
@@ -156,14 +156,14 @@ class Quotas:
         if "bytes" in quota and self._directory.types.may_store(resource.type_name, name, args):
             self.check(identity, "bytes", self._bytes_of(identity).total_with(resource))
 
-    def _check_watches(self, context: EntryContext, name: str, beside: int) -> None:
+    def _check_watches(self, context: EntryContext, name: str, pending: int) -> None:
         tally = self._sessions.watches.of(context.identity)
         if name not in _WATCHING:
             tally.catch_up()
             return
         if level_of(context.levels, PROGRAM) < TALLY_LEVEL:
             context.count_work(tally.count_terms() // _PER_WORK)
-        self.check(context.identity, "watches", tally.total() + beside)
+        self.check(context.identity, "watches", tally.total() + pending)
 
     def _check_bytes(self, identity: str, resource: Resource | None, used: int) -> None:
         """Refuse a write, or make its resource count for the writer. None is a new resource."""
