@@ -52,9 +52,8 @@ class CodecRecords:
         before, resource.codec = resource.codec, record
         if resource.sessions and followed(before) != followed(record):
             # Older clients ignore the directory's events, but not unknown events of a resource.
-            current, sessions = context.resource, sorted(resource.sessions)
+            sessions = sorted(resource.sessions)
             context.publish_for(self._directory, sessions, CODEC_KEY, [resource.id, record])
-            context.resource = current
 
 
 def _has_values(resource: Resource) -> bool:

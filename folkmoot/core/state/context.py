@@ -324,6 +324,12 @@ class EntryContext(ReadContext):
             (self.time, self.index, what, session, name, token, waited_ms, why, by),
         )
 
+    def note_for(self, resource: Resource, what: str, session: int, why: str = "") -> None:
+        """Add a journal note to a resource that need not be the current one."""
+        previous, self.resource = self.resource, resource
+        self.note(what, session, why=why)
+        self.resource = previous
+
     def audit(self, event: str, /, **details: object) -> None:
         """Note what the present command does, for the audit trail."""
         details = {"session": self.session, **details}
@@ -614,10 +620,10 @@ class EntryContext(ReadContext):
         self, resource: Resource, sessions: int | Iterable[int], kind: str, payload: object = None
     ) -> None:
         """Publish a kept event about a resource that does not come from its machine."""
-        self.resource = resource
+        previous, self.resource = self.resource, resource
         self._speaks_itself = True
         self.publish(sessions, kind, payload, keep=True)
-        self._speaks_itself = False
+        self._speaks_itself, self.resource = False, previous
 
     def notify_session_ended(self, resource: Resource, session_id: int) -> None:
         """Tell a machine that it has lost a session. The marks are the caller's to remove."""
@@ -638,10 +644,9 @@ class EntryContext(ReadContext):
 
         False where it fails.
         """
+        previous = self.resource, self.session, self.retained
         self._changes.touch_resource(resource)
-        self.resource = resource
-        before = self.session, self.retained
-        self.session, self.retained = 0, _RETAIN_FORBIDDEN
+        self.resource, self.session, self.retained = resource, 0, _RETAIN_FORBIDDEN
         answer = False
         try:
             if self.known:
@@ -649,7 +654,7 @@ class EntryContext(ReadContext):
             answer = bool(getattr(resource.hooks, method)(self.for_machine(), *args))
         except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
             self.quarantine(resource, call_of(method, args), error)
-        self.session, self.retained = before
+        self.resource, self.session, self.retained = previous
         return answer
 
     def ask(self, resource: Resource, question: str, *args: object, answer: Callable[..., T]) -> T:
@@ -658,6 +663,7 @@ class EntryContext(ReadContext):
 
         `resource` is the one that was asked, then: the caller puts its own back.
         """
+        previous = self.resource
         self._changes.touch_resource(resource)
         try:
             if self.known:
@@ -668,6 +674,8 @@ class EntryContext(ReadContext):
         except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
             self.quarantine(resource, call_of(question, args), error)
             return answer()
+        finally:
+            self.resource = previous
 
     def check_serializable(self, resource: Resource) -> None:
         """Have a machine say what its state is, as a freeze does, and break it where it cannot."""
@@ -717,8 +725,8 @@ class EntryContext(ReadContext):
             self._sessions.watches.changed(resource.id, session_id)
         answer = broken(where, fault)
         self.publish_for(resource, resource.sessions, "broken", str(answer)[:BROKEN_MESSAGE_MAX])
-        self.note("broken", 0, why=str(fault)[: NOTE_MAX // 2])
-        self.effect = 0
+        self.note_for(resource, "broken", 0, why=str(fault)[: NOTE_MAX // 2])
+        self.resource, self.effect = resource, 0
         self.failed.append(ResourceFailed(where, fault, error))
         return answer
 

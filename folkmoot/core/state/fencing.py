@@ -21,7 +21,6 @@ def check_fence(context: EntryContext, directory: Directory, resource_id: int, t
     """Raise Fenced unless the grant with this token is held. A machine that fails is broken."""
     resource = directory.resources.get(resource_id)
     is_held = resource is not None and context.ask(resource, "holds_grant", token, answer=bool)
-    context.resource = directory.itself
     if not is_held:
         raise Fenced(
             f"the grant with token {token} of resource {resource_id} has ended: nothing was written"

@@ -214,11 +214,10 @@ class Directory(LeaseCommands):
             raise deleted(resource_id)
         if resource.fault is None and not context.is_first_release:
             ahead = context.ask(resource, "stays_until", answer=int) - context.index
-            context.resource = self.itself
             if 0 < ahead <= AHEAD_MAX or resource.fault is not None:
                 return max(ahead, 1)
         context.publish_for(resource, sorted(resource.sessions), "deleted")
-        context.note("deleted", context.session)
+        context.note_for(resource, "deleted", context.session)
         context.audit("deleted", name=resource.name)
         if resource.by_entries:
             self._changes.ledger.deleted.append(resource_id)
@@ -283,7 +282,6 @@ class Directory(LeaseCommands):
             self._leave(context, session, session.opened[resource_id])
         for resource_id in _within_budget(context, kept if session.heir is None else []):
             context.call_hook(session.opened[resource_id], "session_offered", session.id)
-        context.resource = self.itself
         session.heir = secret_hash, tuple(kept)
         self._sessions.drop_witness(session)  # the offer must outlive the process
         session.timeout_ms = max(session.timeout_ms, min(within_ms, OFFERED_MAX_MS))
@@ -353,9 +351,7 @@ class Directory(LeaseCommands):
         links = tasks.find_cycle(task, *asks, partial(_affords, context, context.told))
         if links:
             tasks.remove(session, number)
-            context.resource = self.resources[links[0][0]]
-            context.note("deadlock", session.id)
-            context.resource = self.itself
+            context.note_for(self.resources[links[0][0]], "deadlock", session.id)
             raise deadlock(task, links, partial(self._readable_name, context), context.client_name)
 
     @command
@@ -809,11 +805,9 @@ class Directory(LeaseCommands):
             raise BadCommand("a claim is [resource id, request]")
         context.count_work(1)
         resource = session.opened.get(claim[0])
-        found = resource is not None and context.ask(
+        return resource is not None and context.ask(
             resource, "has_claim", session.id, claim[1], answer=bool
         )
-        context.resource = self.itself
-        return found
 
     def _is_before(
         self, context: EntryContext, resource_id: int, claim: Claim, waiting: Sequence[Claim]
@@ -821,11 +815,9 @@ class Directory(LeaseCommands):
         """Ask a resource whether somebody waits behind a claim."""
         context.count_work(1 + len(waiting) // 10)
         resource = self.resources.get(resource_id)
-        found = resource is not None and context.ask(
+        return resource is not None and context.ask(
             resource, "is_before", *claim, waiting, answer=bool
         )
-        context.resource = self.itself
-        return found
 
     def _held_up(
         self,
@@ -841,7 +833,6 @@ class Directory(LeaseCommands):
             return ()
         context.count_work(max(0, min(stored_bytes(resource) >> 10, WALK_WORK_MAX)))
         found: set[Claim] = context.ask(resource, "held_up", waiting, others, answer=set)
-        context.resource = self.itself
         return found
 
     def _leave(self, context: EntryContext, session: Session, resource: Resource) -> None:
