@@ -43,7 +43,7 @@ from folkmoot.core.protocol.lease_scope import ATTEMPT_AT, LEASE_AT, acts_for_le
 from folkmoot.core.protocol.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
 from folkmoot.core.state.answers import INT_MAX, INT_MIN, BadAnswer, carry, carry_error
 from folkmoot.core.state.apply_results import Results, Untaken
-from folkmoot.core.state.context import BATCH_WORK_MAX, EntryContext
+from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.entry_frame import EntryFrame
 from folkmoot.core.state.fencing import check_scope
 from folkmoot.core.state.leases.table import Lease
@@ -60,6 +60,7 @@ from folkmoot.core.state.resource_types import UnknownType
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
 from folkmoot.core.state.transactions import TRANSACTION_FAULT_PREFIX, Answers, TransactionRunner
+from folkmoot.core.state.work_budget import BATCH_WORK_MAX
 
 _SMALL = frozenset({bool, type(None)})
 """Types of answers that nobody has to look at."""
@@ -202,7 +203,7 @@ class CommandRunner:
             index += 1
             if context.unsettled:
                 self._frame.leave()
-                if session.ended or context.is_full:
+                if session.ended or context.budget.is_full:
                     break
         if values:
             size_bytes = room_bytes - bytes_free + RESULTS_BYTES + ANSWER_BYTES * len(values)
@@ -268,7 +269,7 @@ class CommandRunner:
         first = session.sequence + 1
         if session.ended:
             self._refuse(session.id, first, index, count, _gone(session.id))
-        elif self._context.is_full:
+        elif self._context.budget.is_full:
             gap = SequenceGap(f"session {session.id}: {first} is for a later batch", first)
             self._refuse(session.id, first, index, count, gap, Untaken.LATE)
         else:
@@ -277,7 +278,7 @@ class CommandRunner:
 
     def _room(self, session: Session) -> int:
         """Return how many answers may still be kept; 0 where the batch has done very much."""
-        if session.ended or self._context.told > 2 * BATCH_WORK_MAX:
+        if session.ended or self._context.budget.used > 2 * BATCH_WORK_MAX:
             return 0
         return max(0, self._limits.session_window - (session.sequence - session.low_water))
 

@@ -49,31 +49,17 @@ from folkmoot.core.state.machine_faults import (
 from folkmoot.core.state.provisional import ProvisionalClaims
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session, SessionTable
+from folkmoot.core.state.work_budget import HOOK_WORK, WorkBudget
 from folkmoot.transport.codec import pack, pack_checked
 
 if TYPE_CHECKING:
     from folkmoot.core.state.snapshot_freeze import Changes
 
 T = TypeVar("T")
-BATCH_WORK_MAX = 50_000
-"""What a batch does, about: an event for one session is 1, and so is whatever else takes some 2 us.
-Behind them each frame has one more command that publishes, and behind twice as many none: the
-others come again in later batches.
-"""
-CLEANUP_WORK_MAX = 3_000
-"""The same for what no command of the batch does: one batch sees to sessions that ended, or
-did not read, which takes some 10 ms; then the next ones go on.
-"""
-FIRST_RELEASE_CLEANUP_WORK_MAX = 50_000
-"""The same in entries of 0.1.0."""
 BATCH_EVENTS_MAX = 200_000
 """Events in one batch. It stops before, but one command, transaction or end of a session may go
 that far. Beyond it those that may be dropped are left out, and sessions are told to look anew. So
 no machine stalls the servers with thousands of changes for thousands of watchers.
-"""
-HOOK_WORK = 10
-"""As how many events it counts that a machine hears of a session's end, or of one that does not
-read.
 """
 BROKEN_MESSAGE_MAX = 1000
 """Characters of what sessions are told of a broken resource: that is never too large an event."""
@@ -166,6 +152,7 @@ class EntryContext(ReadContext):
         "_speaks_itself",
         "_superseded_items",
         "audited",
+        "budget",
         "dirty",
         "earlier_faults",
         "effect",
@@ -176,7 +163,6 @@ class EntryContext(ReadContext):
         "flooded",
         "folkmoot_attempt",
         "is_first_release",
-        "is_full",
         "journal",
         "known",
         "lease",
@@ -192,8 +178,6 @@ class EntryContext(ReadContext):
         "revoked",
         "sent",
         "settled",
-        "silent_work",
-        "told",
         "unsettled",
     )
 
@@ -245,10 +229,7 @@ class EntryContext(ReadContext):
         """Up to this entry a machine failed only where that was told; else it has changed since."""
         self.earlier_faults: Container[tuple[int, int]] = ()
         """Where it was, by entry and resource."""
-        self.told = 0
-        """What this batch has done: see BATCH_WORK_MAX."""
-        self.silent_work: dict[int, int] = {}
-        """By resource: what it did at the index `published` that was no event."""
+        self.budget = WorkBudget(self.settle_later)
         self.publications: dict[int, list[int]] = {}
         """By resource: which sessions it has told something at the index `published`."""
         self.sent = 0
@@ -258,8 +239,6 @@ class EntryContext(ReadContext):
         self.flooded: dict[int, Resource] = {}
         """Resources of which events were left out in this entry (BATCH_EVENTS_MAX)."""
         self.published = 0
-        self.is_full = False
-        """Whether this batch has told more than BATCH_WORK_MAX."""
         self.first_index = 0
         """Index of the batch's first entry."""
         self._speaks_itself = False
@@ -288,13 +267,9 @@ class EntryContext(ReadContext):
 
     def cleanup_work_max(self, *, is_continuation: bool = False) -> int:
         """Return CLEANUP_WORK_MAX; or what 0.1.0 had, at first and where a later batch goes on."""
-        if self.is_first_release:
-            return (
-                FIRST_RELEASE_CLEANUP_WORK_MAX // 4
-                if is_continuation
-                else FIRST_RELEASE_CLEANUP_WORK_MAX
-            )
-        return CLEANUP_WORK_MAX
+        return self.budget.cleanup_max(
+            is_first_release=self.is_first_release, is_continuation=is_continuation
+        )
 
     @staticmethod
     def accept() -> None:
@@ -305,11 +280,8 @@ class EntryContext(ReadContext):
         not count: one that is known to fail is not called, and does none.
         """
         check_work(count)
-        if self.published != self.index:
-            self._forget_entry()
-        resource_id = self.resource.id
-        self.silent_work[resource_id] = self.silent_work.get(resource_id, 0) + count
-        self.count_work(count)
+        self.budget.mark_refundable(self.index, self.resource.id, count)
+        self.budget.count_work(count)
 
     def note(
         self, what: str, session: int, token: int = 0, waited_ms: int = 0, why: str = ""
@@ -375,17 +347,14 @@ class EntryContext(ReadContext):
         self.ending.append((session, why))
         self.unsettled = True
 
-    def count_work(self, count: int) -> None:
-        """Count work that no machine does, or that stays done whatever becomes of it."""
-        self.told += count
-        if self.told > BATCH_WORK_MAX:
-            self.is_full = self.unsettled = True
+    def settle_later(self) -> None:
+        """Have `EntryFrame.leave` run after the current command."""
+        self.unsettled = True
 
     def _forget_entry(self) -> None:
         """Note what is done at another index from now on."""
         self.published = self.index
         self.publications.clear()
-        self.silent_work.clear()
         self._sent_by.clear()
 
     def begin_period(self) -> None:
@@ -423,12 +392,12 @@ class EntryContext(ReadContext):
         event = b""
         source = KEPT if keep else resource_id
         changes, is_ruled = self._changes, self._sessions.policy.is_on and not self._speaks_itself
-        told, passed = self.told, 0
+        queued = skipped = 0
         try:
             for target in targets:
                 session = self._sessions.get(target)
                 if session is None or (is_ruled and not self._may_read(session)):
-                    passed += 1
+                    skipped += 1
                     continue
                 session_id = session.id  # `target` may be True, or 2.0
                 reached.append(session_id)
@@ -436,28 +405,28 @@ class EntryContext(ReadContext):
                 events = session.events
                 if source and session_id in self.overflowed and self.over_bounds(events):
                     self.overflowed[session_id][source] = True
-                    passed += 1
+                    skipped += 1
                     continue
                 if session.touched < changes.period:
                     changes.touch_session(session)
                 if source in events.lost:
-                    passed += 1
+                    skipped += 1
                     continue
                 events.add(index, event, source)
-                told += 1
+                queued += 1
                 self.dirty[session_id] = None
                 if self.over_share(events) if source else self.over_bounds(events):
                     self.overflowed.setdefault(session_id, {}).setdefault(resource_id, False)
                     self.unsettled = True
-        finally:  # what fails midway is taken back, and not counted any more
-            count = told - self.told + passed
+        finally:  # count a partial delivery too, because a retraction subtracts it
+            count = queued + skipped
             self.sent += count
             self._sent_by[resource_id] += count
-            self.told = told
-            if passed:
-                self.worked(passed)
-        if told > BATCH_WORK_MAX:
-            self.is_full = self.unsettled = True
+            self.budget.used += queued
+            if skipped:
+                self.budget.mark_refundable(index, resource_id, skipped)
+                self.budget.count_work(skipped)
+        self.budget.check_limit()
 
     def folkmoot_publish_all(
         self, sessions: Sequence[int], kind: str, payloads: Sequence[object]
@@ -490,7 +459,7 @@ class EntryContext(ReadContext):
         self.publications[source] += [*sessions] * len(events)
         self.sent += count
         self._sent_by[source] += count
-        self.count_work(count)
+        self.budget.count_work(count)
 
     def _recipients(self, targets: Iterable[int]) -> list[int]:
         """Return the addressees of an event in order, with each lease's followers in its place."""
@@ -518,7 +487,7 @@ class EntryContext(ReadContext):
     def settle_flooded(self) -> None:
         """Have all told later who may have missed what was left out. Their other events stay."""
         for resource in self.flooded.values():
-            self.count_work(len(resource.sessions))
+            self.budget.count_work(len(resource.sessions))
             for session in filter(None, map(self._sessions.get, sorted(resource.sessions))):
                 if not session.is_lease:
                     self._changes.touch_session(session)
@@ -606,11 +575,6 @@ class EntryContext(ReadContext):
         )
         return machine_context
 
-    @property
-    def is_half_full(self) -> bool:
-        """Whether this batch has told more than half of BATCH_WORK_MAX."""
-        return 2 * self.told > BATCH_WORK_MAX
-
     def record_retaining_resource(self) -> None:
         """Note what resource the entry named, if it owns items: it does not say the id."""
         if self.retained == self.index:
@@ -627,14 +591,14 @@ class EntryContext(ReadContext):
 
     def notify_session_ended(self, resource: Resource, session_id: int) -> None:
         """Tell a machine that it has lost a session. The marks are the caller's to remove."""
-        self.count_work(HOOK_WORK)
+        self.budget.count_work(HOOK_WORK)
         self.journal.left(resource.name, session_id, self.time, self.index)
         self.call_hook(resource, "session_ended", session_id)
         self.collect_later(resource)
 
     def resync(self, resource: Resource, session: Session) -> None:
         """Tell a session that it has missed events of a resource, and its machine to send none."""
-        self.count_work(HOOK_WORK)
+        self.budget.count_work(HOOK_WORK)
         if resource.id in session.opened:
             self.call_hook(resource, "cut_subscriptions", session.id)
         self.publish_for(resource, session.id, "resync")
@@ -714,7 +678,7 @@ class EntryContext(ReadContext):
             if self.index <= self.settled and (self.index, resource.id) not in self.earlier_faults:
                 raise changed(where, fault, error) from error
         self._take_back(resource.id)
-        self.count_work(HOOK_WORK)
+        self.budget.count_work(HOOK_WORK)
         self._deadlines.drop(resource.id)
         self.provisional.forget_resource(resource.id)
         if resource.by_entries:
@@ -738,7 +702,7 @@ class EntryContext(ReadContext):
         """
         if self.published != self.index:
             self._forget_entry()
-        self.told -= self.silent_work.pop(resource_id, 0)
+        retracted = 0
         self.sent -= self._sent_by.pop(resource_id, 0)
         self.flooded.pop(resource_id, None)
         head = b"\x93" + pack(resource_id)  # as `publish` encodes its events
@@ -746,7 +710,7 @@ class EntryContext(ReadContext):
             session = self._sessions.get(session_id)
             if session is None:
                 continue
-            self.told -= session.events.retract(self.index, head, count)
+            retracted += session.events.retract(self.index, head, count)
             if session.events.lost:  # it may have room again
                 self._sessions.cut[session_id] = session
             if session.events.last < self.first_index:
@@ -756,7 +720,7 @@ class EntryContext(ReadContext):
                 overflowing.pop(resource_id, None)
                 if not overflowing:
                     del self.overflowed[session.id]
-        self.is_full = self.told > BATCH_WORK_MAX
+        self.budget.refund(self.index, resource_id, retracted)
 
     def over_bounds(self, events: PendingEvents) -> bool:
         """Whether a session's pending events pass one of their two bounds."""

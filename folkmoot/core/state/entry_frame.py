@@ -21,13 +21,14 @@ from collections.abc import Callable, Iterable
 from itertools import takewhile
 
 from folkmoot.core.state.apply_results import Applied, Flooded
-from folkmoot.core.state.context import HOOK_WORK, EntryContext
+from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.deadlines import Deadlines, Due
 from folkmoot.core.state.machine_faults import KnownFault, ResourceFailed
 from folkmoot.core.state.resource_directory import Directory
 from folkmoot.core.state.session_end import SessionEnd, as_many_as_fit
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
+from folkmoot.core.state.work_budget import HOOK_WORK
 
 DUE_MAX = 800
 """Deadlines that a batch fires: some 10 ms of work."""
@@ -71,7 +72,7 @@ class EntryFrame:
         """Start a batch with this log time; return what its entries will be noted in."""
         context = self.context
         context.first_index = first_index
-        context.told, context.sent, context.is_full = -self.extra_work, 0, False
+        context.budget.used, context.sent, context.budget.is_full = -self.extra_work, 0, False
         context.time = time
         self.applied = Applied()
         context.dirty, context.failed = self.applied.dirty, self.applied.failed
@@ -89,12 +90,12 @@ class EntryFrame:
     def expire_leases(self) -> None:
         """End the leases that are due, as many as one batch can afford."""
         context, leases = self.context, self._sessions.leases
-        work_max = context.told + context.cleanup_work_max()
-        while context.told < work_max and (lease := leases.first()) is not None:
+        work_max = context.budget.used + context.cleanup_work_max()
+        while context.budget.used < work_max and (lease := leases.first()) is not None:
             if leases.expiry(lease) > context.time:
                 return
             self.end(lease, "expired")
-            context.count_work(HOOK_WORK)
+            context.budget.count_work(HOOK_WORK)
 
     def shed_unread(self) -> None:
         """Make room where clients leave much unread: those that leave most are cut first.
@@ -106,7 +107,7 @@ class EntryFrame:
         large = [one for one in self._sessions if 4 * one.kept_bytes > 3 * kept.share]
         large.sort(key=_most_unread)
         for session in large:
-            if not kept.is_much or context.is_half_full:
+            if not kept.is_much or context.budget.is_half_full:
                 break
             if session.events.droppable:
                 self._cut(session)
@@ -132,20 +133,20 @@ class EntryFrame:
         leaving = sessions.leaving.values() if time >= sessions.leave_at else ()
         if not (sessions.cut or leaving):
             return
-        work_max = context.told + context.cleanup_work_max(is_continuation=True)
+        work_max = context.budget.used + context.cleanup_work_max(is_continuation=True)
         work = [one for one in leaving if sessions.release_time(one) <= time]
         if work and len(work) + len(sessions.cut) > 1 and not context.is_first_release:
             oldest = min(work, key=lambda one: one.id)
             share = context.cleanup_work_max() // OLDEST_SHARE + 1
-            self._ends.notify_resources(oldest, context.told + share)
+            self._ends.notify_resources(oldest, context.budget.used + share)
             if not oldest.opened:
                 work.remove(oldest)
-            work_max = max(work_max, context.told + 1)  # the next has its turn in any case
+            work_max = max(work_max, context.budget.used + 1)  # the next has its turn in any case
         work += sessions.cut.values()
         for session in sorted(work, key=_what_is_left):
             tell = self._ends.notify_resources if session.ended else self._send_resyncs
             tell(session, work_max)
-            if context.told >= work_max:
+            if context.budget.used >= work_max:
                 return
         if leaving:
             sessions.leave_at = min(map(sessions.release_time, leaving), default=0)
@@ -170,7 +171,7 @@ class EntryFrame:
         context, deadlines = self.context, self._deadlines
         due_max = self.extra_work + (FIRST_RELEASE_DUE_MAX if context.is_first_release else DUE_MAX)
         for due in find(context.time, due_max + len(deadlines) // DUE_SHARE):
-            if context.is_half_full:
+            if context.budget.is_half_full:
                 break  # the batch's own commands may tell as much again
             resource = self._directory.resources[due[1]]
             self._changes.touch_resource(resource)
@@ -263,7 +264,7 @@ class EntryFrame:
         """
         context = self.context
         self._changes.touch_session(session)
-        context.count_work(session.events.count // 16)
+        context.budget.count_work(session.events.count // 16)
         lost = session.events.drop(discarded)
         for resource_id in [one for one in lost if one not in self._directory.resources]:
             del lost[resource_id]

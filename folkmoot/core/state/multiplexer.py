@@ -176,7 +176,7 @@ class Multiplexer:
             + ENTRY_US * (batch.last_index - self.index)
             + RESOURCE_US * (self._changes.resources_added - resources_added)
             + len(batch.data) // LOG_BYTES_PER_US
-            + self._frame.context.told
+            + self._frame.context.budget.used
         )
         self.index = batch.last_index
         self._usable = True

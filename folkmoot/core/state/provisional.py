@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from folkmoot.core.state.session_state import ClaimKey, Session
     from folkmoot.core.state.sessions import SessionTable
     from folkmoot.core.state.snapshot_freeze import Changes
+    from folkmoot.core.state.work_budget import WorkBudget
 
 AWAITED_MAX = 10_000
 """Provisional claims of one asker, which one entry may drop. Further promises are ignored."""
@@ -51,8 +52,7 @@ class _Entry(Protocol):
     session: int
     levels: Levels
     folkmoot_attempt: int | None
-
-    def count_work(self, count: int) -> None: ...
+    budget: WorkBudget
 
     def call_hook(self, resource: Resource, method: str, *args: object) -> bool: ...
 
@@ -154,7 +154,7 @@ class ProvisionalClaims:
             if key not in session.awaited:
                 continue  # it ended as a result of an earlier step
             resource_id, owner, request = key
-            self._context.count_work(_DROP_WORK)
+            self._context.budget.count_work(_DROP_WORK)
             if len(askers := self._askers[resource_id][key]) > 1:
                 askers.remove(session)
                 session.awaited.remove(key)

@@ -46,7 +46,7 @@ from folkmoot.core.state.access.policy import CLIENT
 from folkmoot.core.state.access.quotas import Quotas
 from folkmoot.core.state.access.usage import stored_bytes
 from folkmoot.core.state.codecs import CodecRecords
-from folkmoot.core.state.context import BATCH_WORK_MAX, HOOK_WORK, EntryContext, ReadContext
+from folkmoot.core.state.context import EntryContext, ReadContext
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.deadlock import NAMED_MAX, BlockedTask, Claim, Place, deadlock
 from folkmoot.core.state.leases.commands import LeaseCommands
@@ -69,6 +69,7 @@ from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.resource_types import ResourceTypes
 from folkmoot.core.state.sessions import Session, SessionTable, hash_secret
 from folkmoot.core.state.signature import Between, Count, Milliseconds, Request, Size
+from folkmoot.core.state.work_budget import BATCH_WORK_MAX, HOOK_WORK
 from folkmoot.core.util.sharded_dict import PLAIN_MAX, sharded
 from folkmoot.core.util.sorted_keys import SortedKeys
 from folkmoot.transport.codec import pack
@@ -221,7 +222,7 @@ class Directory(LeaseCommands):
         context.audit("deleted", name=resource.name)
         if resource.by_entries:
             self._changes.ledger.deleted.append(resource_id)
-        context.count_work(self._deadlines.count(resource_id))
+        context.budget.count_work(self._deadlines.count(resource_id))
         context.provisional.forget_resource(resource_id)
         self.remove(resource)
         return None
@@ -317,7 +318,9 @@ class Directory(LeaseCommands):
             self.mark_open(resource, session.id)
             session.taken = (*session.taken[-OFFERED_MAX:], resource.id)
             context.call_hook(resource, "hand_over", old.id, session.id, until)
-        context.count_work(HOOK_WORK * len(names))  # only now: it is no reason to leave one out
+        context.budget.count_work(
+            HOOK_WORK * len(names)
+        )  # only now: it is no reason to leave one out
         context.end_later(old, "closed")
         return names
 
@@ -348,7 +351,7 @@ class Directory(LeaseCommands):
         self._changes.touch_session(session)
         tasks.add(session, task)
         asks = partial(self._is_before, context), partial(self._held_up, context)
-        links = tasks.find_cycle(task, *asks, partial(_affords, context, context.told))
+        links = tasks.find_cycle(task, *asks, partial(_affords, context, context.budget.used))
         if links:
             tasks.remove(session, number)
             context.note_for(self.resources[links[0][0]], "deadlock", session.id)
@@ -803,7 +806,7 @@ class Directory(LeaseCommands):
         """Ask a resource whether the session has claimed something there by that request."""
         if len(claim) != 2:
             raise BadCommand("a claim is [resource id, request]")
-        context.count_work(1)
+        context.budget.count_work(1)
         resource = session.opened.get(claim[0])
         return resource is not None and context.ask(
             resource, "has_claim", session.id, claim[1], answer=bool
@@ -813,7 +816,7 @@ class Directory(LeaseCommands):
         self, context: EntryContext, resource_id: int, claim: Claim, waiting: Sequence[Claim]
     ) -> bool:
         """Ask a resource whether somebody waits behind a claim."""
-        context.count_work(1 + len(waiting) // 10)
+        context.budget.count_work(1 + len(waiting) // 10)
         resource = self.resources.get(resource_id)
         return resource is not None and context.ask(
             resource, "is_before", *claim, waiting, answer=bool
@@ -827,11 +830,11 @@ class Directory(LeaseCommands):
         others: Sequence[Claim],
     ) -> Collection[Claim]:
         """Ask a resource who waits in vain while others stay."""
-        context.count_work(HOOK_WORK + len(waiting) + len(others))
+        context.budget.count_work(HOOK_WORK + len(waiting) + len(others))
         resource = self.resources.get(resource_id)
         if resource is None:
             return ()
-        context.count_work(max(0, min(stored_bytes(resource) >> 10, WALK_WORK_MAX)))
+        context.budget.count_work(max(0, min(stored_bytes(resource) >> 10, WALK_WORK_MAX)))
         found: set[Claim] = context.ask(resource, "held_up", waiting, others, answer=set)
         return found
 
@@ -856,14 +859,14 @@ Directory.folkmoot_actions = {
 
 def _within_budget(context: EntryContext, things: Sequence[T]) -> Iterator[T]:
     """Go through things until what is done with them is as much work as a batch may be."""
-    work_max = context.told + BATCH_WORK_MAX
-    return takewhile(lambda _: context.told <= work_max, things)
+    work_max = context.budget.used + BATCH_WORK_MAX
+    return takewhile(lambda _: context.budget.used <= work_max, things)
 
 
 def _affords(context: EntryContext, work_before: int, claims: int) -> bool:
     """Count the claims that a search for a deadlock goes through; say whether it may go on."""
-    context.count_work((claims + 1) // 2)
-    return context.told - work_before <= SEARCH_WORK_MAX
+    context.budget.count_work((claims + 1) // 2)
+    return context.budget.used - work_before <= SEARCH_WORK_MAX
 
 
 def _creator(context: EntryContext) -> int | str:

@@ -13,12 +13,13 @@ from itertools import islice
 from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.protocol.lease_scope import LEASE_ENDED
 from folkmoot.core.state.apply_results import Applied, Ended
-from folkmoot.core.state.context import HOOK_WORK, EntryContext
+from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.journal import CLOSED, EXITED, OFFERED, UNREAD, EndedSession
 from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
+from folkmoot.core.state.work_budget import HOOK_WORK
 
 
 class SessionEnd:
@@ -83,7 +84,9 @@ class SessionEnd:
 
 def as_many_as_fit(context: EntryContext, waiting: Iterable[int], work_max: int) -> Iterator[int]:
     """Go through the first of some resources, as long as the batch has told less than that."""
-    for resource_id in list(islice(waiting, max(work_max - context.told, 0) // HOOK_WORK + 1)):
-        if context.told >= work_max:
+    for resource_id in list(
+        islice(waiting, max(work_max - context.budget.used, 0) // HOOK_WORK + 1)
+    ):
+        if context.budget.used >= work_max:
             return
         yield resource_id

@@ -301,7 +301,7 @@ class TransactionRunner(Trials):
         `has_policy`: there are rules or quotas to keep to.
         """
         context, count, trial = self._context, len(operations), self._trial
-        context.count_work(PART * count)
+        context.budget.count_work(PART * count)
         trial.time, trial.session, trial.work = context.time, session.id, 0
         trial.folkmoot_attempt = None
         plain = None if has_policy or context.known else _plain(session, operations)
@@ -310,7 +310,7 @@ class TransactionRunner(Trials):
             return self._apply_all(session, operations, plain)
         position, error = refused
         context.resource = self._directory.itself
-        context.count_work(0 if type(error) is ResourceBroken else trial.work)
+        context.budget.count_work(0 if type(error) is ResourceBroken else trial.work)
         errors = _not_done(position, range(count)) | {1 + position: error}
         return Answers([position, *[None] * count], errors)
 

@@ -162,7 +162,7 @@ class Quotas:
             tally.catch_up()
             return
         if level_of(context.levels, PROGRAM) < TALLY_LEVEL:
-            context.count_work(tally.count_terms() // _PER_WORK)
+            context.budget.count_work(tally.count_terms() // _PER_WORK)
         self.check(context.identity, "watches", tally.total() + pending)
 
     def _check_bytes(self, identity: str, resource: Resource | None, used: int) -> None:
@@ -179,7 +179,7 @@ class Quotas:
     ) -> None:
         """Check a write below `TALLY_LEVEL`."""
         if self._sum is None:
-            context.count_work(len(self._charged.get(context.identity, ())) // _PER_WORK)
+            context.budget.count_work(len(self._charged.get(context.identity, ())) // _PER_WORK)
             used = tally.total_with(resource)
         else:
             used, self._sum = self._sum.total, None
