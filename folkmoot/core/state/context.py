@@ -15,7 +15,6 @@ from this entry on, and the entry leaves nothing of it behind (core/state/machin
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Container, Iterable, Sequence
 from typing import TYPE_CHECKING, NoReturn, TypeVar, cast
 
@@ -27,16 +26,14 @@ from folkmoot.core.protocol.event_kinds import ESCAPED
 from folkmoot.core.protocol.fault_record import Fault, bounded
 from folkmoot.core.protocol.levels import LEVEL_1_ITEMS_MAX, PROGRAM, Levels, level_of
 from folkmoot.core.protocol.snapshot_data import Unbooked
-from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
 from folkmoot.core.state.context_checks import (
     STALE_CONTEXT,
     check_item_count,
     check_note,
     check_work,
-    pack_event,
 )
 from folkmoot.core.state.deadlines import Deadlines
-from folkmoot.core.state.events import KEPT, SERVER_EVENT_KINDS, PendingEvents, wrong_kind
+from folkmoot.core.state.events import SERVER_EVENT_KINDS, wrong_kind
 from folkmoot.core.state.journal import NOTE_MAX, Journal
 from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine_faults import (
@@ -46,21 +43,17 @@ from folkmoot.core.state.machine_faults import (
     changed,
     check_cause,
 )
+from folkmoot.core.state.outbox import EventOutbox
 from folkmoot.core.state.provisional import ProvisionalClaims
 from folkmoot.core.state.resource import Resource
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.work_budget import HOOK_WORK, WorkBudget
-from folkmoot.transport.codec import pack, pack_checked
+from folkmoot.transport.codec import pack
 
 if TYPE_CHECKING:
     from folkmoot.core.state.snapshot_freeze import Changes
 
 T = TypeVar("T")
-BATCH_EVENTS_MAX = 200_000
-"""Events in one batch. It stops before, but one command, transaction or end of a session may go
-that far. Beyond it those that may be dropped are left out, and sessions are told to look anew. So
-no machine stalls the servers with thousands of changes for thousands of watchers.
-"""
 BROKEN_MESSAGE_MAX = 1000
 """Characters of what sessions are told of a broken resource: that is never too large an event."""
 ITEMS_MAX = 1 << 24
@@ -142,25 +135,18 @@ class EntryContext(ReadContext):
 
     __slots__ = (
         "_broken",
-        "_bytes_max",
         "_changes",
-        "_count_max",
         "_deadlines",
         "_restated",
         "_retained_items",
-        "_sent_by",
-        "_speaks_itself",
         "_superseded_items",
         "audited",
         "budget",
-        "dirty",
         "earlier_faults",
         "effect",
         "ending",
         "epoch",
         "failed",
-        "first_index",
-        "flooded",
         "folkmoot_attempt",
         "is_first_release",
         "journal",
@@ -169,14 +155,11 @@ class EntryContext(ReadContext):
         "levels",
         "machine_context",
         "maybe_unused",
-        "overflowed",
+        "outbox",
         "provisional",
-        "publications",
-        "published",
         "resource",
         "retained",
         "revoked",
-        "sent",
         "settled",
         "unsettled",
     )
@@ -203,10 +186,6 @@ class EntryContext(ReadContext):
         what it acknowledged behind them may rest on that: so they are applied as it did.
         """
         self.unsettled = False
-        self.overflowed: dict[int, dict[int, bool]] = {}
-        """Sessions over their bounds, each with the resources that told it something since, the one
-        that overflowed it included, and whether that was discarded.
-        """
         self.ending: list[tuple[Session, str]] = []
         """Sessions and leases that end with this entry, and why. Their grants pass on at once."""
         self.lease: Lease | None = None
@@ -219,8 +198,6 @@ class EntryContext(ReadContext):
         """What this batch has done that belongs into the audit trail."""
         self.maybe_unused: set[int] = set()
         """Resources that may have no session and nothing to keep any more."""
-        self.dirty: dict[int, None] = {}
-        """Sessions with new events in this batch."""
         self.failed: list[ResourceFailed] = []
         """Resources that have broken in this batch."""
         self.known: dict[tuple[int, int], Fault] = {}
@@ -230,19 +207,7 @@ class EntryContext(ReadContext):
         self.earlier_faults: Container[tuple[int, int]] = ()
         """Where it was, by entry and resource."""
         self.budget = WorkBudget(self.settle_later)
-        self.publications: dict[int, list[int]] = {}
-        """By resource: which sessions it has told something at the index `published`."""
-        self.sent = 0
-        """Events of this batch, one for each addressee: also one that is gone, or has no right."""
-        self._sent_by: Counter[int] = Counter()
-        """The same by resource, at the index `published`."""
-        self.flooded: dict[int, Resource] = {}
-        """Resources of which events were left out in this entry (BATCH_EVENTS_MAX)."""
-        self.published = 0
-        self.first_index = 0
-        """Index of the batch's first entry."""
-        self._speaks_itself = False
-        """Whether what is published does not come from a machine."""
+        self.outbox = EventOutbox(sessions, changes, limits, self.budget, self.settle_later)
         self._broken = broken
         self._deadlines = deadlines
         self._changes = changes
@@ -251,8 +216,6 @@ class EntryContext(ReadContext):
         self.provisional = ProvisionalClaims(self, sessions, changes, deadlines)
         self.machine_context = MachineContext(self)
         """What machines have of this."""
-        self._count_max = limits.session_events_max
-        self._bytes_max = limits.session_event_bytes_max
 
     @property
     def version(self) -> int:
@@ -351,12 +314,6 @@ class EntryContext(ReadContext):
         """Have `EntryFrame.leave` run after the current command."""
         self.unsettled = True
 
-    def _forget_entry(self) -> None:
-        """Note what is done at another index from now on."""
-        self.published = self.index
-        self.publications.clear()
-        self._sent_by.clear()
-
     def begin_period(self) -> None:
         """Book retained and superseded items to the ledger of the period that has begun."""
         ledger = self._changes.ledger
@@ -373,130 +330,27 @@ class EntryContext(ReadContext):
         keep: bool = False,
     ) -> None:
         """Publish one event to one or several sessions (see `Context.publish`)."""
-        resource_id = self.resource.id
+        resource = self.resource
+        if resource is _NO_RESOURCE:
+            raise UsageError(STALE_CONTEXT)
         if not isinstance(kind, str):
             raise wrong_kind(kind)
-        if kind in SERVER_EVENT_KINDS and not self._speaks_itself:
+        if kind in SERVER_EVENT_KINDS:
             if self._is_level_1:
                 raise wrong_kind(kind)
             kind = ESCAPED[kind]
-        index = self.effect = self.index
-        if self.published != index:
-            self._forget_entry()
-        if not keep and sessions and self._is_flooding():
-            return
-        targets: Iterable[int] = (sessions,) if type(sessions) is int else sessions  # type: ignore[assignment]
-        if self._sessions.leases.by_number or isinstance(targets, (set, frozenset)):
-            targets = self._recipients(targets)
-        reached = self.publications.setdefault(resource_id, [])
-        event = b""
-        source = KEPT if keep else resource_id
-        changes, is_ruled = self._changes, self._sessions.policy.is_on and not self._speaks_itself
-        queued = skipped = 0
-        try:
-            for target in targets:
-                session = self._sessions.get(target)
-                if session is None or (is_ruled and not self._may_read(session)):
-                    skipped += 1
-                    continue
-                session_id = session.id  # `target` may be True, or 2.0
-                reached.append(session_id)
-                event = event or pack_event(resource_id, kind, payload, self._bytes_max, keep=keep)
-                events = session.events
-                if source and session_id in self.overflowed and self.over_bounds(events):
-                    self.overflowed[session_id][source] = True
-                    skipped += 1
-                    continue
-                if session.touched < changes.period:
-                    changes.touch_session(session)
-                if source in events.lost:
-                    skipped += 1
-                    continue
-                events.add(index, event, source)
-                queued += 1
-                self.dirty[session_id] = None
-                if self.over_share(events) if source else self.over_bounds(events):
-                    self.overflowed.setdefault(session_id, {}).setdefault(resource_id, False)
-                    self.unsettled = True
-        finally:  # count a partial delivery too, because a retraction subtracts it
-            count = queued + skipped
-            self.sent += count
-            self._sent_by[resource_id] += count
-            self.budget.used += queued
-            if skipped:
-                self.budget.mark_refundable(index, resource_id, skipped)
-                self.budget.count_work(skipped)
-        self.budget.check_limit()
+        self.effect = self.index
+        self.outbox.publish(self, resource, sessions, kind, payload, keep=keep)
 
     def folkmoot_publish_all(
         self, sessions: Sequence[int], kind: str, payloads: Sequence[object]
     ) -> None:
-        """Publish several events. The state must be exactly what `publish` would leave."""
-        source = self.resource.id
+        """Publish several events, with exactly the effect of calling `publish` for each."""
         self.publish(sessions, kind, payloads[0])
-        events = [pack_checked((source, kind, payload)) for payload in payloads[1:]]
-        size_bytes, count = weight_of_events(events), len(events) * len(sessions)
-        queues = [
-            one.events
-            for one in map(self._sessions.get, sessions)
-            if one and not one.is_lease and source not in one.events.lost and self._may_read(one)
-        ]
-        kept = self._sessions.kept
-        is_within_limits = (
-            len(queues) == len(sessions)
-            and source not in self.flooded
-            and self.sent + count <= BATCH_EVENTS_MAX
-            and kept.size_bytes + size_bytes * len(queues) <= kept.bytes_max
-            and all(one.count + len(events) <= self._count_max for one in queues)
-            and all(one.size_bytes + size_bytes <= self._bytes_max for one in queues)
-        )
-        if not is_within_limits:
-            for payload in payloads[1:]:
+        rest = payloads[1:]
+        if not self.outbox.try_extend(self.resource, sessions, kind, rest):
+            for payload in rest:
                 self.publish(sessions, kind, payload)
-            return
-        for queue in queues:
-            queue.extend(events, source, size_bytes)
-        self.publications[source] += [*sessions] * len(events)
-        self.sent += count
-        self._sent_by[source] += count
-        self.budget.count_work(count)
-
-    def _recipients(self, targets: Iterable[int]) -> list[int]:
-        """Return the addressees of an event in order, with each lease's followers in its place."""
-        found = sorted(targets) if isinstance(targets, (set, frozenset)) else list(targets)
-        leases = self._sessions.leases.by_number
-        if not leases or leases.keys().isdisjoint(found):
-            return found
-        sessions = [one for one in found if one not in leases]
-        if not self._speaks_itself:  # otherwise it goes to all that have the resource open
-            sessions += [
-                one for number in found if number in leases for one in leases[number].followers
-            ]
-        return list(dict.fromkeys(sessions))
-
-    def _is_flooding(self) -> bool:
-        """Say whether an event that may be dropped is left out, and note it."""
-        resource = self.resource
-        if resource.id not in self.flooded:
-            if self.sent <= BATCH_EVENTS_MAX or self.is_first_release:
-                return False
-            self.flooded[resource.id] = resource
-            self.unsettled = True
-        return True
-
-    def settle_flooded(self) -> None:
-        """Have all told later who may have missed what was left out. Their other events stay."""
-        for resource in self.flooded.values():
-            self.budget.count_work(len(resource.sessions))
-            for session in filter(None, map(self._sessions.get, sorted(resource.sessions))):
-                if not session.is_lease:
-                    self._changes.touch_session(session)
-                    session.events.lost[resource.id] = None
-                    self._sessions.cut[session.id] = session
-        self.flooded.clear()
-
-    def _may_read(self, session: Session) -> bool:
-        return self._sessions.policy.allows(session.identity, "read", self.resource.name)
 
     def set_deadline(self, key: str, time: int) -> None:
         """Set or move the deadline of a key (see `Context.set_deadline`)."""
@@ -584,10 +438,8 @@ class EntryContext(ReadContext):
         self, resource: Resource, sessions: int | Iterable[int], kind: str, payload: object = None
     ) -> None:
         """Publish a kept event about a resource that does not come from its machine."""
-        previous, self.resource = self.resource, resource
-        self._speaks_itself = True
-        self.publish(sessions, kind, payload, keep=True)
-        self._speaks_itself, self.resource = False, previous
+        self.effect = self.index
+        self.outbox.publish(self, resource, sessions, kind, payload, keep=True, from_server=True)
 
     def notify_session_ended(self, resource: Resource, session_id: int) -> None:
         """Tell a machine that it has lost a session. The marks are the caller's to remove."""
@@ -677,7 +529,7 @@ class EntryContext(ReadContext):
             fault = Fault.of(self.index, resource.id, call, what)
             if self.index <= self.settled and (self.index, resource.id) not in self.earlier_faults:
                 raise changed(where, fault, error) from error
-        self._take_back(resource.id)
+        self.outbox.retract(self.index, resource.id)
         self.budget.count_work(HOOK_WORK)
         self._deadlines.drop(resource.id)
         self.provisional.forget_resource(resource.id)
@@ -693,52 +545,6 @@ class EntryContext(ReadContext):
         self.resource, self.effect = resource, 0
         self.failed.append(ResourceFailed(where, fault, error))
         return answer
-
-    def _take_back(self, resource_id: int) -> None:
-        """Take back what a resource has published in this entry, and what came of it.
-
-        Where the fault was known before, the call that failed has published nothing: both must come
-        to the same, so nothing here may depend on more than the state before that call.
-        """
-        if self.published != self.index:
-            self._forget_entry()
-        retracted = 0
-        self.sent -= self._sent_by.pop(resource_id, 0)
-        self.flooded.pop(resource_id, None)
-        head = b"\x93" + pack(resource_id)  # as `publish` encodes its events
-        for session_id, count in Counter(self.publications.pop(resource_id, ())).items():
-            session = self._sessions.get(session_id)
-            if session is None:
-                continue
-            retracted += session.events.retract(self.index, head, count)
-            if session.events.lost:  # it may have room again
-                self._sessions.cut[session_id] = session
-            if session.events.last < self.first_index:
-                self.dirty.pop(session.id, None)
-            overflowing = self.overflowed.get(session.id)
-            if overflowing is not None:
-                overflowing.pop(resource_id, None)
-                if not overflowing:
-                    del self.overflowed[session.id]
-        self.budget.refund(self.index, resource_id, retracted)
-
-    def over_bounds(self, events: PendingEvents) -> bool:
-        """Whether a session's pending events pass one of their two bounds."""
-        return events.count > self._count_max or events.size_bytes > self._bytes_max
-
-    def over_share(self, events: PendingEvents) -> bool:
-        """Whether they do, or pass what is left to each session where all together keep too much.
-
-        Only what can be dropped gives way to others: who has grants to read may count on them.
-        """
-        kept = events.kept
-        if kept.size_bytes > kept.bytes_max and events.size_bytes > kept.share:
-            return True
-        return self.over_bounds(events)
-
-    def has_room(self, events: PendingEvents) -> bool:
-        """Whether a session can be told more that is not to be dropped."""
-        return 2 * events.count <= self._count_max and 2 * events.size_bytes <= self._bytes_max
 
     def collect_later(self, resource: Resource) -> None:
         """Look at the end of the entry whether the resource is to be collected."""

@@ -71,11 +71,15 @@ class EntryFrame:
     def begin(self, first_index: int, time: int) -> Applied:
         """Start a batch with this log time; return what its entries will be noted in."""
         context = self.context
-        context.first_index = first_index
-        context.budget.used, context.sent, context.budget.is_full = -self.extra_work, 0, False
+        context.outbox.first_index = first_index
+        context.budget.used, context.outbox.sent, context.budget.is_full = (
+            -self.extra_work,
+            0,
+            False,
+        )
         context.time = time
         self.applied = Applied()
-        context.dirty, context.failed = self.applied.dirty, self.applied.failed
+        context.outbox.dirty, context.failed = self.applied.dirty, self.applied.failed
         context.audited, context.journal.dropped = self.applied.audited, self.applied.dropped
         context.index = first_index
         if self._sessions.leases.by_number:
@@ -157,7 +161,7 @@ class EntryFrame:
         """
         cut = self._sessions.cut
         for session in [*cut.values()]:
-            if not self.context.has_room(session.events):
+            if not self.context.outbox.has_room(session.events):
                 del cut[session.id]
 
     def wall_time_changed(self) -> None:
@@ -187,14 +191,14 @@ class EntryFrame:
             self.end(*context.ending.pop())
         while context.revoked:
             self.end(*context.revoked.pop(), early=True)
-        while context.overflowed:
-            for session_id in sorted(context.overflowed):
+        while context.outbox.overflowed:
+            for session_id in sorted(context.outbox.overflowed):
                 self._settle(session_id)
-        if context.flooded:
+        if context.outbox.flooded:
             if self.applied.flooded is None:
-                first = next(iter(context.flooded.values()))
+                first = next(iter(context.outbox.flooded.values()))
                 self.applied.flooded = Flooded(first.describe(), len(first.sessions))
-            context.settle_flooded()
+            context.outbox.settle_flooded()
         if context.maybe_unused:
             self._directory.collect(context.maybe_unused, context)
             context.maybe_unused.clear()
@@ -203,12 +207,12 @@ class EntryFrame:
     def _settle(self, session_id: int) -> None:
         """Cut a session that overflowed, unless it or others made room in the meantime."""
         context = self.context
-        overflowing = context.overflowed.pop(session_id, None)
+        overflowing = context.outbox.overflowed.pop(session_id, None)
         session = self._sessions.get(session_id)
         if overflowing is None or session is None:
             return  # it has ended, or who told it too much has failed
         discarded = [one for one, is_gone in overflowing.items() if is_gone]
-        if discarded or context.over_share(session.events):
+        if discarded or context.outbox.over_share(session.events):
             self._cut(session, discarded)
 
     def apply_known_faults(self, last_index: int) -> None:
@@ -245,16 +249,18 @@ class EntryFrame:
         context, lost = self.context, session.events.lost
         self._changes.touch_session(session)
         for resource_id in as_many_as_fit(context, lost, work_max):
-            if not context.has_room(session.events):
+            if not context.outbox.has_room(session.events):
                 break
             resource = self._directory.resources.get(resource_id)
             if resource is not None:
                 context.resync(resource, session)
                 self.applied.resyncs += 1
             del lost[resource_id]  # not before, or the machine could go on telling it something
-        if session.events.last < context.first_index:
-            context.dirty.pop(session.id, None)  # those of this batch came from what is deleted
-        if not (lost and context.has_room(session.events)):
+        if session.events.last < context.outbox.first_index:
+            context.outbox.dirty.pop(
+                session.id, None
+            )  # those of this batch came from what is deleted
+        if not (lost and context.outbox.has_room(session.events)):
             self._sessions.cut.pop(session.id, None)  # until it acknowledges something
 
     def _cut(self, session: Session, discarded: Iterable[int] = ()) -> None:
@@ -270,7 +276,7 @@ class EntryFrame:
             del lost[resource_id]
         self._sessions.cut[session.id] = session
         self._send_resyncs(session, context.cleanup_work_max())
-        if context.over_bounds(session.events):
+        if context.outbox.over_bounds(session.events):
             self.end(session, "expired", early=True)
 
 

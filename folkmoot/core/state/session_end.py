@@ -59,8 +59,8 @@ class SessionEnd:
             )
         left = self._sessions.remove(session, early=early)
         self._changes.touch_session(left)
-        context.dirty.pop(session.id, None)
-        context.overflowed.pop(session.id, None)
+        context.outbox.dirty.pop(session.id, None)
+        context.outbox.overflowed.pop(session.id, None)
         if session.awaited:
             context.provisional.remove_asker(session)
         if not early or not left.opened:
