@@ -113,7 +113,7 @@ class CommandRunner:
             operations = group.decoded
             if operations is None or len(operations) != count:
                 operations = _operations(group)
-            if self._context.known:
+            if self._context.faults.known:
                 operations = self._with_known_faults(operations, index)
         except CommandError as error:
             self._refuse(session_id, sequence, index, count, error)
@@ -137,7 +137,7 @@ class CommandRunner:
     def _with_known_faults(self, operations: list[Any], index: int) -> list[object]:
         """Have those of the commands fail, the first at the entry `index`, that are known to."""
         operations = list(operations)
-        for (entry, _), fault in self._context.known.items():
+        for (entry, _), fault in self._context.faults.known.items():
             if entry >= index + len(operations):
                 break
             if fault.is_command and index <= entry:

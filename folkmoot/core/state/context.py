@@ -15,7 +15,7 @@ from this entry on, and the entry leaves nothing of it behind (core/state/machin
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, NoReturn, TypeVar, cast
 
 from folkmoot.core.config import LimitsConfig
@@ -23,7 +23,6 @@ from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.errors import CommandError, UsageError
 from folkmoot.core.protocol.choice import CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.protocol.event_kinds import ESCAPED
-from folkmoot.core.protocol.fault_record import Fault, bounded
 from folkmoot.core.protocol.levels import LEVEL_1_ITEMS_MAX, PROGRAM, Levels, level_of
 from folkmoot.core.protocol.snapshot_data import Unbooked
 from folkmoot.core.state.context_checks import (
@@ -34,14 +33,12 @@ from folkmoot.core.state.context_checks import (
 )
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.events import SERVER_EVENT_KINDS, wrong_kind
+from folkmoot.core.state.fault_log import FaultLog
 from folkmoot.core.state.journal import NOTE_MAX, Journal
 from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine_faults import (
-    KnownFault,
     ResourceFailed,
     broken,
-    changed,
-    check_cause,
 )
 from folkmoot.core.state.outbox import EventOutbox
 from folkmoot.core.state.provisional import ProvisionalClaims
@@ -142,15 +139,13 @@ class EntryContext(ReadContext):
         "_superseded_items",
         "audited",
         "budget",
-        "earlier_faults",
         "effect",
         "ending",
         "epoch",
-        "failed",
+        "faults",
         "folkmoot_attempt",
         "is_first_release",
         "journal",
-        "known",
         "lease",
         "levels",
         "machine_context",
@@ -160,7 +155,6 @@ class EntryContext(ReadContext):
         "resource",
         "retained",
         "revoked",
-        "settled",
         "unsettled",
     )
 
@@ -198,14 +192,7 @@ class EntryContext(ReadContext):
         """What this batch has done that belongs into the audit trail."""
         self.maybe_unused: set[int] = set()
         """Resources that may have no session and nothing to keep any more."""
-        self.failed: list[ResourceFailed] = []
-        """Resources that have broken in this batch."""
-        self.known: dict[tuple[int, int], Fault] = {}
-        """Faults of entries that are to be applied yet, by entry and resource, in that order."""
-        self.settled = 0
-        """Up to this entry a machine failed only where that was told; else it has changed since."""
-        self.earlier_faults: Container[tuple[int, int]] = ()
-        """Where it was, by entry and resource."""
+        self.faults = FaultLog()
         self.budget = WorkBudget(self.settle_later)
         self.outbox = EventOutbox(sessions, changes, limits, self.budget, self.settle_later)
         self._broken = broken
@@ -465,8 +452,8 @@ class EntryContext(ReadContext):
         self.resource, self.session, self.retained = resource, 0, _RETAIN_FORBIDDEN
         answer = False
         try:
-            if self.known:
-                self.raise_if_known(resource, call_of(method, args))
+            if self.faults.known:
+                self.faults.raise_if_known(self.index, resource, call_of(method, args))
             answer = bool(getattr(resource.hooks, method)(self.for_machine(), *args))
         except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
             self.quarantine(resource, call_of(method, args), error)
@@ -482,8 +469,8 @@ class EntryContext(ReadContext):
         previous = self.resource
         self._changes.touch_resource(resource)
         try:
-            if self.known:
-                self.raise_if_known(resource, call_of(question, args))
+            if self.faults.known:
+                self.faults.raise_if_known(self.index, resource, call_of(question, args))
             self.clear_resource()
             found = getattr(resource.hooks, question)
             return answer(found(*args) if callable(found) else found)
@@ -498,17 +485,11 @@ class EntryContext(ReadContext):
         self._changes.touch_resource(resource)
         call = f"{resource.record_method}()"
         try:
-            self.raise_if_known(resource, call)
+            self.faults.raise_if_known(self.index, resource, call)
             self.clear_resource()
             resource.pack_state(resource.record_method)
         except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
             self.quarantine(resource, call, error)
-
-    def raise_if_known(self, resource: Resource, call: str) -> None:
-        """Raise KnownFault where a machine is known to fail in the call that is to come."""
-        fault = self.known.get((self.index, resource.id))
-        if fault is not None and fault.call == bounded(call):
-            raise KnownFault(fault)
 
     def quarantine(
         self, resource: Resource, call: str, error: BaseException, what: str = ""
@@ -521,14 +502,7 @@ class EntryContext(ReadContext):
         other servers may not have had.
         """
         where = resource.describe()
-        check_cause(self.index, resource.id, where, call, error)
-        if isinstance(error, KnownFault):
-            fault = error.fault
-        else:
-            what = what or f"raised {type(error).__name__}"
-            fault = Fault.of(self.index, resource.id, call, what)
-            if self.index <= self.settled and (self.index, resource.id) not in self.earlier_faults:
-                raise changed(where, fault, error) from error
+        fault = self.faults.fault_for(self.index, resource, call, error, what)
         self.outbox.retract(self.index, resource.id)
         self.budget.count_work(HOOK_WORK)
         self._deadlines.drop(resource.id)
@@ -543,7 +517,7 @@ class EntryContext(ReadContext):
         self.publish_for(resource, resource.sessions, "broken", str(answer)[:BROKEN_MESSAGE_MAX])
         self.note_for(resource, "broken", 0, why=str(fault)[: NOTE_MAX // 2])
         self.resource, self.effect = resource, 0
-        self.failed.append(ResourceFailed(where, fault, error))
+        self.faults.failed.append(ResourceFailed(where, fault, error))
         return answer
 
     def collect_later(self, resource: Resource) -> None:

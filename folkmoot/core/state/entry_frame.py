@@ -79,7 +79,7 @@ class EntryFrame:
         )
         context.time = time
         self.applied = Applied()
-        context.outbox.dirty, context.failed = self.applied.dirty, self.applied.failed
+        context.outbox.dirty, context.faults.failed = self.applied.dirty, self.applied.failed
         context.audited, context.journal.dropped = self.applied.audited, self.applied.dropped
         context.index = first_index
         if self._sessions.leases.by_number:
@@ -223,18 +223,20 @@ class EntryFrame:
         of here.
         """
         context = self.context
-        due = list(takewhile(lambda key: key[0] <= last_index, context.known))
+        due = list(takewhile(lambda key: key[0] <= last_index, context.faults.known))
         for key in due:
-            fault = context.known.pop(key)
+            fault = context.faults.known.pop(key)
             resource = self._directory.resources.get(fault.resource_id)
             if resource is None:
                 continue
             if resource.fault is None:
                 context.index = last_index
                 context.quarantine(resource, fault.call, KnownFault(fault))
-            elif resource.fault is fault and all(one.fault is not fault for one in context.failed):
+            elif resource.fault is fault and all(
+                one.fault is not fault for one in context.faults.failed
+            ):
                 failed = ResourceFailed(resource.describe(), fault, KnownFault(fault))
-                context.failed.append(failed)
+                context.faults.failed.append(failed)
         if context.unsettled:
             self.leave()
 

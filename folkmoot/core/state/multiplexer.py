@@ -166,7 +166,7 @@ class Multiplexer:
         assert index == batch.last_index + 1, (
             f"groups up to entry {index - 1}, batch up to {batch.last_index}"
         )
-        if self._frame.context.known:
+        if self._frame.context.faults.known:
             self._frame.apply_known_faults(batch.last_index)
         if self.sessions.cut:
             self._frame.pause_blocked_resyncs()
@@ -275,22 +275,17 @@ class Multiplexer:
         Where that entry is applied already, and the resource is sound here, it breaks with the next
         batch: a snapshot may have been made before this server heard of the fault.
         """
-        told = {(one.index, one.resource_id): one for one in faults}
-        self.known_faults.update(told)
-        context = self._frame.context
-        context.known = dict(sorted((context.known | told).items()))
+        by_key = {(one.index, one.resource_id): one for one in faults}
+        self.known_faults.update(by_key)
+        self._frame.context.faults.add_known(by_key)
 
-    def expect(self, settled: int, told: Collection[tuple[int, int]]) -> None:
+    def expect(self, settled: int, reported: Collection[tuple[int, int]]) -> None:
         """Raise MachineFault for a new failure up to the entry `settled`, and break nothing.
 
-        `told` has the log index and resource ID of the earlier failures. Those given to
+        `reported` has the log index and resource ID of the earlier failures. Those given to
         `add_known_faults` count too, so call that first.
         """
-        context = self._frame.context
-        context.settled, context.earlier_faults = (
-            settled,
-            EarlierFaults([*told, *self.known_faults]),
-        )
+        self._frame.context.faults.expect(settled, EarlierFaults([*reported, *self.known_faults]))
 
     def query(self, session: int, operation: list[Any], identity: str = "") -> Any:
         """Answer a read, `[resource, name, args]`, from the present state. Changes nothing. It has

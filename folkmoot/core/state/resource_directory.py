@@ -634,7 +634,7 @@ class Directory(LeaseCommands):
         new = partial(Resource, number or context.index, name, type_name, version, config, creator)
         resource = new(Machine({}))
         try:
-            context.raise_if_known(resource, CONSTRUCTOR)
+            context.faults.raise_if_known(context.index, resource, CONSTRUCTOR)
             context.clear_resource()
             resource = new(self.types.new_machine(type_name, config))
             if resource.machine.folkmoot_is_configured:
@@ -742,7 +742,7 @@ class Directory(LeaseCommands):
             if resource is None or resource.sessions:
                 continue
             try:
-                context.raise_if_known(resource, "idle()")
+                context.faults.raise_if_known(context.index, resource, "idle()")
                 context.clear_resource()
                 machine = resource.hooks  # one that has to stay goes with its next use
                 is_idle = machine.idle() and (

@@ -190,10 +190,10 @@ class Trials:
         """Ask a command's machine. False: it has nothing to do. Raises what the machine raises."""
         context, operation = self._context, plan.operations[position]
         name, args = operation[1], operation[2]
-        if context.known:
+        if context.faults.known:
             if any(type(one[1]) is FailingName for one in plan.operations):
                 return True  # all were, and one failed when it was done
-            context.raise_if_known(resource, _call(name, position))
+            context.faults.raise_if_known(context.index, resource, _call(name, position))
         if resource.name not in plan.tried:
             plan.events = _checked_events(plan.events + resource.hooks.count_claims())
         plan.events = _checked_events(plan.events + resource.hooks.events_of(name, args))
@@ -304,7 +304,7 @@ class TransactionRunner(Trials):
         context.budget.count_work(PART * count)
         trial.time, trial.session, trial.work = context.time, session.id, 0
         trial.folkmoot_attempt = None
-        plain = None if has_policy or context.known else _plain(session, operations)
+        plain = None if has_policy or context.faults.known else _plain(session, operations)
         refused = self._try_plain(plain) if plain else self._try_all(Plan(session, operations))
         if refused is None:
             return self._apply_all(session, operations, plain)
@@ -403,7 +403,7 @@ class TransactionRunner(Trials):
         context = self._context
         for resource, name in done.items():
             if resource.fault is None:
-                fault = context.known.get((context.index, resource.id))
+                fault = context.faults.known.get((context.index, resource.id))
                 cause = error if fault is None else KnownFault(fault)
                 what = f"{TRANSACTION_FAULT_PREFIX} {str(failed)!r}, which failed"
                 context.quarantine(resource, repr(name), cause, what)

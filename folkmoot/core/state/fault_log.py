@@ -1,0 +1,57 @@
+"""The faults that a server expects while it applies entries, and those that it has just found.
+
+Pure: no I/O, no clock, no randomness.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping
+
+from folkmoot.core.protocol.fault_record import Fault, bounded
+from folkmoot.core.state.machine_faults import KnownFault, ResourceFailed, changed, check_cause
+from folkmoot.core.state.resource import Resource
+
+
+class FaultLog:
+    """Makes a replay fail where the first run failed, and detects failures that are new."""
+
+    __slots__ = ("_earlier", "_settled", "failed", "known")
+
+    def __init__(self) -> None:
+        self.known: dict[tuple[int, int], Fault] = {}
+        """Faults that are still to be reproduced, sorted by their key: (log index, resource ID)."""
+        self.failed: list[ResourceFailed] = []
+        """The resources that broke in this batch."""
+        self._settled = 0
+        self._earlier: Container[tuple[int, int]] = ()
+
+    def add_known(self, faults: Mapping[tuple[int, int], Fault]) -> None:
+        """Add faults to reproduce."""
+        self.known = dict(sorted({**self.known, **faults}.items()))
+
+    def expect(self, settled: int, earlier: Container[tuple[int, int]]) -> None:
+        """Declare that up to the entry `settled`, machines failed only at the keys in `earlier`."""
+        self._settled, self._earlier = settled, earlier
+
+    def raise_if_known(self, index: int, resource: Resource, call: str) -> None:
+        """Raise KnownFault if the call that is about to be made is known to fail."""
+        fault = self.known.get((index, resource.id))
+        if fault is not None and fault.call == bounded(call):
+            raise KnownFault(fault)
+
+    def fault_for(
+        self, index: int, resource: Resource, call: str, error: BaseException, what: str
+    ) -> Fault:
+        """Return the replicated record of a machine's exception.
+
+        Raises MachineFault, which stops this server, if other servers may not have had the error,
+        or if the entry succeeded before and the machine's code must therefore have changed.
+        """
+        where = resource.describe()
+        check_cause(index, resource.id, where, call, error)
+        if isinstance(error, KnownFault):
+            return error.fault
+        fault = Fault.of(index, resource.id, call, what or f"raised {type(error).__name__}")
+        if index <= self._settled and (index, resource.id) not in self._earlier:
+            raise changed(where, fault, error) from error
+        return fault
