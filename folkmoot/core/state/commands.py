@@ -129,7 +129,6 @@ class CommandRunner:
             self._frame.leave()
             operations = operations[repeated:]
         if operations:
-            self._context.session, self._context.identity = session.id, session.identity
             if self._sessions.policy.quotas:
                 self._directory.quotas.begin_frame()
             self._run(session, operations, index + repeated, is_checked=group.is_checked)
@@ -152,6 +151,7 @@ class CommandRunner:
     ) -> None:
         """Apply the session's next commands, as far as the bounds on kept answers let them."""
         context, opened = self._context, session.opened
+        context.session, context.identity = session.id, session.identity
         machine_context, time = context.machine_context, context.time
         changes, period = self._changes, self._changes.period
         bytes_max = self._sessions.kept.bound(self._limits.session_result_bytes_max)
@@ -230,7 +230,7 @@ class CommandRunner:
         if operation[0] != DIRECTORY or operation[1] != TOGETHER:
             if type(operation[0]) is list and CODEC_KEY in operation[0][3]:
                 # Not in `_reach`, which must not reject the commands of an accepted transaction.
-                self._context.resource = self._directory.itself
+                self._context.enter(self._directory.itself)
                 self._directory.check_claim(self._context, operation[0], {})
             return self._reach(session, operation)
         count, marker = operation[2][0], self._context.index
@@ -252,7 +252,7 @@ class CommandRunner:
             errors.append([len(values) + position, *fields])
             size_bytes += error_bytes
         values += answers.values
-        self._context.index = marker + len(operations)
+        self._context.move_to(marker + len(operations))
         return values.pop(), size_bytes
 
     def _fail(self, operation: list[Any], error: BaseException) -> CommandError:
@@ -288,7 +288,7 @@ class CommandRunner:
         Returns the answer, and about how large it is.
         """
         context, directory = self._context, self._directory
-        context.resource = directory.itself
+        context.enter(directory.itself)
         if len(operation) == 4 and (lease := check_scope(context, directory, operation)):
             return self._act_for(lease, session, operation)
         reference, name, args = operation[:3]
@@ -301,7 +301,7 @@ class CommandRunner:
             raise deleted(reference)
         directory.check_open(resource, session)
         self._changes.touch_resource(resource)
-        context.resource = resource
+        context.enter(resource)
         answer = carry(resource.call(context.for_machine(), name, args))
         if reference not in session.opened:
             directory.mark_open(resource, session.id)
@@ -323,14 +323,13 @@ class CommandRunner:
         attempt = operation[3][ATTEMPT_AT]
         if attempt and session.id not in lease.followers:
             directory.follow_lease(lease, session.id)
-        context.lease, context.folkmoot_attempt = lease, attempt
+        context.enter_lease(lease, attempt, as_owner=operation[0] != DIRECTORY)
         try:
             if operation[0] == DIRECTORY:  # its own commands remain the session's
                 return carry(directory.itself.call(context, operation[1], operation[2]))
-            context.session, context.provisional.sender = lease.id, session.id
             answer = self._reach(session, operation[:3])
         finally:
-            context.lease, context.folkmoot_attempt, context.session = None, None, session.id
+            context.act_as(session)
         resource = directory.referred_to(operation[0])
         assert resource is not None, f"entry {context.index} succeeded without a resource"
         if resource.id not in lease.opened:
@@ -343,7 +342,7 @@ class CommandRunner:
         """Open or create by [name, type, version, configuration], and do: both or neither."""
         context, directory = self._context, self._directory
         if isinstance(name, FailingName) and name.fault.resource_id == context.index:
-            context.resource = directory.make_broken(context, *reference, fault=name.fault)
+            context.enter(directory.make_broken(context, *reference, fault=name.fault))
             raise KnownFault(name.fault)  # it was to be created, and its type may be unknown here
         resource, note = directory.resolve(*reference)
         directory.check_open(resource, session)
@@ -355,7 +354,7 @@ class CommandRunner:
             resource = directory.make(context, *reference)
         else:
             self._changes.touch_resource(resource)
-        context.resource = resource
+        context.enter(resource)
         value, size_bytes = carry(resource.call(context.for_machine(), name, args))
         context.record_retaining_resource()
         if not existing:

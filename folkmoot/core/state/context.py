@@ -48,6 +48,7 @@ from folkmoot.core.state.work_budget import HOOK_WORK, WorkBudget
 from folkmoot.transport.codec import pack
 
 if TYPE_CHECKING:
+    from folkmoot.core.state.apply_results import Applied
     from folkmoot.core.state.snapshot_freeze import Changes
 
 T = TypeVar("T")
@@ -221,6 +222,72 @@ class EntryContext(ReadContext):
             is_first_release=self.is_first_release, is_continuation=is_continuation
         )
 
+    def begin_batch(self, first_index: int, time: int, applied: Applied, extra_work: int) -> None:
+        """Move to a batch's first entry, reset its counters, and collect output in `applied`."""
+        self.index, self.time = first_index, time
+        self.audited, self.journal.dropped = applied.audited, applied.dropped
+        # A lone write is a whole batch, so the parts are reset without a call for each.
+        budget, outbox = self.budget, self.outbox
+        budget.used, budget.is_full = -extra_work, False
+        outbox.first_index, outbox.sent, outbox.dirty = first_index, 0, applied.dirty
+        self.faults.failed = applied.failed
+
+    def move_to(self, index: int) -> None:
+        """Make another entry of the batch the current one."""
+        self.index = index
+
+    def enter(self, resource: Resource) -> None:
+        """Attribute the following effects, and any exception, to a resource."""
+        self.resource = resource
+
+    def begin_period(self) -> None:
+        """Book retained and superseded items to the ledger of the period that has begun."""
+        ledger = self._changes.ledger
+        self._retained_items = ledger.retained
+        self._restated = ledger.restated
+        self._superseded_items = ledger.superseded
+
+    def clear_resource(self) -> None:
+        """Let no machine change anything until the next one is called with a context."""
+        self.resource = _NO_RESOURCE
+
+    def for_machine(self) -> MachineContext:
+        """Return what the next call of a machine is to see."""
+        machine_context = self.machine_context
+        machine_context.index, machine_context.time, machine_context.session = (
+            self.index,
+            self.time,
+            self.session,
+        )
+        return machine_context
+
+    def act_as(self, session: Session) -> None:
+        """Attribute the following commands to a session, ending any lease scope."""
+        self.session, self.identity = session.id, session.identity
+        self.lease = self.folkmoot_attempt = None
+
+    def enter_lease(self, lease: Lease, attempt: int, *, as_owner: bool) -> None:
+        """Begin a lease scope. With `as_owner`, machines see the lease as the current session."""
+        self.lease, self.folkmoot_attempt = lease, attempt
+        if as_owner:
+            self.provisional.sender, self.session = self.session, lease.id
+
+    def set_levels(self, levels: Levels) -> None:
+        """Adopt the feature level and machine versions of a configuration or snapshot."""
+        self.levels = levels
+
+    def set_epoch(self, epoch: int) -> None:
+        """Adopt the number of times that the cluster was restored or recovered."""
+        self.epoch = epoch
+
+    def set_unix_offset(self, offset: int | None) -> None:
+        """Adopt the leader's clock offset. None identifies a 0.1.0 leader, which logged none."""
+        self.is_first_release, self.unix_offset = offset is None, offset or 0
+
+    def forget_effects(self) -> None:
+        """Keep the effects of deadlines and cleanup from counting as the next command's."""
+        self.effect = 0
+
     @staticmethod
     def accept() -> None:
         """Let the command go on (see `Context.accept`)."""
@@ -297,16 +364,18 @@ class EntryContext(ReadContext):
         self.ending.append((session, why))
         self.unsettled = True
 
+    def revoke_later(self, sessions: Iterable[Session], why: str) -> None:
+        """Like `end_later`, but the sessions keep their grants until their clients must know."""
+        self.revoked += [(session, why) for session in sessions]
+        self.unsettled = True
+
+    def mark_settled(self) -> None:
+        """Record that `EntryFrame.leave` has handled everything that was deferred."""
+        self.unsettled = False
+
     def settle_later(self) -> None:
         """Have `EntryFrame.leave` run after the current command."""
         self.unsettled = True
-
-    def begin_period(self) -> None:
-        """Book retained and superseded items to the ledger of the period that has begun."""
-        ledger = self._changes.ledger
-        self._retained_items = ledger.retained
-        self._restated = ledger.restated
-        self._superseded_items = ledger.superseded
 
     def publish(
         self,
@@ -401,20 +470,6 @@ class EntryContext(ReadContext):
             self._changes.ledger.unbooked.append(parts)
         else:
             self._changes.ledger.superseded_parts.extend(parts)
-
-    def clear_resource(self) -> None:
-        """Let no machine change anything until the next one is called with a context."""
-        self.resource = _NO_RESOURCE
-
-    def for_machine(self) -> MachineContext:
-        """Return what the next call of a machine is to see."""
-        machine_context = self.machine_context
-        machine_context.index, machine_context.time, machine_context.session = (
-            self.index,
-            self.time,
-            self.session,
-        )
-        return machine_context
 
     def record_retaining_resource(self) -> None:
         """Note what resource the entry named, if it owns items: it does not say the id."""

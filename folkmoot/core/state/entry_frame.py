@@ -71,24 +71,16 @@ class EntryFrame:
     def begin(self, first_index: int, time: int) -> Applied:
         """Start a batch with this log time; return what its entries will be noted in."""
         context = self.context
-        context.outbox.first_index = first_index
-        context.budget.used, context.outbox.sent, context.budget.is_full = (
-            -self.extra_work,
-            0,
-            False,
-        )
-        context.time = time
         self.applied = Applied()
-        context.outbox.dirty, context.faults.failed = self.applied.dirty, self.applied.failed
-        context.audited, context.journal.dropped = self.applied.audited, self.applied.dropped
-        context.index = first_index
+        context.begin_batch(first_index, time, self.applied, self.extra_work)
         if self._sessions.leases.by_number:
             self.expire_leases()
         if self._deadlines.count_all:
             self._fire(self._deadlines.due)
         if self._sessions.cut or self._sessions.leaving:
             self._go_on()
-        context.effect = 0  # these were no command's
+        if context.effect == first_index:
+            context.forget_effects()
         return self.applied
 
     def expire_leases(self) -> None:
@@ -124,7 +116,7 @@ class EntryFrame:
                 break
             left -= size_bytes
             self.end(session, "expired", early=True)
-        context.effect = 0  # as in `begin`
+        context.forget_effects()
 
     def _go_on(self) -> None:
         """Go on with sessions that have ended or were cut before, as far as one batch goes.
@@ -202,7 +194,7 @@ class EntryFrame:
         if context.maybe_unused:
             self._directory.collect(context.maybe_unused, context)
             context.maybe_unused.clear()
-        context.unsettled = False
+        context.mark_settled()
 
     def _settle(self, session_id: int) -> None:
         """Cut a session that overflowed, unless it or others made room in the meantime."""
@@ -230,7 +222,7 @@ class EntryFrame:
             if resource is None:
                 continue
             if resource.fault is None:
-                context.index = last_index
+                context.move_to(last_index)
                 context.quarantine(resource, fault.call, KnownFault(fault))
             elif resource.fault is fault and all(
                 one.fault is not fault for one in context.faults.failed

@@ -157,7 +157,8 @@ class Multiplexer:
             self._frame.shed_unread()
         index = batch.first_index
         for group in batch.groups:
-            self._frame.context.index = index
+            if index != batch.first_index:
+                self._frame.context.move_to(index)
             if group.kind == Kind.COMMANDS:
                 self._commands.apply(group, index)
             else:
@@ -210,7 +211,7 @@ class Multiplexer:
 
     @levels.setter
     def levels(self, levels: Levels) -> None:
-        self._frame.context.levels = levels
+        self._frame.context.set_levels(levels)
 
     @property
     def unix_offset(self) -> int | None:
@@ -223,7 +224,7 @@ class Multiplexer:
     @unix_offset.setter
     def unix_offset(self, offset: int | None) -> None:
         context = self._frame.context
-        context.is_first_release, context.unix_offset = offset is None, offset or 0
+        context.set_unix_offset(offset)
         self._deadlines.unix_offset = self._read_context.unix_offset = context.unix_offset
 
     def limit_work(self, *, enabled: bool) -> None:
@@ -418,7 +419,7 @@ class Multiplexer:
         restore = Restore(found.directory, found.sessions, found._deadlines, source, known)
         yield from restore.run()
         found.index, found.time = restore.index, restore.time
-        found._frame.context.epoch = restore.epoch
+        found._frame.context.set_epoch(restore.epoch)
         found._frame.context.provisional.restore(found.sessions)
         found.levels = restore.levels
         found.unix_offset = restore.unix_offset
@@ -620,7 +621,7 @@ class Multiplexer:
         for session in [*self.sessions, *self.sessions.leases]:
             self._frame.end(session, "restored")
         self.sessions.leave_at = 0
-        self._frame.context.epoch = epoch
+        self._frame.context.set_epoch(epoch)
 
     def _findings(self, group: Group, index: int) -> None:
         """Pass on what a member found, and look at the machines that it could not save."""

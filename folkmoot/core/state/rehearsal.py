@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from folkmoot.core.errors import BadCommand, CommandError, NotDone, text_of
 from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.protocol.levels import Levels
+from folkmoot.core.state.apply_results import Applied
 from folkmoot.core.state.context import EntryContext
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import broken
@@ -42,9 +43,11 @@ class Rehearsal(Trials):
     def __init__(self, state: Multiplexer, session: Session, levels: Levels) -> None:
         deadlines = Deadlines()
         context = _DetachedContext(state.sessions, deadlines, Changes(deadlines), state.limits, {})
-        context.index, context.time, context.epoch = state.index, state.time, state.epoch
-        context.session, context.identity = session.id, session.identity
-        context.levels, context.unix_offset = levels, state.unix_offset or 0
+        context.begin_batch(state.index, state.time, Applied(), extra_work=0)
+        context.act_as(session)
+        context.set_epoch(state.epoch)
+        context.set_levels(levels)
+        context.set_unix_offset(state.unix_offset or 0)
         super().__init__(context, state.directory)
         self._trial.time = state.time
         self._session = session
@@ -79,7 +82,8 @@ class Rehearsal(Trials):
         operation = plan.operations[position]
         if self._policy.is_on:
             directory.authorizer.check(identity, operation, may_create=True)
-        resource = self._context.resource = self._resource_of(plan, position)
+        resource = self._resource_of(plan, position)
+        self._context.enter(resource)
         if resource.fault is not None:
             raise broken(resource.describe(), resource.fault)
         if self._policy.quotas:

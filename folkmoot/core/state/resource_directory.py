@@ -503,7 +503,7 @@ class Directory(LeaseCommands):
             if policy.quotas:
                 self.quotas.check_command(context, operation, pending)
         except CommandError as error:
-            context.resource = self.itself
+            context.enter(self.itself)
             if isinstance(error, PermissionDenied):
                 context.audit(DENIED, operation=operation[1], **error.data)
             raise
@@ -642,7 +642,7 @@ class Directory(LeaseCommands):
         except BaseException as error:
             self.add(resource)
             raise context.quarantine(resource, CONSTRUCTOR, error) from error
-        context.resource = self.itself
+        context.enter(self.itself)
         return resource
 
     def check_creation(self, context: EntryContext, pending: int) -> None:
@@ -733,7 +733,7 @@ class Directory(LeaseCommands):
                 self._leave(context, lease, oldest)
             else:
                 lease.opened[oldest.id] = lease.opened.pop(oldest.id)
-        context.resource = resource
+        context.enter(resource)
 
     def collect(self, resource_ids: set[int], context: EntryContext) -> None:
         """Remove those of the resources that no session has open and that have nothing to keep."""

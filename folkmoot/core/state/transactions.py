@@ -241,7 +241,7 @@ class Trials:
         reference, name, _, *fence = plan.operations[position]
         if type(reference) is int and not fence and reference in session.opened:
             return session.opened[reference]
-        context.resource = directory.itself
+        context.enter(directory.itself)
         if type(name) is FailingName:
             return directory.itself  # it is not tried, and its type may be unknown here
         if fence:
@@ -309,7 +309,7 @@ class TransactionRunner(Trials):
         if refused is None:
             return self._apply_all(session, operations, plain)
         position, error = refused
-        context.resource = self._directory.itself
+        context.enter(self._directory.itself)
         context.budget.count_work(0 if type(error) is ResourceBroken else trial.work)
         errors = _not_done(position, range(count)) | {1 + position: error}
         return Answers([position, *[None] * count], errors)
@@ -321,7 +321,7 @@ class TransactionRunner(Trials):
         context, answers = self._context, Answers([None])
         done: dict[Resource, str] = {}
         for position, operation in enumerate(operations):
-            context.index += 1
+            context.move_to(context.index + 1)
             reference, name, args = operation[0], operation[1], operation[2]
             try:
                 resource = session.opened.get(reference) if type(reference) is int else None
@@ -330,7 +330,8 @@ class TransactionRunner(Trials):
                 else:
                     if resource.touched < self._changes.period or resource.tallies:
                         self._changes.touch_resource(resource)
-                    context.resource, size_bytes = resource, 0
+                    context.enter(resource)
+                    size_bytes = 0
                     if plain is None:
                         value = resource.call(context.for_machine(), name, args)
                     else:
@@ -353,7 +354,8 @@ class TransactionRunner(Trials):
         """Do what `_try_all` does, for commands that need no plan."""
         context, trial, events = self._context, self._trial, 0
         for position, (resource, function, name, args) in enumerate(commands):
-            context.resource, trial.index = resource, context.index + 1 + position
+            context.enter(resource)
+            trial.index = context.index + 1 + position
             try:
                 events = _checked_events(events + resource.hooks.count_claims())
                 events = _checked_events(events + resource.hooks.events_of(name, args))
@@ -372,12 +374,13 @@ class TransactionRunner(Trials):
             resource = self._directory.itself
             try:
                 self._directory.admit(context, operation, position)
-                resource = context.resource = self._resource_of(plan, position)
+                resource = self._resource_of(plan, position)
+                context.enter(resource)
                 if not self._is_accepted(plan, resource, position):
                     return position, _nothing_to_do(resource, operation[1])
             except BaseException as error:
                 if isinstance(error, UnknownType) and resource.id == DIRECTORY:
-                    context.index += 1 + position
+                    context.move_to(context.index + 1 + position)
                     raise self._miss(error, operation) from error
                 return position, self._refusal(resource, operation[1], position, error)
         return None

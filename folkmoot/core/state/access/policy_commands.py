@@ -152,8 +152,7 @@ class PolicyCommands(Machine):
         self._adopt(context, attrs.evolve(policy, tokens=kept))
         if ids:
             gone = policy.tokens.keys() - kept.keys()
-            context.revoked += [(one, REVOKED) for one in self._sessions if one.token_hash in gone]
-            context.unsettled = True
+            context.revoke_later((one for one in self._sessions if one.token_hash in gone), REVOKED)
             context.audit("token revoked", ids=ids)
         return ids
 
@@ -167,8 +166,7 @@ class PolicyCommands(Machine):
         session = self._sessions.get(session_id)
         if session is not None:
             context.audit("admin", operation="end_session", arguments=[session_id])
-            context.revoked.append((session, EVICTED))
-            context.unsettled = True
+            context.revoke_later([session], EVICTED)
         return session is not None
 
     @query
@@ -205,10 +203,10 @@ class PolicyCommands(Machine):
             ]
             for who, sessions in (item for table in tables for item in sorted(table.items())):
                 if old.rights_of(who).rules != new.rights_of(who).rules:
-                    context.revoked += [
-                        (one, REVOKED) for one in sessions if _relies(one, old, new)
-                    ]
-            context.unsettled = True
+                    context.revoke_later(
+                        (one for one in sessions if _relies(one, old, new)), REVOKED
+                    )
+            context.settle_later()
 
 
 def token_id(digest: bytes) -> str:
