@@ -55,7 +55,8 @@ from folkmoot.core.state.machine_faults import (
     Unserved,
     check_cause,
 )
-from folkmoot.core.state.resource_directory import TOGETHER, Directory, deleted
+from folkmoot.core.state.resource_directory import TOGETHER, Directory
+from folkmoot.core.state.resource_table import deleted
 from folkmoot.core.state.resource_types import UnknownType
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes

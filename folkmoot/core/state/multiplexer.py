@@ -58,7 +58,8 @@ from folkmoot.core.state.leases.table import BOOT_TICK
 from folkmoot.core.state.machine import Registry, is_built_in
 from folkmoot.core.state.machine_faults import EarlierFaults, MachineFault
 from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.resource_directory import Directory, deleted
+from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resource_table import deleted
 from folkmoot.core.state.restore import Restore, encode_core, lease_clock_data
 from folkmoot.core.state.sessions import (
     PROCESS_LEVEL,

@@ -18,8 +18,7 @@ Leaving. `close` gives up what the session has in a resource, as if the session 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, MutableMapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from itertools import takewhile
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
@@ -31,27 +30,16 @@ from folkmoot.core.errors import (
     CommandError,
     LimitExceeded,
     PermissionDenied,
-    ResourceDeleted,
-    ResourceTypeError,
-    StorageFull,
 )
-from folkmoot.core.protocol.client_frames import DIRECTORY, EXISTING, TOGETHER_MAX
-from folkmoot.core.protocol.codec_record import CODEC_KEY, check_codec_name, claim_in, without_claim
+from folkmoot.core.protocol.client_frames import DIRECTORY, TOGETHER_MAX, hash_secret
+from folkmoot.core.protocol.codec_record import check_codec_name
 from folkmoot.core.protocol.confirmation import CONFIRMATION_LEVEL
-from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.levels import Shapes
 from folkmoot.core.protocol.space_shortage import Shortage, Supply
-from folkmoot.core.state.access.authorizer import Authorizer
-from folkmoot.core.state.access.policy import CLIENT
-from folkmoot.core.state.access.quotas import Quotas
-from folkmoot.core.state.access.usage import stored_bytes
-from folkmoot.core.state.codecs import CodecRecords
-from folkmoot.core.state.context import EntryContext, ReadContext
 from folkmoot.core.state.deadlines import Deadlines
-from folkmoot.core.state.deadlock import NAMED_MAX, BlockedTask, Claim, Place, deadlock
+from folkmoot.core.state.deadlock import NAMED_MAX, BlockedTask, Place, deadlock
+from folkmoot.core.state.deadlock_search import charge_search, has_claim, held_up, is_before
 from folkmoot.core.state.leases.commands import LeaseCommands
-from folkmoot.core.state.leases.table import Lease
-from folkmoot.core.state.level_rules import LevelRules
 from folkmoot.core.state.machine import (
     Machine,
     Registry,
@@ -64,17 +52,15 @@ from folkmoot.core.state.machine import (
     operates,
     query,
 )
-from folkmoot.core.state.machine_faults import BrokenMachine, FailingName, broken
+from folkmoot.core.state.machine_faults import FailingName, broken
 from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.resource_types import ResourceTypes
-from folkmoot.core.state.sessions import Session, SessionTable, hash_secret
+from folkmoot.core.state.resource_table import OPENED_MAX, NoRoom, ResourceTable, deleted
 from folkmoot.core.state.signature import Between, Count, Milliseconds, Request, Size
 from folkmoot.core.state.work_budget import BATCH_WORK_MAX, HOOK_WORK
-from folkmoot.core.util.sharded_dict import PLAIN_MAX, sharded
-from folkmoot.core.util.sorted_keys import SortedKeys
-from folkmoot.transport.codec import pack
 
 if TYPE_CHECKING:
+    from folkmoot.core.state.context import EntryContext, ReadContext
+    from folkmoot.core.state.sessions import Session, SessionTable
     from folkmoot.core.state.snapshot_freeze import Changes
 
 T = TypeVar("T")
@@ -93,20 +79,8 @@ OFFERED_MAX = 1000
 """Resources in which a session may leave what it holds to another one."""
 OFFERED_MAX_MS = 600_000
 """It waits no longer for that one."""
-OPENED_MAX = 100_000
-"""Resources that a session may have open. All of them hear so when it ends."""
-LEASE_OPENED_MIN = 8
-"""A lease with more resources open than this leaves those in which it owns nothing."""
 AHEAD_MAX = 100_000
 """A deletion waits for so many entries at most: a machine may want to stay for ever."""
-SEARCH_WORK_MAX = 20_000
-"""The work (see BATCH_WORK_MAX) after which the search for a deadlock is given up."""
-WALK_WORK_MAX = 500
-"""What it counts at most that a machine goes through its claims: 1 for each KiB that it stores."""
-CONSTRUCTOR = "__init__()"
-"""The call that fails where a machine refuses its configuration."""
-DIFFERENCES_MAX = 10
-"""So many settings are named where a resource is opened with others than it was made with."""
 
 Row = tuple[str, int, str, int, dict[str, Any], int, *tuple[str, ...]]
 """A resource: name, id, type, version, configuration, and how many sessions have it open. For a
@@ -116,19 +90,12 @@ broken one it says behind these why it is.
 _Rows = list[Row]
 _Ids = list[int]
 _Plain = list[Any]
-_Records = list[bytes]
 _Claims = list[Annotated[list[int], Count(2)]]
 _Names = list[str]
 _BlockedRows = list[tuple[int, str, _Names, _Names]]
 
 
-class _NoRoom(CommandError):
-    """StorageFull as the answer of an entry."""
-
-    code = StorageFull.code
-
-
-class Directory(LeaseCommands):
+class Directory(ResourceTable, LeaseCommands):
     """All named resources, by id and by name.
 
     - `resources` and `_by_name` hold the same objects; ids rise in the order of creation.
@@ -145,21 +112,8 @@ class Directory(LeaseCommands):
         deadlines: Deadlines,
         changes: Changes,
     ) -> None:
-        self.resources: dict[int, Resource] = {}
-        self.broken: dict[int, Resource] = {}
-        """Those of them that are broken."""
-        self.itself = Resource(DIRECTORY, "", self.type_name, 1, {}, 0, self)
-        self.types = ResourceTypes(registry, limits)
-        self.level_rules = LevelRules({**registry.machines, self.type_name: Directory})
-        self.authorizer = Authorizer(self, sessions)
-        self.quotas = Quotas(self, sessions, changes)
-        self.codecs = CodecRecords(self.itself, sessions, changes)
-        self._limits = limits
-        self._sessions = sessions
-        self._deadlines = deadlines
-        self._changes = changes
-        self._by_name: MutableMapping[str, Resource] = {}
-        self._names = SortedKeys[str]()
+        itself = Resource(DIRECTORY, "", self.type_name, 1, {}, 0, self)
+        super().__init__(itself, registry, limits, sessions, deadlines, changes)
 
     @command
     @needs("create")
@@ -340,8 +294,7 @@ class Directory(LeaseCommands):
         """
         session, tasks = self._session(context), self._sessions.blocked
         waits, holds = (
-            [one for one in some if self._has_claim(context, session, one)]
-            for some in (waits, holds)
+            [one for one in some if has_claim(context, session, one)] for some in (waits, holds)
         )
         task = BlockedTask.of(session.id, number, waits, holds)
         if not task.waits:
@@ -350,8 +303,11 @@ class Directory(LeaseCommands):
             raise LimitExceeded("so many wait and hold something that no deadlock is looked for")
         self._changes.touch_session(session)
         tasks.add(session, task)
-        asks = partial(self._is_before, context), partial(self._held_up, context)
-        links = tasks.find_cycle(task, *asks, partial(_affords, context, context.budget.used))
+        asks = (
+            partial(is_before, self.resources, context),
+            partial(held_up, self.resources, context),
+        )
+        links = tasks.find_cycle(task, *asks, partial(charge_search, context, context.budget.used))
         if links:
             tasks.remove(session, number)
             context.note_for(self.resources[links[0][0]], "deadlock", session.id)
@@ -400,7 +356,7 @@ class Directory(LeaseCommands):
         core/replica/storage_full.py).
         """
         shortage = Shortage(node_id, free_bytes, reserve_bytes, Supply(supply))
-        raise _NoRoom(shortage.message())
+        raise NoRoom(shortage.message())
 
     @command
     @frees
@@ -551,240 +507,6 @@ class Directory(LeaseCommands):
         """Say which types are known here, and how their commands are called: for other members."""
         return {"types": dict(self.types.levels), "calls": self.calls()}
 
-    def named(self, name: str) -> Resource | None:
-        """Return the resource of that name, if there is one."""
-        return self._by_name.get(name)
-
-    def check_claim(
-        self, context: EntryContext, reference: _Plain, planned: dict[str, str]
-    ) -> None:
-        """Raise if a command by name has a codec claim that does not hold.
-
-        `planned` collects the records that the commands of one transaction will leave.
-        """
-        name, type_name, _, config = reference
-        if CODEC_KEY not in config:
-            return
-        claim, resource = claim_in(config), self._by_name.get(name)
-        if claim.resource_id and (resource is None or resource.id != claim.resource_id):
-            raise deleted(claim.resource_id)
-        if resource is None or resource.type_name == type_name:
-            record = planned.get(name) or ("" if resource is None else resource.codec)
-            self.codecs.check(name, record, claim)
-            planned[name] = record or self.codecs.after(context.identity, name, resource, claim)
-
-    def resolve(
-        self, name: str, type_name: str, version: int, config: Mapping[str, object]
-    ) -> tuple[Resource | None, str | None]:
-        """Find what a name refers to, with a note where it was made differently.
-
-        Returns (None, None) where there is none yet. Raises ResourceTypeError where the name has
-        another type, and BadCommand for one that does not exist and can never be.
-
-        What exists is found whatever version is asked for: this server may not know it and others
-        may, and their answers must not differ.
-        """
-        if CODEC_KEY in config:
-            config = without_claim(config) if len(config) > 1 else {}
-        resource = self._by_name.get(name)
-        if resource is None:
-            if version == EXISTING:
-                raise _NoRoom(
-                    f"not applied: there is no {type_name} {name!r}, and the leader's disk or "
-                    "memory is too low to make one"
-                )
-            self.types.check(name, type_name, version, config)
-            return None, None
-        if resource.type_name != type_name:
-            raise ResourceTypeError(
-                f"{name!r} is of type {resource.type_name}, not {type_name[:64]}"
-            )
-        if version == EXISTING:
-            version = resource.version
-        held: Mapping[str, object] = resource.config
-        if resource.machine.folkmoot_is_configured:
-            # Configured settings include defaults, so compare only the requested ones.
-            held = resource.machine.folkmoot_config()
-            config = {**held, **config}
-        if held == config and resource.version == version:
-            return resource, None
-        return resource, _difference(resource, held, version, config)
-
-    def make(
-        self,
-        context: EntryContext,
-        name: str,
-        type_name: str,
-        version: int,
-        config: dict[str, object],
-        *,
-        number: int = 0,
-        pending: int = 0,
-    ) -> Resource:
-        """Make a new resource, with this entry's index as id, or `number`, with so many new ones
-        `pending` it. `add` enters it, or it never was.
-
-        Where its machine refuses the configuration, the resource is entered broken, and
-        ResourceBroken raised. The server that took the command has tried it
-        (core/replica/serving/admission.py), so most likely the members' machines differ, and they
-        are to compare what they found.
-        """
-        self.check_creation(context, pending)
-        creator, config = _creator(context), without_claim(config)
-        new = partial(Resource, number or context.index, name, type_name, version, config, creator)
-        resource = new(Machine({}))
-        try:
-            context.faults.raise_if_known(context.index, resource, CONSTRUCTOR)
-            context.clear_resource()
-            resource = new(self.types.new_machine(type_name, config))
-            if resource.machine.folkmoot_is_configured:
-                resource.machine.folkmoot_created(resource.id)
-        except BaseException as error:
-            self.add(resource)
-            raise context.quarantine(resource, CONSTRUCTOR, error) from error
-        context.enter(self.itself)
-        return resource
-
-    def check_creation(self, context: EntryContext, pending: int) -> None:
-        """Raise LimitExceeded unless there is room for one resource, and `pending` others."""
-        if len(self.resources) + pending >= self._limits.resources_max:
-            raise LimitExceeded(
-                f"there are {len(self.resources)} resources, as many as resources_max allows"
-            )
-        if isinstance(creator := _creator(context), str):
-            self.quotas.check(creator, "resources", self.quotas.created[creator] + pending)
-
-    def make_broken(
-        self,
-        context: EntryContext,
-        name: str,
-        type_name: str,
-        version: int,
-        config: dict[str, object],
-        *,
-        fault: Fault,
-    ) -> Resource:
-        """Make a resource that is known to be broken: this server need not know its type."""
-        machine, config = BrokenMachine(fault), without_claim(config)
-        return Resource(context.index, name, type_name, version, config, _creator(context), machine)
-
-    def add(self, resource: Resource, *, is_restored: bool = False) -> None:
-        """Enter a new resource; one that `is_restored` is one of very many."""
-        assert resource.name not in self._by_name, f"{resource.name!r} is in the directory twice"
-        self._changes.add_resource(resource)
-        self.resources[resource.id] = resource
-        self._by_name[resource.name] = resource
-        if len(self.resources) == PLAIN_MAX:
-            self._by_name = sharded(self._by_name)
-        self.quotas.add(resource)
-        (self._names.load if is_restored else self._names.add)(resource.name)
-
-    def remove(self, resource: Resource) -> None:
-        """Take a resource out, with its deadlines and its marks on sessions."""
-        self._changes.remove_resource(resource)
-        del self.resources[resource.id]
-        self.broken.pop(resource.id, None)
-        del self._by_name[resource.name]
-        self.quotas.remove(resource)
-        self._names.remove(resource.name)
-        self._deadlines.drop(resource.id)
-        for session_id in sorted(resource.sessions):
-            session = self._sessions.holder(session_id)
-            self._changes.touch_session(session)
-            del session.opened[resource.id]
-            self._sessions.watches.closed(session, resource)
-        resource.sessions.clear()
-
-    def check_open(self, resource: Resource | None, session: Session, *, pending: int = 0) -> None:
-        """Raise LimitExceeded if a session has too much open to open this (None: a new one), and so
-        many `pending` it.
-
-        To be asked before anything of the command is done.
-        """
-        if len(session.opened) + pending >= OPENED_MAX and (
-            resource is None or resource.id not in session.opened
-        ):
-            raise LimitExceeded(
-                f"session {session.id} has {OPENED_MAX} resources open, as many as one session "
-                "may: close some, or open them in another session"
-            )
-
-    def mark_open(self, resource: Resource, session_id: int) -> None:
-        """Note that a session has a resource open: it will be told when the session ends."""
-        session = self._sessions.get(session_id)
-        assert session is not None, f"session {session_id} opens {resource.describe()} and is gone"
-        self._changes.touch_session(session)
-        session.opened[resource.id] = resource
-        resource.sessions.add(session_id)
-        self._sessions.watches.opened(session, resource)
-
-    def open_for_lease(self, context: EntryContext, resource: Resource, lease: Lease) -> None:
-        """Mark a resource as open for a lease, and leave up to two that it no longer uses.
-
-        No client closes a lease's resources, so a long-lived one would otherwise keep every lock
-        that it ever took. Custom machines stay open: they need not report what a session owns.
-        """
-        self.mark_open(resource, lease.id)
-        for _ in range(2 if len(lease.opened) > LEASE_OPENED_MIN else 0):
-            oldest = next(iter(lease.opened.values()))
-            is_builtin = type(oldest.machine).__module__.startswith("folkmoot.")
-            counts = oldest.machine.owned_by(lease.id) if is_builtin else {}
-            if counts and not any(counts.values()):
-                self._leave(context, lease, oldest)
-            else:
-                lease.opened[oldest.id] = lease.opened.pop(oldest.id)
-        context.enter(resource)
-
-    def collect(self, resource_ids: set[int], context: EntryContext) -> None:
-        """Remove those of the resources that no session has open and that have nothing to keep."""
-        for resource_id in sorted(resource_ids):
-            resource = self.resources.get(resource_id)
-            if resource is None or resource.sessions:
-                continue
-            try:
-                context.faults.raise_if_known(context.index, resource, "idle()")
-                context.clear_resource()
-                machine = resource.hooks  # one that has to stay goes with its next use
-                is_idle = machine.idle() and (
-                    context.is_first_release or machine.stays_until <= context.index
-                )
-            except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
-                context.quarantine(resource, "idle()", error)
-                continue
-            if is_idle:
-                if resource.owned:  # the machine said that they are not needed, by being idle
-                    self._changes.ledger.deleted.append(resource_id)
-                self.remove(resource)
-
-    def snapshot(self) -> _Records:
-        """Return the whole state of each resource, in order of id."""
-        rising = [self.resources[resource_id] for resource_id in sorted(self.resources)]
-        return [pack([*one.identity(), one.pack_state("snapshot")]) for one in rising]
-
-    def trim_entry(
-        self, resource_id: int, name: str, args: _Plain, ordinals: Sequence[int]
-    ) -> tuple[str, _Plain]:
-        """Leave out of an entry what its live items do not need. May be called by any thread.
-
-        An entry whose machine fails at it stays whole: that costs room, and nothing else.
-        """
-        resource = self.resources.get(resource_id)
-        if resource is not None:
-            with suppress(BaseException):
-                shorter_name, shorter_args = type(resource.machine).trim(name, args, ordinals)
-                if type(shorter_name) is str and type(shorter_args) is list:
-                    pack([shorter_name, shorter_args])
-                    return shorter_name, shorter_args
-        return name, args
-
-    def numbered(self, resource_id: int) -> Resource | None:
-        """Find a resource, the directory itself among them."""
-        return self.itself if resource_id == DIRECTORY else self.resources.get(resource_id)
-
-    def referred_to(self, reference: Any) -> Resource | None:
-        """Find what the first field of an operation refers to: an ID, or a name with its type."""
-        return self.named(reference[0]) if type(reference) is list else self.numbered(reference)
-
     def _readable_name(self, context: ReadContext, resource_id: int) -> str:
         """Return the name of a resource; empty where the caller may not read it, or it is gone."""
         found, policy = self.resources.get(resource_id), self._sessions.policy
@@ -802,49 +524,6 @@ class Directory(LeaseCommands):
                     break
                 yield name
 
-    def _has_claim(self, context: EntryContext, session: Session, claim: Sequence[int]) -> bool:
-        """Ask a resource whether the session has claimed something there by that request."""
-        if len(claim) != 2:
-            raise BadCommand("a claim is [resource id, request]")
-        context.budget.count_work(1)
-        resource = session.opened.get(claim[0])
-        return resource is not None and context.ask(
-            resource, "has_claim", session.id, claim[1], answer=bool
-        )
-
-    def _is_before(
-        self, context: EntryContext, resource_id: int, claim: Claim, waiting: Sequence[Claim]
-    ) -> bool:
-        """Ask a resource whether somebody waits behind a claim."""
-        context.budget.count_work(1 + len(waiting) // 10)
-        resource = self.resources.get(resource_id)
-        return resource is not None and context.ask(
-            resource, "is_before", *claim, waiting, answer=bool
-        )
-
-    def _held_up(
-        self,
-        context: EntryContext,
-        resource_id: int,
-        waiting: Sequence[Claim],
-        others: Sequence[Claim],
-    ) -> Collection[Claim]:
-        """Ask a resource who waits in vain while others stay."""
-        context.budget.count_work(HOOK_WORK + len(waiting) + len(others))
-        resource = self.resources.get(resource_id)
-        if resource is None:
-            return ()
-        context.budget.count_work(max(0, min(stored_bytes(resource) >> 10, WALK_WORK_MAX)))
-        found: set[Claim] = context.ask(resource, "held_up", waiting, others, answer=set)
-        return found
-
-    def _leave(self, context: EntryContext, session: Session, resource: Resource) -> None:
-        """Have a living session leave a resource, with all that it has there."""
-        del session.opened[resource.id]
-        self._sessions.watches.closed(session, resource)
-        context.notify_session_ended(resource, session.id)
-        resource.sessions.discard(session.id)
-
     def _session(self, context: EntryContext) -> Session:
         session = self._sessions.get(context.session)
         assert session is not None, f"session {context.session} commands and is gone"
@@ -861,42 +540,6 @@ def _within_budget(context: EntryContext, things: Sequence[T]) -> Iterator[T]:
     """Go through things until what is done with them is as much work as a batch may be."""
     work_max = context.budget.used + BATCH_WORK_MAX
     return takewhile(lambda _: context.budget.used <= work_max, things)
-
-
-def _affords(context: EntryContext, work_before: int, claims: int) -> bool:
-    """Count the claims that a search for a deadlock goes through; say whether it may go on."""
-    context.budget.count_work((claims + 1) // 2)
-    return context.budget.used - work_before <= SEARCH_WORK_MAX
-
-
-def _creator(context: EntryContext) -> int | str:
-    return context.identity if context.identity.startswith(CLIENT) else context.session
-
-
-def deleted(resource_id: int) -> ResourceDeleted:
-    """Say that there is no resource with this id."""
-    return ResourceDeleted(
-        f"there is no resource {resource_id}: it was deleted, or never was; open it by name"
-    )
-
-
-def _difference(
-    resource: Resource, held: Mapping[str, object], version: int, config: Mapping[str, object]
-) -> str:
-    found: list[str] = []
-    if resource.version != version:
-        found.append(f"version is {resource.version}, not {version}")
-    for key in sorted({*held, *config}, key=str):
-        if len(found) >= DIFFERENCES_MAX:
-            found.append("and more")
-            break
-        if key not in config:
-            found.append(f"{key} is {held[key]!r}, and was not asked for")
-        elif key not in held:
-            found.append(f"{key} is not set, and {config[key]!r} was asked for")
-        elif held[key] != config[key]:
-            found.append(f"{key} is {held[key]!r}, not {config[key]!r}")
-    return f"{resource.type_name} {resource.name!r} exists: " + "; ".join(found)
 
 
 def _row(resource: Resource) -> Row:

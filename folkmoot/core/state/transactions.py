@@ -46,7 +46,8 @@ from folkmoot.core.state.answers import BadAnswer, carry, carry_error
 from folkmoot.core.state.fencing import check_scope
 from folkmoot.core.state.machine_faults import FailingName, KnownFault
 from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.resource_directory import REFUSALS, deleted
+from folkmoot.core.state.resource_directory import REFUSALS
+from folkmoot.core.state.resource_table import deleted
 from folkmoot.core.state.resource_types import UnknownType
 
 if TYPE_CHECKING:
