@@ -44,428 +44,57 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, ClassVar, Protocol, Self, TypeVar, cast
+from typing import Any, ClassVar, Self, cast
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL, REPLACED, SETTING, Levels
-from folkmoot.core.state.access.policy import ACTIONS, ANYBODY, Action
+from folkmoot.core.state.access.policy import ACTIONS, Action
+from folkmoot.core.state.contexts import Context, QueryContext, RestoreContext
+from folkmoot.core.state.decorators import (
+    LevelRule,
+    OlderCommand,
+    command,
+    declared_action,
+    for_anybody,
+    frees,
+    frees_if,
+    needs,
+    needs_level,
+    operates,
+    query,
+)
 from folkmoot.core.state.hooks import ASSIGNABLE, Unshadowed, check_hooks, shadowed_hooks
 from folkmoot.core.state.signature import Operation, Rule, operation_of, rule_of
 
-F = TypeVar("F", bound=Callable[..., Any])
+__all__ = [
+    "ITEM_BYTES",
+    "Context",
+    "LevelRule",
+    "Machine",
+    "OlderCommand",
+    "QueryContext",
+    "Registry",
+    "RestoreContext",
+    "Retention",
+    "command",
+    "declared_action",
+    "declares",
+    "for_anybody",
+    "frees",
+    "frees_if",
+    "hooks_of",
+    "is_built_in",
+    "needs",
+    "needs_level",
+    "operates",
+    "query",
+]
 
 ITEM_BYTES = 100
 """What a key, a message or a job counts for in `stored_bytes` beside its own bytes."""
-
-
-class QueryContext(Protocol):
-    """The context of a query. `index` and `time` are those of the last applied entry."""
-
-    index: int
-    time: int
-    session: int
-
-    def client_name(self, session: int) -> str:
-        """Return a session's client name, or an empty string if the session has ended.
-
-        Args:
-            session: The session ID.
-        """
-        ...
-
-    def lives(self, session: int, request: int = 0) -> bool:
-        """Return whether a session is alive and still wants a request fulfilled.
-
-        Check this before granting anything, because `session_ended()` can run in a later batch.
-
-        Args:
-            session: The session ID.
-            request: A waiting request, or 0. It is no longer wanted once another request of the
-                same `wait_any()` call has been fulfilled.
-        """
-        ...
-
-
-class Context(QueryContext, Protocol):
-    """The context of a command, a deadline or the end of a session.
-
-    `index` is the entry's log index. It increases strictly over the cluster's lifetime, so it can
-    serve as a version or token.
-
-    `time` is log time in milliseconds, the only clock that a machine may use. It never decreases,
-    and pauses while there is no leader.
-
-    `session` is the session that issued the command, or 0 outside a command.
-    """
-
-    @property
-    def version(self) -> int:
-        """The machine's `type_version` that all members support as of this entry.
-
-        Gate every change in behaviour on it: `if context.version >= 2: ...`.
-        """
-        ...
-
-    @property
-    def epoch(self) -> int:
-        """The number of times that the cluster was restored or recovered.
-
-        After an increase, acknowledged commands may have been lost. `index` is beyond all of them.
-        """
-        ...
-
-    @property
-    def folkmoot_attempt(self) -> int | None:
-        """`None`, unless the command acts for a lease. Internal to built-in machines.
-
-        A lease can repeat a request. The attempt is then a number that identifies one call, so that
-        a caller that gives up cannot withdraw a grant on which another call relies. 0 means that
-        the command is unconditional.
-        """
-        ...
-
-    def folkmoot_was_released(self, session: int) -> bool:
-        """Return whether an ended session is a lease that its holder revoked.
-
-        Internal to built-in machines.
-
-        Args:
-            session: The session ID.
-        """
-        ...
-
-    def folkmoot_publish_all(
-        self, sessions: Sequence[int], kind: str, payloads: Sequence[object]
-    ) -> None:
-        """Publish several events of one kind. Internal to built-in machines.
-
-        Args:
-            sessions: The recipients, each once.
-            kind: The events' name.
-            payloads: Plain data for each event. There must be at least one.
-        """
-        ...
-
-    def folkmoot_track_record(self) -> None:
-        """Announce that the machine is about to set `has_record`. Internal to built-in machines."""
-        ...
-
-    def accept(self) -> None:
-        """Declare that the command has passed validation and is about to change state.
-
-        Call it once, after the last possible `CommandError` and before the first change.
-        Transactions use it to try a command without applying it. A command that returns without
-        calling it aborts the transaction.
-        """
-        ...
-
-    def worked(self, count: int) -> None:
-        """Report expensive work, so that the server can defer other work to the next batch.
-
-        Args:
-            count: Number of items that this call processed.
-        """
-        ...
-
-    def note(
-        self, what: str, session: int, token: int = 0, waited_ms: int = 0, why: str = ""
-    ) -> None:
-        """Record an event for `folkmoot explain`. Notes are not part of the replicated state.
-
-        More than 500 characters in `what` and `why` together break the resource. Truncate text that
-        comes from a client.
-
-        Args:
-            what: A word or two, such as `"granted"`.
-            session: The affected session, or 0.
-            token: The fencing token, if any.
-            waited_ms: How long the request waited, in milliseconds.
-            why: The reason for the event.
-        """
-        ...
-
-    def is_overdue(self, session: int) -> bool:
-        """Return whether a session's client may be dead.
-
-        This is true after half a session timeout of silence, and for one timeout after an election
-        that the session lived through.
-
-        Args:
-            session: The session ID.
-        """
-        ...
-
-    def fulfilled(self, session: int, request: int) -> None:
-        """Mark a request as fulfilled, which cancels the others in its `wait_any()` call.
-
-        Args:
-            session: The session ID.
-            request: The request number that the client chose.
-        """
-        ...
-
-    def publish(
-        self,
-        sessions: int | Iterable[int],
-        kind: str,
-        payload: object = None,
-        *,
-        keep: bool = False,
-    ) -> None:
-        """Send an event to one or more sessions.
-
-        If a session reads too slowly, a `"resync"` replaces its events and `cut_subscriptions()` is
-        called after the entry. Beyond 200,000 events in a batch, the rest are dropped and every
-        session that has the resource open gets `"resync"`.
-
-        A watch receives the kinds listed in its `changes`. For direct access, pass
-        `resource.listen` an object with `on_event(index, kind, payload)` and
-        `on_state(state, cause)`. These callbacks must not block or raise, and such a client must
-        subscribe again after losing its session.
-
-        Args:
-            sessions: The recipients, in order. Ended sessions are skipped.
-            kind: The event's name. `"resync"`, `"deleted"` and `"broken"` need feature level 2.
-                Prefer other names: listeners also receive the server's events under these.
-            payload: Plain data, encoded once for all recipients.
-            keep: Never drop the event, as needed for grants. A session that cannot accept it is
-                ended.
-        """
-        ...
-
-    def set_deadline(self, key: str, time: int) -> None:
-        """Schedule `on_deadline(context, key)`, replacing any deadline with that key.
-
-        Deadlines fire in order, between entries. If thousands are due at once, some fire a few
-        entries later.
-
-        Args:
-            key: The deadline's key.
-            time: The log time, in milliseconds.
-        """
-        ...
-
-    def postpone_deadline(self, key: str, milliseconds: int) -> None:
-        """Move a deadline later, if it exists.
-
-        Args:
-            key: The deadline's key.
-            milliseconds: The log time to add.
-        """
-        ...
-
-    def clear_deadline(self, key: str) -> None:
-        """Cancel a deadline, if it exists.
-
-        Args:
-            key: The deadline's key.
-        """
-        ...
-
-    def clear_deadlines(self) -> None:
-        """Cancel all of the machine's deadlines. Much faster than cancelling each one."""
-        ...
-
-    def retain(self, count: int = 1) -> None:
-        """Declare that this entry owns items that must survive compaction.
-
-        Call it at most once, only from a command, and only with `Retention.ENTRIES`.
-
-        Args:
-            count: Number of items. Their ordinals run from 0 to `count - 1`.
-        """
-        ...
-
-    def restate(self, name: str, *args: object) -> None:
-        """Retain this entry as a different command. Call it after `retain()`.
-
-        Use it when the effect depends on earlier state: retain an increment as a `set` of the sum.
-        `restore_item()` and `trim()` receive the replacement. Keep it about as small as the
-        original, because compaction estimates its memory and disk needs from the log's size.
-
-        Args:
-            name: The command's name.
-            *args: The command's arguments.
-        """
-        ...
-
-    def supersede(self, index: int, ordinal: int = 0) -> None:
-        """Declare that a retained item no longer exists.
-
-        Call it once per item. Superseding an item that the resource does not own breaks the
-        resource.
-
-        Args:
-            index: The log index of the entry that owns the item.
-            ordinal: The item's ordinal within that entry.
-        """
-        ...
-
-    def supersede_all(self, indexes: Iterable[int], parts: Iterable[tuple[int, int]] = ()) -> None:
-        """Supersede many items at once.
-
-        Args:
-            indexes: The entries whose item 0 is superseded.
-            parts: `(index, ordinal)` pairs for other items.
-        """
-        ...
-
-
-class RestoreContext(Protocol):
-    """The context of `restore_item()`, with the original entry's `index`, `time` and `session`."""
-
-    index: int
-    time: int
-    session: int
-
-    def set_deadline(self, key: str, time: int) -> None:
-        """Restore the item's deadline.
-
-        Args:
-            key: The deadline's key.
-            time: The log time, in milliseconds.
-        """
-        ...
-
-
-def command(function: F) -> F:
-    """Mark a method as a command, which is replicated through the log and may change state.
-
-    To reject a call, raise a `CommandError` before changing anything. The client receives the
-    error's message, `code` and `data`. A code reserved for the protocol, such as that of
-    `ResourceDeleted`, arrives only in the message.
-
-    Variadic and keyword-only parameters and mutable defaults are not allowed. Registration
-    validates the class and raises `UsageError` if a signature, name or required method is wrong.
-
-    Args:
-        function: The method to mark.
-    """
-    function.folkmoot_operation = "command"  # type: ignore[attr-defined]
-    return function
-
-
-def frees(function: F) -> F:
-    """Mark a command that shrinks the state or releases something.
-
-    It is accepted while other commands fail with `StorageFull`, so it must never grow the state,
-    however often it is called.
-
-    Args:
-        function: The method to mark.
-    """
-    return frees_if(_always)(function)
-
-
-def _always(*args: object) -> bool:
-    return True
-
-
-def frees_if(condition: Callable[..., bool]) -> Callable[[F], F]:
-    """Mark a command that may be called as `frees` says with some arguments: those of which
-    `condition` says so.
-    """
-
-    def mark(function: F) -> F:
-        function.folkmoot_frees = condition  # type: ignore[attr-defined]
-        return function
-
-    return mark
-
-
-def needs(action: Action) -> Callable[[F], F]:
-    """Set the permission that an operation requires.
-
-    By default a query requires `"read"`, and a command requires its class's `action`.
-
-    Args:
-        action: The required permission.
-
-    Returns:
-        A method decorator.
-    """
-
-    def mark(function: F) -> F:
-        function.folkmoot_action = action  # type: ignore[attr-defined]
-        return function
-
-    return mark
-
-
-OlderCommand = Callable[..., tuple[str, list[Any]] | None]
-
-
-@lazy_attrs.frozen
-class LevelRule:
-    """The feature level that a command or a creation setting needs. See `needs_level`."""
-
-    level: int | Callable[..., int]
-    feature: str
-    instead: OlderCommand | None = None
-    is_used_by: Callable[[Mapping[str, Any]], object] = bool
-    """For a setting: whether a resource that is created with these settings uses the feature."""
-
-    def level_for(self, args: Sequence[object]) -> int:
-        """Return the level that a call with these arguments needs."""
-        return self.level if isinstance(self.level, int) else self.level(*args)
-
-
-def needs_level(
-    level: int | Callable[..., int], feature: str = "", instead: OlderCommand | None = None
-) -> Callable[[F], F]:
-    """Mark a command that stays out of the log until a feature level is in force.
-
-    Args:
-        level: The level that added the command, or a function from a call's arguments to the level
-            that it needs. A function that can exceed `AUTOMATIC_LEVEL` needs a `feature`.
-        feature: The name by which users know the new feature. If it is given, the first call
-            that would succeed raises the level. Otherwise calls are refused until it is in force.
-        instead: Takes the machine and the arguments of a valid call. It returns None if the call
-            uses the feature, and otherwise the name and arguments of an older command with the same
-            effect. It raises CommandError if there is no such command.
-    """
-
-    def mark(function: F) -> F:
-        function.folkmoot_level = LevelRule(level, feature, instead)  # type: ignore[attr-defined]
-        return function
-
-    return mark
-
-
-def operates(function: F) -> F:
-    """Mark an administrative command, such as an eviction. It requires `"admin"`.
-
-    Args:
-        function: The method to mark.
-    """
-    return needs("admin")(function)
-
-
-def for_anybody(function: F) -> F:
-    """Mark an operation of the servers' own that needs no right."""
-    function.folkmoot_action = ANYBODY  # type: ignore[attr-defined]
-    return function
-
-
-def declared_action(function: Callable[..., object]) -> str:
-    """Return what an operation of the servers' own needs. None of these has a default."""
-    action: str | None = getattr(function, "folkmoot_action", None)
-    if action is None:
-        raise UsageError(f"{function.__qualname__} does not say which right it needs: mark it")
-    return action
-
-
-def query(function: F) -> F:
-    """Mark a method as a query, which must not change state.
-
-    Args:
-        function: The method to mark.
-    """
-    function.folkmoot_operation = "query"  # type: ignore[attr-defined]
-    return function
 
 
 class Retention(enum.Enum):
