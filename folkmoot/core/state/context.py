@@ -1,16 +1,16 @@
-"""The bookkeeping of the entry that is being applied, and what machines may do to it.
+"""The context of the entry that is being applied.
 
-Pure: no I/O, no clock, no randomness. One object serves all entries of a server: the multiplexer
-moves it from entry to entry. Machines see of it what `MachineContext` has; the rest is
-the multiplexer's and the directory's.
+Pure: no I/O, no clock, no randomness.
 
-What an entry does to others than its own resource and session is only noted while it runs, and
-settled when its command is done: a session whose events overflow (a machine may be walking over its
-subscribers just then), a resource that has lost its last session. So no machine is ever called
-while another one runs.
+A server has one `EntryContext`, which the multiplexer moves from entry to entry. Machines receive
+only the subset in `MachineContext`.
 
-QUARANTINE. Wherever a machine is called, its failing ends in `quarantine`: the resource is broken
-from this entry on, and the entry leaves nothing of it behind (core/state/machine_faults.py).
+Some consequences of a command call other machines: ending a session, handling an overflowed event
+queue, or removing an unused resource. The context records them, and `EntryFrame.leave` settles them
+after the command. A resource's machine is therefore never called while another one runs.
+
+When a machine fails, `quarantine` breaks its resource and undoes its effects in this entry
+(core/state/machine_faults.py).
 """
 
 from __future__ import annotations
@@ -53,15 +53,15 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 BROKEN_MESSAGE_MAX = 1000
-"""Characters of what sessions are told of a broken resource: that is never too large an event."""
+"""The most characters in a `broken` event, which keeps it below the size limit of events."""
 ITEMS_MAX = 1 << 24
 """Items that one entry may own: more than fit into the largest frame."""
 _RETAIN_FORBIDDEN = 1 << 64
-"""As `EntryContext.retained`: an index that no entry has."""
+"""The value of `EntryContext.retained` during a hook. It exceeds every log index."""
 
 
 class _NoResource:
-    """Stands for `EntryContext.resource` while no machine may change anything."""
+    """The value of `EntryContext.resource` while no machine may cause effects."""
 
     def __getattr__(self, name: str) -> NoReturn:
         raise UsageError(STALE_CONTEXT)
@@ -71,7 +71,7 @@ _NO_RESOURCE = cast("Resource", _NoResource())
 
 
 class ReadContext:
-    """What queries and commands can both read."""
+    """The part of the context that queries and commands share."""
 
     __slots__ = ("_sessions", "identity", "index", "session", "time", "unix_offset")
 
@@ -82,7 +82,7 @@ class ReadContext:
         self.unix_offset = 0
         """Unix time less log time, in ms."""
         self.identity = ""
-        """Of the client whose read or command it is."""
+        """The identity of the client that sent the query or command."""
         self._sessions = sessions
 
     def client_name(self, session: int) -> str:
@@ -119,16 +119,20 @@ class ListingContext(ReadContext):
 class EntryContext(ReadContext):
     """The context of a command, a deadline, or the end of a session.
 
-    - `resource` is the one whose machine is being called; deadlines and events are booked to it. It
-      has been touched before (see core/state/snapshot_freeze.py). It is `_NO_RESOURCE` between
-      batches, and while a machine is called without a context: one that has kept its own, and uses
-      it in a query, would change one server alone.
-    - `effect` is the index of the last entry whose COMMAND published, superseded or touched a
-      deadline: a command that raises a CommandError must not have done so, nor retained.
-    - `retained` is the index of the last entry that came to own items; beyond all indexes while a
-      machine is called that is not executing a command.
-    - Between entries `unsettled` is False, and `overflowed`, `flooded` and `maybe_unused` are
-    empty.
+    Only this class and the inlined loop of `CommandRunner._run` assign its fields.
+
+    - `resource` owns the deadlines and events that are created, and breaks if the command fails. It
+      was marked as changed beforehand (core/state/snapshot_freeze.py). `call_hook`, `ask`,
+      `publish_for` and `note_for` leave it as they found it.
+    - `resource` is `_NO_RESOURCE` between batches, and while a machine is called without a context.
+      Otherwise a machine that saved its context and used it in a query would change only one
+      server.
+    - `effect` is the index of the last entry whose command published, superseded or changed a
+      deadline. A command that raises CommandError must have done none of these, and retained
+      nothing.
+    - `retained` is the index of the last entry that retained items, or `_RETAIN_FORBIDDEN`.
+    - Between entries `unsettled` is False, and `maybe_unused`, `outbox.overflowed` and
+      `outbox.flooded` are empty.
     """
 
     __slots__ = (
@@ -167,18 +171,18 @@ class EntryContext(ReadContext):
         limits: LimitsConfig,
         broken: dict[int, Resource],
     ) -> None:
-        """`broken` is the directory's."""
+        """`broken` is the directory's table of broken resources, to which `quarantine` adds."""
         super().__init__(sessions)
         self.resource = _NO_RESOURCE
         self.journal = Journal()
         self.effect = 0
         self.retained = 0
         self.levels: Levels = {}
-        """What all members know (core/protocol/levels.py), as of this entry."""
+        """The feature level and machine versions as of this entry (core/protocol/levels.py)."""
         self.epoch = 0
         self.is_first_release = False
-        """Whether the entry's leader ran 0.1.0, which knew no levels. Its batches did more, and
-        what it acknowledged behind them may rest on that: so they are applied as it did.
+        """Whether the entry's leader ran 0.1.0, which had no levels and did more work per batch.
+        Acknowledged results may depend on that, so its entries are applied with its limits.
         """
         self.unsettled = False
         self.ending: list[tuple[Session, str]] = []
@@ -188,11 +192,11 @@ class EntryContext(ReadContext):
         self.folkmoot_attempt: int | None = None
         """See `Context.folkmoot_attempt`."""
         self.revoked: list[tuple[Session, str]] = []
-        """Sessions that an administrator ends with this entry, and how."""
+        """Sessions that an administrator ends with this entry, each with the reason."""
         self.audited: list[Audited] = []
-        """What this batch has done that belongs into the audit trail."""
+        """This batch's records for the audit log."""
         self.maybe_unused: set[int] = set()
-        """Resources that may have no session and nothing to keep any more."""
+        """The IDs of resources that may now be idle and open in no session."""
         self.faults = FaultLog()
         self.budget = WorkBudget(self.settle_later)
         self.outbox = EventOutbox(sessions, changes, limits, self.budget, self.settle_later)
@@ -203,11 +207,11 @@ class EntryContext(ReadContext):
         self.begin_period()
         self.provisional = ProvisionalClaims(self, sessions, changes, deadlines)
         self.machine_context = MachineContext(self)
-        """What machines have of this."""
+        """The view of this context that machines receive."""
 
     @property
     def version(self) -> int:
-        """The version that the present machine is to behave like (see `Context.version`)."""
+        """The version that the current machine must behave as (see `Context.version`)."""
         resource = self.resource
         return max(resource.version, level_of(self.levels, resource.type_name))
 
@@ -217,7 +221,7 @@ class EntryContext(ReadContext):
         return level_of(self.levels, PROGRAM) == 1 and not self.is_first_release
 
     def cleanup_work_max(self, *, is_continuation: bool = False) -> int:
-        """Return CLEANUP_WORK_MAX; or what 0.1.0 had, at first and where a later batch goes on."""
+        """Return the work budget for starting, or continuing, the cleanup of sessions."""
         return self.budget.cleanup_max(
             is_first_release=self.is_first_release, is_continuation=is_continuation
         )
@@ -241,18 +245,18 @@ class EntryContext(ReadContext):
         self.resource = resource
 
     def begin_period(self) -> None:
-        """Book retained and superseded items to the ledger of the period that has begun."""
+        """Switch to the current ledger of items, after a snapshot freeze has replaced it."""
         ledger = self._changes.ledger
         self._retained_items = ledger.retained
         self._restated = ledger.restated
         self._superseded_items = ledger.superseded
 
     def clear_resource(self) -> None:
-        """Let no machine change anything until the next one is called with a context."""
+        """Make a saved context unusable until the next resource is entered."""
         self.resource = _NO_RESOURCE
 
     def for_machine(self) -> MachineContext:
-        """Return what the next call of a machine is to see."""
+        """Return the context for the next call of a machine, with its fields refreshed."""
         machine_context = self.machine_context
         machine_context.index, machine_context.time, machine_context.session = (
             self.index,
@@ -290,12 +294,10 @@ class EntryContext(ReadContext):
 
     @staticmethod
     def accept() -> None:
-        """Let the command go on (see `Context.accept`)."""
+        """Do nothing: only a transaction's dry run stops here (see `Context.accept`)."""
 
     def worked(self, count: int) -> None:
-        """Count work that publishes nothing (see `Context.worked`). Where a machine fails it does
-        not count: one that is known to fail is not called, and does none.
-        """
+        """Charge a machine's work (see `Context.worked`). It is refunded if the machine fails."""
         check_work(count)
         self.budget.mark_refundable(self.index, self.resource.id, count)
         self.budget.count_work(count)
@@ -303,7 +305,7 @@ class EntryContext(ReadContext):
     def note(
         self, what: str, session: int, token: int = 0, waited_ms: int = 0, why: str = ""
     ) -> None:
-        """Take down what has happened to a session (see `Context.note`)."""
+        """Add a journal note to the current resource (see `Context.note`)."""
         check_note(what, session, token, waited_ms, why)
         found = self._sessions.get(session) or self.journal.ended.get(session)
         name = "" if found is None else found.client_name
@@ -320,7 +322,7 @@ class EntryContext(ReadContext):
         self.resource = previous
 
     def audit(self, event: str, /, **details: object) -> None:
-        """Note what the present command does, for the audit trail."""
+        """Add a record of the current command to the audit log."""
         details = {"session": self.session, **details}
         self.audited.append(Audited(event, self.identity, details, self.index))
 
@@ -331,8 +333,8 @@ class EntryContext(ReadContext):
             return True
         if found.is_lease:  # its holder need not be running
             return False
-        # Log time does not tell for how long there was no leader, and a sign of life from before
-        # may come into the log afterwards.
+        # Log time does not show how long there was no leader, and a keep-alive that was sent before
+        # the election may reach the log after it.
         elected_at = self._sessions.floor
         if found.opened_at <= elected_at and self.time <= elected_at + found.timeout_ms:
             return True
@@ -431,7 +433,7 @@ class EntryContext(ReadContext):
         self._deadlines.drop(self.resource.id)
 
     def retain(self, count: int = 1) -> None:
-        """Say that this entry owns items (see `Context.retain`)."""
+        """Record that this entry owns items (see `Context.retain`)."""
         index = self.index
         if count != 1 or self.retained >= index or self.resource.owned is not None:
             self._retain_many(count)
@@ -440,13 +442,13 @@ class EntryContext(ReadContext):
         self._retained_items.append(index)
 
     def restate(self, name: str, *args: object) -> None:
-        """Say what is to be kept in the place of this entry (see `Context.restate`)."""
+        """Record the command that snapshots store for this entry (see `Context.restate`)."""
         if not self.resource.by_entries or self.retained != self.index:
             raise UsageError(f"restate({name!r}) by an entry that has retained nothing")
         self._restated[self.index] = pack((name, args))
 
     def supersede(self, index: int, ordinal: int = 0) -> None:
-        """Say that an item is gone (see `Context.supersede`)."""
+        """Record that an item no longer exists (see `Context.supersede`)."""
         self.effect = self.index
         owned = self.resource.owned
         if owned is not None:
@@ -459,7 +461,7 @@ class EntryContext(ReadContext):
             self._superseded_items.append(index)
 
     def supersede_all(self, indexes: Iterable[int], parts: Iterable[tuple[int, int]] = ()) -> None:
-        """Say that many items are gone (see `Context.supersede_all`)."""
+        """Record that many items no longer exist (see `Context.supersede_all`)."""
         self.effect = self.index
         owned = self.resource.owned
         if owned is not None:
@@ -472,35 +474,35 @@ class EntryContext(ReadContext):
             self._changes.ledger.superseded_parts.extend(parts)
 
     def record_retaining_resource(self) -> None:
-        """Note what resource the entry named, if it owns items: it does not say the id."""
+        """Record the resource ID for an entry that retains items but has only the name."""
         if self.retained == self.index:
             self._changes.ledger.named[self.index] = self.resource.id
 
     def publish_for(
         self, resource: Resource, sessions: int | Iterable[int], kind: str, payload: object = None
     ) -> None:
-        """Publish a kept event about a resource that does not come from its machine."""
+        """Publish the server's own event about a resource. Such an event is never dropped."""
         self.effect = self.index
         self.outbox.publish(self, resource, sessions, kind, payload, keep=True, from_server=True)
 
     def notify_session_ended(self, resource: Resource, session_id: int) -> None:
-        """Tell a machine that it has lost a session. The marks are the caller's to remove."""
+        """Call a machine's `session_ended`. The caller unlinks the session and the resource."""
         self.budget.count_work(HOOK_WORK)
         self.journal.left(resource.name, session_id, self.time, self.index)
         self.call_hook(resource, "session_ended", session_id)
         self.collect_later(resource)
 
     def resync(self, resource: Resource, session: Session) -> None:
-        """Tell a session that it has missed events of a resource, and its machine to send none."""
+        """Cancel a session's subscriptions to a resource, and send it a `resync` event."""
         self.budget.count_work(HOOK_WORK)
         if resource.id in session.opened:
             self.call_hook(resource, "cut_subscriptions", session.id)
         self.publish_for(resource, session.id, "resync")
 
     def call_hook(self, resource: Resource, method: str, *args: object) -> bool:
-        """Call a method of a resource's machine that is no command; say whether its answer is true.
+        """Call a hook that takes a context, and return whether its result is true.
 
-        False where it fails.
+        If the hook raises, the resource breaks and the result is False.
         """
         previous = self.resource, self.session, self.retained
         self._changes.touch_resource(resource)
@@ -516,10 +518,9 @@ class EntryContext(ReadContext):
         return answer
 
     def ask(self, resource: Resource, question: str, *args: object, answer: Callable[..., T]) -> T:
-        """Ask a machine for a property, or by a method that changes nothing; an empty answer where
-        it fails, which breaks it.
+        """Read a machine's property or call a read-only hook, converting the result with `answer`.
 
-        `resource` is the one that was asked, then: the caller puts its own back.
+        If the machine raises, the resource breaks and the result is `answer()`.
         """
         previous = self.resource
         self._changes.touch_resource(resource)
@@ -536,7 +537,7 @@ class EntryContext(ReadContext):
             self.resource = previous
 
     def check_serializable(self, resource: Resource) -> None:
-        """Have a machine say what its state is, as a freeze does, and break it where it cannot."""
+        """Serialize a machine as a snapshot would, and break the resource if that fails."""
         self._changes.touch_resource(resource)
         call = f"{resource.record_method}()"
         try:
@@ -549,12 +550,12 @@ class EntryContext(ReadContext):
     def quarantine(
         self, resource: Resource, call: str, error: BaseException, what: str = ""
     ) -> CommandError:
-        """Break a resource whose machine has failed; return what a command is answered with.
+        """Break a resource whose machine has failed, and return the error for the command.
 
-        What the resource published in this entry is taken back; its deadlines and all its items
-        are gone, and so is what sessions held of it, which they are told. `what` says in other
-        words than the error's type what the machine did. Raises MachineFault for an error that
-        other servers may not have had.
+        This retracts the resource's events of this entry, drops its deadlines, items and grants,
+        and notifies its sessions. The resource becomes the current one, so the error is attributed
+        to it. `what` describes the failure, if the exception's type does not. Raises MachineFault
+        as `FaultLog.fault_for` does.
         """
         where = resource.describe()
         fault = self.faults.fault_for(self.index, resource, call, error, what)
@@ -576,12 +577,12 @@ class EntryContext(ReadContext):
         return answer
 
     def collect_later(self, resource: Resource) -> None:
-        """Look at the end of the entry whether the resource is to be collected."""
+        """Remove the resource at the end of the entry, if it is then idle and unused."""
         self.maybe_unused.add(resource.id)
         self.unsettled = True
 
     def _retain_many(self, count: int) -> None:
-        """Retain several items, or those of a machine that is held to its word, or raise."""
+        """The slow path of `retain`: several items, ownership checks, and invalid calls."""
         if self.retained == _RETAIN_FORBIDDEN:
             raise UsageError("retain() outside of a command")
         if self.retained == self.index:
@@ -599,12 +600,12 @@ class EntryContext(ReadContext):
 
 
 def call_of(method: str, args: tuple[object, ...]) -> str:
-    """Write down a call, as faults name it."""
+    """Format a call as it appears in a fault record."""
     return f"{method}({', '.join(map(repr, args))})"
 
 
 class MachineContext:
-    """The part of `EntryContext` that machines receive (see `Context` in machine.py).
+    """The part of `EntryContext` that machines receive (see `Context`).
 
     Its fields are reset before each call, so a machine that assigns to them affects only itself.
     """
