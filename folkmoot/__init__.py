@@ -94,6 +94,7 @@ if TYPE_CHECKING:
         UsageError,
         WouldBlock,
     )
+    from folkmoot.core.state.contract.signature import Between, Size
     from folkmoot.core.state.machine import (
         Context,
         Machine,
@@ -104,7 +105,6 @@ if TYPE_CHECKING:
         frees,
         query,
     )
-    from folkmoot.core.state.signature import Between, Size
     from folkmoot.core.types import ConnectionState, Consistency
     from folkmoot.node import Node
     from folkmoot.primitives.base.grant_proxy import Freed, Taken
@@ -313,7 +313,7 @@ _HOMES = {
     "BadCommand": "folkmoot.core.errors",
     "Barrier": "folkmoot.primitives.coordination.barrier",
     "BarrierBroken": "folkmoot.core.errors",
-    "Between": "folkmoot.core.state.signature",
+    "Between": "folkmoot.core.state.contract.signature",
     "Callback": "folkmoot.primitives.watching.callbacks",
     "Campaign": "folkmoot.primitives.coordination.election",
     "Candidate": "folkmoot.primitives.coordination.election",
@@ -423,7 +423,7 @@ _HOMES = {
     "SessionExpired": "folkmoot.core.errors",
     "Set": "folkmoot.primitives.data.set",
     "SetView": "folkmoot.primitives.maps.views",
-    "Size": "folkmoot.core.state.signature",
+    "Size": "folkmoot.core.state.contract.signature",
     "SortedMap": "folkmoot.primitives.maps.sorted_map",
     "StateChange": "folkmoot.core.client.client",
     "StorageConfig": "folkmoot.core.config",

@@ -56,7 +56,19 @@ _MOVES = {
     (".shared", ".system"): ("sockets:unix_sockets"),
     (".transport", ".system"): ("descriptors socket_options"),
     (".core.snapshot", ".core.budget"): ("compaction_room:compaction_estimate"),
-    (".core.state", ".core.state"): ("together:transactions machine_context:context"),
+    (".core.state", ".core.state.applying"): (
+        "together:transactions machine_context:context answers commands context context_checks "
+        "entry_frame fencing rehearsal transactions"
+    ),
+    (".core.state", ".core.state.contract"): ("hooks signature"),
+    (".core.state", ".core.state.machine_faults"): ("fault_votes:votes"),
+    (".core.state", ".core.state.resources"): (
+        "codecs level_rules owned_items queue_census resource resource_directory:directory "
+        "resource_types"
+    ),
+    (".core.state", ".core.state.sessions"): (
+        "deadlock events provisional session_end session_limit session_state"
+    ),
     (".core.state", ".core.state.access"): ("policy policy_commands authorizer quotas"),
     (".primitives", ".primitives.base"): (
         "_topic_messages:retained "

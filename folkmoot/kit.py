@@ -14,6 +14,15 @@ server; a PROXY is what programs use. Of each there are bases for
 from __future__ import annotations
 
 from folkmoot.core.errors import BadCommand, CommandError, ConditionFailed, LimitExceeded, NotHeld
+from folkmoot.core.state.contract.signature import (
+    Between,
+    Count,
+    Key,
+    Milliseconds,
+    Request,
+    Size,
+    Value,
+)
 from folkmoot.core.state.machine import (
     Context,
     Machine,
@@ -26,7 +35,6 @@ from folkmoot.core.state.machine import (
     operates,
     query,
 )
-from folkmoot.core.state.signature import Between, Count, Key, Milliseconds, Request, Size, Value
 from folkmoot.primitives.base.grant_machine import HeldMachine, SharedMachine
 from folkmoot.primitives.base.grant_proxy import Entered, Held, Shared, held_words
 from folkmoot.primitives.base.options import ReadOptions, WriteOptions

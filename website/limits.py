@@ -6,7 +6,7 @@ import re
 from typing import get_args, get_type_hints
 
 from folkmoot.core.protocol import client_frames, lease_scope
-from folkmoot.core.state import transactions
+from folkmoot.core.state.applying import transactions
 from folkmoot.core.state.leases import table as lease_table
 from folkmoot.primitives.base import grant_machine, grant_queue, waiting_machine
 from folkmoot.primitives.coordination import barrier_machine, election_machine, latch_machine

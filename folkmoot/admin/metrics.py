@@ -18,7 +18,7 @@ from prometheus_client.registry import Collector
 
 from folkmoot.core.replica.routing import TURN_BOUNDS_MS
 from folkmoot.core.replica.timings import BOUNDS_S
-from folkmoot.core.state.queue_census import COUNTS
+from folkmoot.core.state.resources.queue_census import COUNTS
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 _BOUNDS_STEP = 3

@@ -35,8 +35,8 @@ from folkmoot.core.replica.timings import SLOT_S, SLOTS
 from folkmoot.core.server.joining import ask_server
 from folkmoot.core.server.server import Server
 from folkmoot.core.state.journal import LOSSES
-from folkmoot.core.state.queue_census import COUNTS
-from folkmoot.core.state.resource_directory import LIST_MAX
+from folkmoot.core.state.resources.directory import LIST_MAX
+from folkmoot.core.state.resources.queue_census import COUNTS
 from folkmoot.primitives.locking.read_write_lock_machine import ALL
 from folkmoot.primitives.messaging.queue_reports import status_of
 from folkmoot.transport.address import format_address, parse_address

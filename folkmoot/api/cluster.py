@@ -64,7 +64,7 @@ from folkmoot.core.errors import (
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.resources import check_name
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import ConnectionState, Duration, SessionLifetime
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.coordination.barrier import Barrier

@@ -34,7 +34,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.lease_scope import LEASE_TTL_MAX_MS, LEASE_TTL_MIN_MS, NEEDS_UPGRADE
 from folkmoot.core.session.claim_states import Input
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.primitives.base.grant_machine import HeldMachine
 from folkmoot.primitives.coordination.election_machine import ElectionMachine
 from folkmoot.primitives.coordination.registry import Registration

@@ -30,7 +30,7 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.session.claim_states import Input, State
 from folkmoot.core.session.requests import Ending
-from folkmoot.core.state.resource_directory import OFFERED_MAX, OFFERED_MAX_MS, Directory
+from folkmoot.core.state.resources.directory import OFFERED_MAX, OFFERED_MAX_MS, Directory
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.drain import HAND_OVER, Pause, drain

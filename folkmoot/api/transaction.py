@@ -1,7 +1,8 @@
 """Transactions: commands to any resources that are all done, or none of them.
 
-The cluster's half is `core/state/transactions.py`. Here each operation is a proxy's ordinary
-method. It begins when the transaction ends, up to its command, and goes on with the answer:
+The cluster's half is `core/state/applying/transactions.py`. Here each operation is a proxy's
+ordinary method. It begins when the transaction ends, up to its command, and goes on with the
+answer:
 
     1. `do` notes a method and a copy of its arguments
     2. the body has ended: each method runs up to where it waits, and its command is collected

@@ -28,7 +28,7 @@ from folkmoot.core.errors import (
     WouldBlock,
 )
 from folkmoot.core.protocol.choice import CHOICE, CHOICES_MAX, NUMBER_BITS
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import Duration
 from folkmoot.primitives.base.proxy import Proxy
 from folkmoot.primitives.grants.confirmation import WaitDropped

@@ -59,7 +59,9 @@ class _Cluster:
         return [one for one in self.resources.values() if one is not directory and one.calls]
 
     def _mark_provisional(self) -> None:
-        """Mark the grants that the cluster may have taken back (core/state/provisional.py)."""
+        """Mark the grants that the cluster may have taken back
+        (core/state/sessions/provisional.py).
+        """
         confirmed = {
             (self.by_id.get(resource_id), token)
             for call, resource_id, token in self.fenced

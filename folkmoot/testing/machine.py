@@ -23,13 +23,13 @@ import attrs
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import CommandError
 from folkmoot.core.protocol.choice import NUMBER_BITS
-from folkmoot.core.state.answers import carry, carry_error
-from folkmoot.core.state.commands import CHANGED
-from folkmoot.core.state.context_checks import check_note, check_work, pack_event
+from folkmoot.core.state.applying.answers import carry, carry_error
+from folkmoot.core.state.applying.commands import CHANGED
+from folkmoot.core.state.applying.context_checks import check_note, check_work, pack_event
 from folkmoot.core.state.deadlines import Deadlines
-from folkmoot.core.state.events import wrong_kind
 from folkmoot.core.state.machine import Machine, Registry, Retention, declares, hooks_of
-from folkmoot.core.state.resource_types import ResourceTypes
+from folkmoot.core.state.resources.resource_types import ResourceTypes
+from folkmoot.core.state.sessions.events import wrong_kind
 from folkmoot.testing.machine_context import Contexts
 from folkmoot.testing.machine_log import MachineLog, checked_deadline, new_machine
 from folkmoot.transport.codec import pack, unpack

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from folkmoot.core.errors import UsageError
-from folkmoot.core.state.context import ListingContext, MachineContext
-from folkmoot.core.state.context_checks import STALE_CONTEXT
+from folkmoot.core.state.applying.context import ListingContext, MachineContext
+from folkmoot.core.state.applying.context_checks import STALE_CONTEXT
 
 IN_ENTRY = frozenset(name for name in dir(MachineContext) if name[0] != "_")
 IN_QUERY = frozenset(name for name in dir(ListingContext) if name[0] != "_")

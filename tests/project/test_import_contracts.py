@@ -13,7 +13,7 @@ from tests import ROOT
 PLANTED = {
     "cycles": ("folkmoot/core/raft/log.py", "folkmoot.core.raft.node"),
     "top": ("folkmoot/core/client/client.py", "folkmoot"),
-    "core": ("folkmoot/core/state/commands.py", "folkmoot.core.raft.log"),
+    "core": ("folkmoot/core/state/applying/commands.py", "folkmoot.core.raft.log"),
     "transport": ("folkmoot/transport/tcp.py", "folkmoot.core.util.parsing"),
     "replica": ("folkmoot/core/replica/serving/output.py", "folkmoot.core.replica.admin.status"),
     "primitives": ("folkmoot/primitives/base/proxy.py", "folkmoot.primitives.locking.lock"),

@@ -218,5 +218,9 @@ def test_bug_j7_no_module_that_applies_entries_can_reach_the_outside(effect: str
         if one.startswith("folkmoot.primitives.") and one.endswith("_machine")
     ]
     assert machines
-    for module in ("folkmoot.core.state.multiplexer", "folkmoot.core.state.commands", *machines):
+    for module in (
+        "folkmoot.core.state.multiplexer",
+        "folkmoot.core.state.applying.commands",
+        *machines,
+    ):
         assert len(faults(module, f"{SOURCES[module]}\n{effect}")) == 1, module

@@ -15,10 +15,10 @@ from folkmoot.core.protocol.batch import Group, Kind, encode_batch
 from folkmoot.core.raft import HardState, Write
 from folkmoot.core.server.migration import check_log, replace_log
 from folkmoot.core.server.replay import Replay, cut_before, predates_work_limits
-from folkmoot.core.state.events import KEPT, PendingEvents
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 from folkmoot.core.state.sessions import encode_open
+from folkmoot.core.state.sessions.events import KEPT, PendingEvents
 from folkmoot.core.storage import manifest
 from folkmoot.core.storage.keyring import NO_KEYS, Key, Keyring
 from folkmoot.core.storage.log_store import LogStore

@@ -45,23 +45,23 @@ from folkmoot.core.session.resources import Target, Targets
 from folkmoot.core.snapshot.archive_reads import ArchiveReads
 from folkmoot.core.snapshot.receiver import SnapshotReceiver
 from folkmoot.core.snapshot.sender import SnapshotSender
-from folkmoot.core.state import signature
 from folkmoot.core.state.access.quotas import Quotas
 from folkmoot.core.state.access.usage import Tally, WatchTallies, stored_bytes, watches_of
-from folkmoot.core.state.context import _NOBODY, EntryContext
+from folkmoot.core.state.applying.context import _NOBODY, EntryContext
+from folkmoot.core.state.contract import signature
 from folkmoot.core.state.deadlines import _BUCKET_MAX, Deadlines
-from folkmoot.core.state.deadlock import BlockedTasks
-from folkmoot.core.state.events import KEPT, PendingEvents
-from folkmoot.core.state.fault_votes import Findings
 from folkmoot.core.state.leases.table import _SMALL, Lease, LeaseTable
+from folkmoot.core.state.machine_faults.votes import Findings
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.state.owned_items import OwnedItems
-from folkmoot.core.state.provisional import ProvisionalClaims
-from folkmoot.core.state.resource import UNTRACKED, Resource
-from folkmoot.core.state.resource_directory import Directory
-from folkmoot.core.state.resource_types import ResourceTypes
-from folkmoot.core.state.session_limit import _ALL, Places
+from folkmoot.core.state.resources.directory import Directory
+from folkmoot.core.state.resources.owned_items import OwnedItems
+from folkmoot.core.state.resources.resource import UNTRACKED, Resource
+from folkmoot.core.state.resources.resource_types import ResourceTypes
 from folkmoot.core.state.sessions import Session, SessionTable
+from folkmoot.core.state.sessions.deadlock import BlockedTasks
+from folkmoot.core.state.sessions.events import KEPT, PendingEvents
+from folkmoot.core.state.sessions.provisional import ProvisionalClaims
+from folkmoot.core.state.sessions.session_limit import _ALL, Places
 from folkmoot.core.state.snapshot_freeze import Freeze
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles

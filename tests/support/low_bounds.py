@@ -41,16 +41,16 @@ PORTIONS: Bounds = {
     "core.replica.routing": {"BATCH_ENTRIES_MAX": FEW},
     "core.replica.maintenance.state_comparison": {"STATE_BYTES_MAX": BYTES},
     "core.util.sorted_keys": {"_BUCKET": (2, 4)},
-    "core.state.context": {"ASIDE_MAX": FEW, "FLOOD_MAX": (0, 2, 6)},
-    "core.state.entry_frame": {"DUE_MAX": FEW},
+    "core.state.applying.context": {"ASIDE_MAX": FEW, "FLOOD_MAX": (0, 2, 6)},
+    "core.state.applying.entry_frame": {"DUE_MAX": FEW},
     "core.state.journal": {
         "NAME_MAX": (2, 4),
         "HAPPENINGS_MAX": (8,),
         "ENDED_MAX": (10,),
         "UNTOLD_MAX": FEW,
     },
-    "core.state.resource_directory": {"LEASE_OPENED_MIN": (1, 2)},
-    "core.state.signature": {"_FITTING_MAX": (0, 1)},
+    "core.state.resources.directory": {"LEASE_OPENED_MIN": (1, 2)},
+    "core.state.contract.signature": {"_FITTING_MAX": (0, 1)},
     "primitives.base.grant_queue": {"WALKED_MAX": FEW},
     "primitives.base.grant_machine": {"GRANTED_MAX": FEW},
     "primitives.watching.pacing": {"STEP_ITEMS": FEW},
@@ -67,8 +67,8 @@ PORTIONS: Bounds = {
 
 LIMITS: Bounds = {
     "core.state.leases.table": {"LEASES_MAX": (2, 4), "FOLLOWERS_MAX": FEW},
-    "core.state.resource_directory": {"OPENED_MAX": (3, 8)},
-    "core.state.transactions": {"EVENTS_MAX": (3, 8)},
+    "core.state.resources.directory": {"OPENED_MAX": (3, 8)},
+    "core.state.applying.transactions": {"EVENTS_MAX": (3, 8)},
     "primitives.base.grant_queue": {"HOLDERS_MAX": FEW, "WAITING_BYTES_MAX": (500, 1000)},
     "primitives.watching.range_waiters": {"RANGES_MAX": FEW},
     "primitives.watching.subscription_table": {"FILTERS_MAX": FEW, "ALL_FILTERS_MAX": (2, 4)},
@@ -107,7 +107,7 @@ def lowered(seed: int, *tables: Bounds) -> Iterator[dict[str, int]]:
 @functools.cache
 def _original_name(place: str) -> str:
     """Return the name that seeds a module's draws, so that stored seeds survive a move."""
-    if place == "core.state.context":  # absorbed another module, but did not move
+    if place == "core.state.applying.context":  # absorbed another module, but did not move
         return place
     old_paths = (old for old, new in NEW_PATHS.items() if new == f"folkmoot.{place}")
     return next(old_paths, place).removeprefix("folkmoot.")

@@ -13,7 +13,7 @@ from folkmoot.cli.contents.adapter_base import Adapter, Record
 from folkmoot.cli.contents.adapters import ADAPTERS
 from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.codec_record import BUILT_IN_CODECS, CUSTOM_CODEC
-from folkmoot.core.state.signature import DURATION_MAX_MS
+from folkmoot.core.state.contract.signature import DURATION_MAX_MS
 from folkmoot.primitives.base.options import time_to_live
 from folkmoot.primitives.maps.map_entries import RawEntry
 from folkmoot.primitives.values.encoding import CodecName

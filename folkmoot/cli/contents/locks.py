@@ -196,7 +196,7 @@ async def _describe_open(
 
 async def gather_tasks(cluster: Cluster, timeout_s: float) -> list[Task]:
     """Ask which tasks hold something while they wait."""
-    from folkmoot.core.state.resource_directory import Directory
+    from folkmoot.core.state.resources.directory import Directory
 
     rows, _ = await cluster.client.directory.query(Directory.blocked_tasks, timeout=timeout_s)
     return [Task(session, client, waits, holds) for session, client, waits, holds in rows]

@@ -282,7 +282,7 @@ async def tell_if_absent(cluster: Cluster, options: Options, kind: str, name: st
 async def look_up(cluster: Cluster, name: str, timeout_s: float) -> ResourceInfo | None:
     """Find one resource, however many have names that begin like its own."""
     from folkmoot.api.cluster import ResourceInfo
-    from folkmoot.core.state.resource_directory import Directory
+    from folkmoot.core.state.resources.directory import Directory
 
     row, _ = await cluster.client.directory.query(Directory.find, name, timeout=timeout_s)
     return None if row is None else ResourceInfo(*row)

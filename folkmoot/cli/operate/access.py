@@ -409,7 +409,7 @@ def issue(options: Options, name: str, days: int) -> int:
 
     If the cluster has no room for another token, those that expired first are revoked.
     """
-    from folkmoot.core.state.sessions import hash_secret
+    from folkmoot.core.state.sessions.table import hash_secret
     from folkmoot.transport.credentials import credentials_in
 
     credentials = credentials_in(options.load().client.tls)

@@ -78,7 +78,7 @@ def end(options: Options, session_id: int) -> int:
 
     from folkmoot.cli.common import running
     from folkmoot.cli.common.connect import connected
-    from folkmoot.core.state.resource_directory import Directory
+    from folkmoot.core.state.resources.directory import Directory
     from folkmoot.core.types import OPERATOR_SUFFIX
 
     async def use(cluster: Cluster) -> int:

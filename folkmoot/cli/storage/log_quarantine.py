@@ -16,7 +16,7 @@ from folkmoot.cli.storage.log_entries import entry_in
 from folkmoot.cli.storage.offline import StoppedMember, keep_owner, stopped_member
 from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.fault_record import Fault
-from folkmoot.core.state.resource_directory import TOGETHER
+from folkmoot.core.state.resources.directory import TOGETHER
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.known_faults import NAME, write_known_faults

@@ -1,4 +1,4 @@
-"""Collects the commands of a transaction, which `core/state/transactions.py` applies."""
+"""Collects the commands of a transaction, which `core/state/applying/transactions.py` applies."""
 
 from __future__ import annotations
 

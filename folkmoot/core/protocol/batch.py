@@ -75,7 +75,7 @@ class Kind(enum.IntEnum):
     RESTORED = 9
     """A backup was restored into a new cluster: all sessions end, and an epoch begins."""
     FINDINGS = 10
-    """A member says what it found of machines that failed (core/state/fault_votes.py)."""
+    """A member says what it found of machines that failed (core/state/machine_faults/votes.py)."""
     LOSS_REPORT = 11
     """Somebody says what he saw of a session that was lost (core/state/journal.py)."""
     PROCESS_EXIT = 12

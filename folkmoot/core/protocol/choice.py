@@ -2,8 +2,8 @@
 
 Pure: no I/O, no clock, no randomness. A request is a number by which a client knows what it waits
 for. Those of one choice have its number in their upper bits, so whatever waits needs no more than
-that to be one of several. The session remembers which choices were made (`core/state/context.py`),
-until the client says that nothing of them waits any more.
+that to be one of several. The session remembers which choices were made
+(`core/state/applying/context.py`), until the client says that nothing of them waits any more.
 
     1. lock A, request 1<<32 | 7       it waits
     2. latch B, request 1<<32 | 8      it waits

@@ -155,7 +155,7 @@ RESULTS         first sequence, index of the last, values, errors: [[offset, cod
 EVENTS          list of [index, previous event index of this session, [event bytes, ...]]; event:
                 pack([resource id, kind, payload]). One that has received all up to `last` takes a
                 batch with previous <= last < index, has had one with index <= last, and has missed
-                something where previous > last (see core/state/events.py)
+                something where previous > last (see core/state/sessions/events.py)
 KEEP_ALIVE      session id, low water (highest sequence up to which all answers arrived), last event
                 index, number
 KEPT            the number of the keep-alive (0: RESUME_SESSION), index; see also `kept_frame`

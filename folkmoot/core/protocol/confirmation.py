@@ -1,6 +1,6 @@
 """How a request promises to confirm a grant for which it had to wait.
 
-Pure: no I/O, no clock, no randomness. `core/state/provisional.py` has the rules.
+Pure: no I/O, no clock, no randomness. `core/state/sessions/provisional.py` has the rules.
 
 The promise is part of a number that the client chooses anyway, so it needs no extra command, and
 has no effect below `CONFIRMATION_LEVEL`. Earlier releases never choose these numbers for a lease,

@@ -1,6 +1,6 @@
 """The record of a machine's fault, as it is in the log, in snapshots and in files.
 
-Pure: no I/O, no clock, no randomness. What a fault means is in core/state/machine_faults.py.
+Pure: no I/O, no clock, no randomness. What a fault means is in core/state/machine_faults/.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ from folkmoot.core.errors import Unavailable
 from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
-from folkmoot.core.state.sessions import PROCESS_LEVEL, encode_process_exit
+from folkmoot.core.state.sessions.table import PROCESS_LEVEL, encode_process_exit
 
 POLL_S = 0.04
 """Proofs are polled because a socket can outlive its process in a fork, or be closed earlier."""

@@ -90,7 +90,7 @@ from folkmoot.core.replica.timings import Delay, Timings
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 from folkmoot.core.snapshot.frames import is_snapshot
 from folkmoot.core.snapshot.snapshots import Snapshots
-from folkmoot.core.state.fault_votes import Findings
+from folkmoot.core.state.machine_faults.votes import Findings
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.types import NodeId
 

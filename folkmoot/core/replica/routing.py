@@ -25,7 +25,7 @@ from folkmoot.core.replica.serving.command_throttle import CommandThrottle
 from folkmoot.core.replica.session_expiry import SessionExpiry
 from folkmoot.core.replica.space_monitor import SpaceMonitor
 from folkmoot.core.replica.storage_full import sift_late
-from folkmoot.core.state.sessions import decode_keep_alive, encode_close, encode_keep_alive
+from folkmoot.core.state.sessions.table import decode_keep_alive, encode_close, encode_keep_alive
 from folkmoot.core.types import GATEWAY_NAME_PREFIX, NodeId
 
 BATCH_ENTRIES_MAX = 2048

@@ -21,7 +21,7 @@ from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.raft import Raft
 from folkmoot.core.state.leases.table import BOOT_TICK
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.state.sessions import encode_expire
+from folkmoot.core.state.sessions.table import encode_expire
 
 GRANTED_MAX_S = 5.0
 """No more than this: clients that are alive are heard of by then, and locks of dead ones wait."""

@@ -32,7 +32,7 @@ from folkmoot.core.protocol.batch import COMMANDS_HEADER, Group
 from folkmoot.core.protocol.client_frames import DIRECTORY, EXISTING, decode_operations
 from folkmoot.core.protocol.space_shortage import Shortage, Supply
 from folkmoot.core.replica.serving.admission import marked
-from folkmoot.core.state.resource_directory import TOGETHER
+from folkmoot.core.state.resources.directory import TOGETHER
 from folkmoot.transport.codec import pack
 
 if TYPE_CHECKING:

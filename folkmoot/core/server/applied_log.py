@@ -17,8 +17,8 @@ from folkmoot.core.diagnostics.loggers import server as log
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.applied_record import AppliedRecord
 from folkmoot.core.replica.replica import Replica
-from folkmoot.core.state.fault_votes import Reports
 from folkmoot.core.state.machine import is_built_in
+from folkmoot.core.state.machine_faults.votes import Reports
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.log_store import LogStore
 

@@ -19,7 +19,7 @@ from folkmoot.core.protocol.client_frames import DIRECTORY, decode_operations
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.machine_faults import MachineMissing, Unserved
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.state.resource_types import UnknownType
+from folkmoot.core.state.resources.resource_types import UnknownType
 
 _BY_NAME = (b"\x93\x94", b"\x94\x94")
 """How a command begins that names its resource: a list of 3 or 4, with a list of 4 in it, which

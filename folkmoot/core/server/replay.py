@@ -32,10 +32,10 @@ from folkmoot.core.server.missing_machines import MissingMachines
 from folkmoot.core.server.startup import quorums_of, restored
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.snapshot.compaction_policy import SLICE_BYTES, encode_members
-from folkmoot.core.state.fault_votes import Reports, decode_findings, encode_findings
 from folkmoot.core.state.machine import Registry
+from folkmoot.core.state.machine_faults.votes import Reports, decode_findings, encode_findings
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.state.resource_directory import TOGETHER
+from folkmoot.core.state.resources.directory import TOGETHER
 from folkmoot.core.state.restore import has_origin, has_unix_offset
 from folkmoot.core.state.snapshot_freeze import Freeze
 from folkmoot.core.storage.log_store import LogStore

@@ -71,7 +71,7 @@ from folkmoot.core.server.unsynced_tail import recover_tail
 from folkmoot.core.snapshot.bootstrap import Bootstrap, differing
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import KnownFault, Outvoted
-from folkmoot.core.state.resource_directory import shapes_of
+from folkmoot.core.state.resources.directory import shapes_of
 from folkmoot.core.storage import hard_state, manifest
 from folkmoot.core.storage.files import DirectoryFiles, Files
 from folkmoot.core.storage.log_store import LogStore

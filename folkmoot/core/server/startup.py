@@ -23,8 +23,8 @@ from folkmoot.core.server.applied_log import expect_success
 from folkmoot.core.server.missing_machines import MissingMachines
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.snapshot.compaction_policy import decode_members
-from folkmoot.core.state.fault_votes import Reports
 from folkmoot.core.state.machine import Registry
+from folkmoot.core.state.machine_faults.votes import Reports
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.types import NodeId

@@ -10,9 +10,9 @@ from collections import deque
 
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.server.replay import EntryFault, Replay
-from folkmoot.core.state.fault_votes import Reports
 from folkmoot.core.state.machine import Registry, is_built_in
 from folkmoot.core.state.machine_faults import MachineFault
+from folkmoot.core.state.machine_faults.votes import Reports
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.live_copy import open_copy

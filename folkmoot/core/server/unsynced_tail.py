@@ -18,8 +18,8 @@ from folkmoot.core.protocol.log_write import Write
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.state.apply_results import Applied
 from folkmoot.core.state.machine import is_built_in
-from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.resource_directory import TOGETHER
+from folkmoot.core.state.resources.directory import TOGETHER
+from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.tail_marker import TAIL_ENTRIES_MAX
 from folkmoot.system.receipts import REMEDY

@@ -16,7 +16,7 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.protocol.snapshot_data import RecordKind, SnapshotSource
-from folkmoot.core.state.session_state import LEASE_RECORD
+from folkmoot.core.state.sessions.session_state import LEASE_RECORD
 from folkmoot.transport.codec import pack, unpack
 
 

@@ -37,7 +37,7 @@ from folkmoot.core.raft import Configuration
 from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.restore import encode_core
-from folkmoot.core.state.sessions import encode_restored
+from folkmoot.core.state.sessions.table import encode_restored
 from folkmoot.transport.codec import pack
 
 BUMP = 1_000_000_000

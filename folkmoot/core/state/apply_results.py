@@ -109,7 +109,7 @@ class Ended:
 
 @lazy_attrs.frozen
 class Found:
-    """A member's findings about machines that failed (core/state/fault_votes.py)."""
+    """A member's findings about machines that failed (core/state/machine_faults/votes.py)."""
 
     node_id: int
     faults: list[Fault]

@@ -1,8 +1,8 @@
 """The deadlines that machines have set, earliest first.
 
 Pure: no I/O, no clock, no randomness. Log time comes in as a number; nothing here knows a timer.
-What is due fires at the start of a batch (core/state/entry_frame.py), and a server asks for the
-earliest to know when a Tick is due.
+What is due fires at the start of a batch (core/state/applying/entry_frame.py), and a server asks
+for the earliest to know when a Tick is due.
 
 `_times` is the truth; beside it stands the same in the order in which it fires, roughly: cut into
 short buckets, each of which is sorted only when its time has come. Most deadlines never fire, as

@@ -39,7 +39,7 @@ from folkmoot.core.protocol.client_frames import STOOD_STILL, UNSERVED
 from folkmoot.transport.codec import pack, unpack
 
 if TYPE_CHECKING:
-    from folkmoot.core.state.sessions import Session
+    from folkmoot.core.state.sessions.table import Session
 
 ROUTINE = frozenset({"granted", "released"})
 """What a busy lock does a hundred times a second: it is forgotten before anything else."""

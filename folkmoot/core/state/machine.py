@@ -31,7 +31,7 @@ carry; a copy is taken, so it may go on changing what it returned), raise a `Com
 has changed anything, publish events to sessions, set and clear deadlines. What it may not do: read
 clocks, randomness, the environment or the hash order of strings, or do I/O. Whatever else it raises
 is a bug on every replica at once: its resource is broken from that entry on
-(core/state/machine_faults.py).
+(core/state/machine_faults/).
 
 A machine hears of a session first by a command of it, and last by `session_ended`: when the session
 is closed or expires, or when its client closes this resource alone. Between the two the session has
@@ -52,8 +52,8 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL, REPLACED, SETTING, Levels
 from folkmoot.core.state.access.policy import ACTIONS, Action
-from folkmoot.core.state.contexts import Context, QueryContext, RestoreContext
-from folkmoot.core.state.decorators import (
+from folkmoot.core.state.contract.contexts import Context, QueryContext, RestoreContext
+from folkmoot.core.state.contract.decorators import (
     LevelRule,
     OlderCommand,
     command,
@@ -66,8 +66,8 @@ from folkmoot.core.state.decorators import (
     operates,
     query,
 )
-from folkmoot.core.state.hooks import ASSIGNABLE, Unshadowed, check_hooks, shadowed_hooks
-from folkmoot.core.state.signature import Operation, Rule, operation_of, rule_of
+from folkmoot.core.state.contract.hooks import ASSIGNABLE, Unshadowed, check_hooks, shadowed_hooks
+from folkmoot.core.state.contract.signature import Operation, Rule, operation_of, rule_of
 
 __all__ = [
     "ITEM_BYTES",
@@ -553,7 +553,9 @@ class Registry:
 
 
 def hooks_of(machine: Machine) -> Machine:
-    """Return the object on which to call a machine's optional hooks (core/state/hooks.py)."""
+    """Return the object on which to call a machine's optional hooks
+    (core/state/contract/hooks.py).
+    """
     return cast("Machine", Unshadowed(machine)) if machine.folkmoot_shadowed else machine
 
 

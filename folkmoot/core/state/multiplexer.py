@@ -13,7 +13,7 @@ resources that are not needed any more are collected.
 FAULTS. A machine that raises what is no CommandError, that raises one after it has published,
 retained, superseded or touched a deadline, or that answers what msgpack cannot carry, has a bug on
 every replica. It costs its resource, which is broken from that entry on
-(core/state/machine_faults.py). Only what may have failed on this server alone stops it:
+(core/state/machine_faults/). Only what may have failed on this server alone stops it:
 `MachineFault`.
 
 COMPACTION. `freeze` begins to say, for the storage, what the state is at this index, and
@@ -48,20 +48,20 @@ from folkmoot.core.protocol.levels import PROGRAM, Levels, check_known, level_of
 from folkmoot.core.protocol.replay_cost import BATCH_US, ENTRY_US, LOG_BYTES_PER_US, RESOURCE_US
 from folkmoot.core.protocol.snapshot_data import RecordKind, SnapshotSource
 from folkmoot.core.state.apply_results import Applied, Ended, Kept, Opened, Results
-from folkmoot.core.state.commands import CommandRunner
-from folkmoot.core.state.context import EntryContext, ListingContext
+from folkmoot.core.state.applying.commands import CommandRunner
+from folkmoot.core.state.applying.context import EntryContext, ListingContext
+from folkmoot.core.state.applying.entry_frame import DUE_MAX, EntryFrame
 from folkmoot.core.state.deadlines import Deadlines
-from folkmoot.core.state.entry_frame import DUE_MAX, EntryFrame
-from folkmoot.core.state.fault_votes import decode_findings
 from folkmoot.core.state.journal import Journal, decode_loss_report
 from folkmoot.core.state.leases.table import BOOT_TICK
 from folkmoot.core.state.machine import Registry, is_built_in
 from folkmoot.core.state.machine_faults import EarlierFaults, MachineFault
-from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.resource_directory import Directory
-from folkmoot.core.state.resource_table import deleted
+from folkmoot.core.state.machine_faults.votes import decode_findings
+from folkmoot.core.state.resources.directory import Directory
+from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.resources.table import deleted
 from folkmoot.core.state.restore import Restore, encode_core, lease_clock_data
-from folkmoot.core.state.sessions import (
+from folkmoot.core.state.sessions.table import (
     PROCESS_LEVEL,
     Session,
     SessionTable,

@@ -34,11 +34,11 @@ from folkmoot.core.state.access.policy import Policy
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.leases.table import Lease, LeaseClock
 from folkmoot.core.state.machine_faults import BrokenMachine, MachineFault, MachineMissing, Unserved
-from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.resource_directory import Directory
-from folkmoot.core.state.resource_types import UnknownType
-from folkmoot.core.state.session_state import LEASE_RECORD
-from folkmoot.core.state.sessions import Session, SessionTable
+from folkmoot.core.state.resources.directory import Directory
+from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.resources.resource_types import UnknownType
+from folkmoot.core.state.sessions.session_state import LEASE_RECORD
+from folkmoot.core.state.sessions.table import Session, SessionTable
 from folkmoot.transport.codec import is_dict_of, pack, unpack
 
 _BROKEN_FIELDS = 9

@@ -18,7 +18,7 @@ take, and no entry pays for more than what it changes itself.
 
 A MACHINE THAT CANNOT SAY what its state is fails at an index that is this server's alone: so that
 breaks nothing here. The freeze is given up, what it had counts as changed again, and all members
-are asked to look at that machine at one entry (core/state/fault_votes.py).
+are asked to look at that machine at one entry (core/state/machine_faults/votes.py).
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, RecordKey, RecordKind, Trim
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import MachineFault, NotSaved, check_cause
-from folkmoot.core.state.queue_census import QueueCensus
-from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.sessions import Session
+from folkmoot.core.state.resources.queue_census import QueueCensus
+from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.sessions.table import Session
 from folkmoot.core.util.disposal import STEP_ITEMS
 from folkmoot.transport.codec import pack
 

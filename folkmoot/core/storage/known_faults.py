@@ -1,7 +1,7 @@
 """The file in which an operator has marked resources as broken: `known_faults`.
 
 What it is: a small durable list in a data directory, which a server heeds when it starts, like the
-faults that the log tells of (core/state/machine_faults.py). What it is not: needed while servers
+faults that the log tells of (core/state/machine_faults/). What it is not: needed while servers
 run. It is the way out where none can start any more, as a machine stops each of them at the same
 entry: then that entry's fault is written here, on ALL members alike, and they start without calling
 the machine.

@@ -28,8 +28,8 @@ from typing import Annotated, Any, TypedDict
 
 from folkmoot.core.errors import LimitExceeded, NotHeld
 from folkmoot.core.protocol.confirmation import ABSENT
+from folkmoot.core.state.contract.signature import DURATION_MAX_MS, Between, Size
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, operates, query
-from folkmoot.core.state.signature import DURATION_MAX_MS, Between, Size
 from folkmoot.primitives.base.grant_queue import HEIR, INHERITED, Claim, GrantQueue
 from folkmoot.primitives.watching.subscription_table import WatchedMachine
 

@@ -16,7 +16,7 @@ rank, or it holds the grant and has a token. Its owner hears, in the log's order
     ended      [request, token, cause]   an operator ended the claim (token 0: it was waiting)
     revoked    [request, token, cause]   the holder is asked to give it up; it still holds
 
-A fourth field in `grant` asks for a confirmation (`core/state/provisional.py`).
+A fourth field in `grant` asks for a confirmation (`core/state/sessions/provisional.py`).
 
 A claim that is granted by its own entry hears so in that entry's answer and not as an event.
 
@@ -38,7 +38,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
 from folkmoot.core.protocol.choice import NUMBER_BITS, NUMBER_MAX
 from folkmoot.core.state.machine import Context
-from folkmoot.core.state.provisional import ProvisionalClaims
+from folkmoot.core.state.sessions.provisional import ProvisionalClaims
 from folkmoot.core.util.sorted_keys import SortedKeys
 
 WAITING_BYTES_MAX = 4_000_000

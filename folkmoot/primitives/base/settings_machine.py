@@ -16,8 +16,8 @@ from collections.abc import Callable, Mapping
 from typing import Annotated, Any
 
 from folkmoot.core.errors import BadCommand, ConfigError
+from folkmoot.core.state.contract.signature import Count
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, operates, query
-from folkmoot.core.state.signature import Count
 
 Changes = Mapping[str, Any]
 CHANGES_MAX = 16

@@ -14,7 +14,7 @@ from folkmoot.core.client.deadline import Deadline, Retry
 from folkmoot.core.client.resource import ResourceHandle, Undo
 from folkmoot.core.errors import ConditionFailed, NotHeld, OutcomeUnknown, SessionExpired
 from folkmoot.core.session.requests import Ending
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.primitives.coordination.group_machine import GroupMachine
 from folkmoot.primitives.grants.lease_state import LeaseState
 from folkmoot.primitives.maps._map_compaction import FOREVER

@@ -15,8 +15,8 @@ from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar
 
 from folkmoot.core.errors import BarrierBroken
+from folkmoot.core.state.contract.signature import Between, Request
 from folkmoot.core.state.machine import Context, QueryContext, command, query
-from folkmoot.core.state.signature import Between, Request
 from folkmoot.primitives.base.waiting_machine import WAITERS_MAX, WaitersState, WaitingMachine
 
 Parties = Annotated[int, Between(1, WAITERS_MAX)]

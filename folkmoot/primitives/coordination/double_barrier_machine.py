@@ -17,8 +17,8 @@ from itertools import islice
 from typing import Any, ClassVar
 
 from folkmoot.core.errors import NotHeld
+from folkmoot.core.state.contract.signature import Request
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
-from folkmoot.core.state.signature import Request
 from folkmoot.primitives.base.waiting_machine import WaitersState, WaitingMachine
 from folkmoot.primitives.coordination.barrier_machine import Parties
 

@@ -24,8 +24,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Annotated, TypedDict
 
+from folkmoot.core.state.contract.signature import Between, Milliseconds, Request, Value
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, operates, query
-from folkmoot.core.state.signature import Between, Milliseconds, Request, Value
 from folkmoot.primitives.base.grant_machine import HeldMachine
 from folkmoot.primitives.base.grant_queue import INHERITED, Claim, GrantQueue
 from folkmoot.primitives.watching.subscription_table import Subscriptions

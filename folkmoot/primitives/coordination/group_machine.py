@@ -14,8 +14,8 @@ A name that is "", or ends with "/", gets "SESSION.REQUEST" behind it. So a clie
 from __future__ import annotations
 
 from folkmoot.core.errors import ConditionFailed
+from folkmoot.core.state.contract.signature import Key, Value
 from folkmoot.core.state.machine import Context, command, frees
-from folkmoot.core.state.signature import Key, Value
 from folkmoot.primitives.maps._map_compaction import FOREVER
 from folkmoot.primitives.maps.map_machine import ANY, MINE, MapMachine
 

@@ -17,8 +17,8 @@ from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, Self
 
 from folkmoot.core.errors import ConditionFailed, LimitExceeded
+from folkmoot.core.state.contract.signature import Between, Key, Request
 from folkmoot.core.state.machine import ITEM_BYTES, Context, QueryContext, command, query
-from folkmoot.core.state.signature import Between, Key, Request
 from folkmoot.primitives.base.waiting_machine import WaitersState, WaitingMachine
 
 COUNT_MAX = 1 << 53

@@ -19,8 +19,8 @@ from itertools import islice
 from typing import Annotated, Any, ClassVar, Self, TypedDict
 
 from folkmoot.core.errors import ConfigError, OutOfBounds
+from folkmoot.core.state.contract.signature import Between, Request
 from folkmoot.core.state.machine import Context, QueryContext, command, needs, query
-from folkmoot.core.state.signature import Between, Request
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
 from folkmoot.primitives.base.waiting_machine import LISTED_MAX, WaitingMachine
 from folkmoot.primitives.watching.range_waiters import RangeWaiter, Waiters

@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, Self
 
+from folkmoot.core.state.contract.signature import Between
 from folkmoot.core.state.machine import Context, command, operates
-from folkmoot.core.state.signature import Between
 from folkmoot.primitives.data.counter_machine import CounterMachine
 
 BLOCK_MAX = 1 << 32

@@ -16,8 +16,8 @@ from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, Self
 
 from folkmoot.core.errors import LimitExceeded, OutOfBounds
+from folkmoot.core.state.contract.signature import INDEX_MAX, Between, Count, Value
 from folkmoot.core.state.machine import ITEM_BYTES, Context, QueryContext, command, frees, query
-from folkmoot.core.state.signature import INDEX_MAX, Between, Count, Value
 from folkmoot.primitives.watching.subscription_table import WatchedMachine
 
 BYTES_MAX = 1 << 20

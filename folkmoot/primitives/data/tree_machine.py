@@ -16,8 +16,8 @@ from itertools import islice, takewhile
 from typing import Any
 
 from folkmoot.core.errors import ConditionFailed, LimitExceeded
+from folkmoot.core.state.contract.signature import Key, Value
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, query
-from folkmoot.core.state.signature import Key, Value
 from folkmoot.primitives.maps._map_compaction import FOREVER
 from folkmoot.primitives.maps.map_machine import (
     ANY,

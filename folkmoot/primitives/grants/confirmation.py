@@ -1,7 +1,8 @@
 """Confirming a grant that the cluster may still take back.
 
-`core/state/provisional.py` is the replicated half. The claim stays WAITING until its confirmation
-has committed, so a timeout, a cancellation, a close or a hand-over treats it like any other waiter.
+`core/state/sessions/provisional.py` is the replicated half. The claim stays WAITING until its
+confirmation has committed, so a timeout, a cancellation, a close or a hand-over treats it like any
+other waiter.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from folkmoot.core.client.resource import ResourceHandle, Undo
 from folkmoot.core.errors import Fenced, FolkmootError, OutcomeUnknown, SessionEnded
 from folkmoot.core.protocol.lease_scope import LeaseScope
 from folkmoot.core.session.requests import Ending
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 
 
 class WaitDropped(Exception):

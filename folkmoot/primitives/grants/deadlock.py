@@ -1,8 +1,8 @@
 """Tells the cluster what a waiting caller holds, so that it can detect deadlocks.
 
-A report names the claims of one session (`core/state/deadlock.py`). On shared://, a thread can hold
-in one session of its cluster and wait in the other. A private lock, the *link*, then joins two
-reports into one chain:
+A report names the claims of one session (`core/state/sessions/deadlock.py`). On shared://, a thread
+can hold in one session of its cluster and wait in the other. A private lock, the *link*, then joins
+two reports into one chain:
 
     the holding session reports     holds the thread's grants, waits for the link
     the waiting session reports     holds the link, waits for what the thread wants
@@ -24,8 +24,8 @@ from folkmoot.core.errors import Deadlock, FolkmootError
 from folkmoot.core.runtime import real_time
 from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.session.claim_states import GRANTED
-from folkmoot.core.state.deadlock import NAMED_MAX
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
+from folkmoot.core.state.sessions.deadlock import NAMED_MAX
 from folkmoot.primitives.base.grant_machine import HeldMachine
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.transport.backend import ON_BEHALF_OF

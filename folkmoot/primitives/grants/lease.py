@@ -30,7 +30,7 @@ from folkmoot.core.protocol.lease_scope import (
 from folkmoot.core.session.claim_states import Input
 from folkmoot.core.session.requests import Ending
 from folkmoot.core.state.leases.commands import LISTED_MAX
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import Duration, check_text, integer, seconds
 from folkmoot.primitives.base.options import WriteOptions
 from folkmoot.primitives.grants.claim import Claim, ClaimKind, Outcome

@@ -21,7 +21,7 @@ from folkmoot.core.client.resource import Call, Fence, ResourceHandle, fence_pai
 from folkmoot.core.errors import FolkmootError, LeaseLost, lease_refused
 from folkmoot.core.protocol.lease_scope import LEASE_ENDED, LeaseScope
 from folkmoot.core.session.requests import EXPIRED, Ending, Request
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 
 Client = SessionDriver[ResourceHandle]
 

@@ -14,8 +14,8 @@ from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, ClassVar
 
 from folkmoot.core.errors import NotHeld
+from folkmoot.core.state.contract.signature import Between, Milliseconds, Request
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, operates, query
-from folkmoot.core.state.signature import Between, Milliseconds, Request
 from folkmoot.primitives.base.grant_machine import HeldMachine, HeldState, Label
 from folkmoot.primitives.base.grant_queue import Claim
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine

@@ -30,8 +30,8 @@ from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar, TypedDict
 
 from folkmoot.core.errors import ConfigError, LimitExceeded
+from folkmoot.core.state.contract.signature import Between, Milliseconds, Request
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, needs_level, query
-from folkmoot.core.state.signature import Between, Milliseconds, Request
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
 from folkmoot.primitives.locking._permit_queue import PermitQueue
 

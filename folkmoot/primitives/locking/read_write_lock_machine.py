@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from folkmoot.core.state.contract.signature import Milliseconds, Request
 from folkmoot.core.state.machine import Context, command, frees
-from folkmoot.core.state.signature import Milliseconds, Request
 from folkmoot.primitives.base.grant_machine import Label, SharedMachine
 
 ALL = 1 << 31

@@ -13,8 +13,8 @@ from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar
 
 from folkmoot.core.errors import LimitExceeded
+from folkmoot.core.state.contract.signature import Between, Milliseconds, Request
 from folkmoot.core.state.machine import Context, command, frees, operates
-from folkmoot.core.state.signature import Between, Milliseconds, Request
 from folkmoot.primitives.base.grant_machine import Label, SharedMachine
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine
 

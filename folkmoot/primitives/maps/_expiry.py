@@ -15,9 +15,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Annotated, Protocol, cast
 
+from folkmoot.core.state.contract.signature import DURATION_MAX_MS, Between
 from folkmoot.core.state.deadlines import WALL, WallDeadline
 from folkmoot.core.state.machine import QueryContext
-from folkmoot.core.state.signature import DURATION_MAX_MS, Between
 
 EPOCH = -2
 TimeToLive = Annotated[int, Between(EPOCH - DURATION_MAX_MS, DURATION_MAX_MS)]

@@ -17,6 +17,7 @@ from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, ClassVar
 
 from folkmoot.core.errors import BadCommand
+from folkmoot.core.state.contract.signature import Between, Count, Index
 from folkmoot.core.state.machine import (
     Context,
     LevelRule,
@@ -27,7 +28,6 @@ from folkmoot.core.state.machine import (
     operates,
     query,
 )
-from folkmoot.core.state.signature import Between, Count, Index
 from folkmoot.primitives.base.settings_machine import CHANGES_MAX
 from folkmoot.primitives.maps.map_history import (
     BYTES_DEFAULT,

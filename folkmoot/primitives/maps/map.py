@@ -44,7 +44,7 @@ from folkmoot.core.errors import (
     UsageError,
     partly_done,
 )
-from folkmoot.core.state.signature import INDEX_MAX
+from folkmoot.core.state.contract.signature import INDEX_MAX
 from folkmoot.core.types import Duration, integer, plain_scalar
 from folkmoot.primitives.base.old_servers import explain_expires_at, needing_entry_pages
 from folkmoot.primitives.base.options import (

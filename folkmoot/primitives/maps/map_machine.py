@@ -40,6 +40,13 @@ from typing import Annotated, Any, ClassVar, Self, TypedDict, cast
 from folkmoot.core.errors import BadCommand, ConditionFailed, LimitExceeded
 from folkmoot.core.protocol.levels import LEVEL_1_ITEMS_MAX
 from folkmoot.core.protocol.snapshot_data import Unbooked
+from folkmoot.core.state.contract.signature import (
+    INDEX_MAX,
+    Between,
+    Count,
+    Key,
+    Value,
+)
 from folkmoot.core.state.deadlines import WALL
 from folkmoot.core.state.machine import (
     ITEM_BYTES,
@@ -53,13 +60,6 @@ from folkmoot.core.state.machine import (
     needs,
     needs_level,
     query,
-)
-from folkmoot.core.state.signature import (
-    INDEX_MAX,
-    Between,
-    Count,
-    Key,
-    Value,
 )
 from folkmoot.core.util.sharded_dict import PLAIN_MAX, sharded, unordered_items
 from folkmoot.core.util.sorted_keys import SortedKeys

@@ -15,7 +15,7 @@ from folkmoot.core.client.background import report_end, starting
 from folkmoot.core.client.deadline import Deadline, Retry
 from folkmoot.core.errors import ClosedError, LimitExceeded, UsageError
 from folkmoot.core.runtime import real_time
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import ConnectionState, Duration, integer, seconds
 from folkmoot.primitives.maps.map_listing import read_range
 from folkmoot.primitives.maps.map_replay import ReplayWatch

@@ -39,6 +39,15 @@ from typing import Annotated, Any, ClassVar, Self, TypedDict
 
 from folkmoot.core.errors import BadCommand, ConfigError, LimitExceeded, NotHeld
 from folkmoot.core.protocol.confirmation import ABSENT
+from folkmoot.core.state.contract.signature import (
+    Between,
+    Count,
+    Key,
+    Milliseconds,
+    Request,
+    Size,
+    Value,
+)
 from folkmoot.core.state.journal import DROPPED
 from folkmoot.core.state.machine import (
     ITEM_BYTES,
@@ -55,7 +64,6 @@ from folkmoot.core.state.machine import (
     operates,
     query,
 )
-from folkmoot.core.state.signature import Between, Count, Key, Milliseconds, Request, Size, Value
 from folkmoot.core.util.sharded_dict import PLAIN_MAX, sharded
 from folkmoot.core.util.sorted_keys import SortedKeys
 from folkmoot.primitives.base.grant_queue import (

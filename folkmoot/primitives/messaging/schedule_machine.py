@@ -17,8 +17,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from folkmoot.core.errors import ConditionFailed
+from folkmoot.core.state.contract.signature import Index, Request
 from folkmoot.core.state.machine import Context, QueryContext, command, frees, operates, query
-from folkmoot.core.state.signature import Index, Request
 from folkmoot.primitives.base.grant_machine import HeldMachine, HeldState
 
 

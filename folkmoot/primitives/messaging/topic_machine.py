@@ -39,6 +39,7 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand, ConditionFailed, ConfigError, LimitExceeded, NotHeld
 from folkmoot.core.protocol.confirmation import ABSENT
+from folkmoot.core.state.contract.signature import Between, Index, Request, Size, Value
 from folkmoot.core.state.machine import (
     ITEM_BYTES,
     Context,
@@ -51,7 +52,6 @@ from folkmoot.core.state.machine import (
     needs,
     query,
 )
-from folkmoot.core.state.signature import Between, Index, Request, Size, Value
 from folkmoot.primitives.base.grant_queue import CLAIM_BYTES, Claim, GrantQueue, Tokens, Waiting
 from folkmoot.primitives.base.retained import Message, Retained
 from folkmoot.primitives.base.settings_machine import Changes, ConfigurableMachine

@@ -10,7 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from folkmoot.core.client.deadline import NO_DEADLINE, Retry
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 
 if TYPE_CHECKING:
     from folkmoot.core.client.client import Client, ResourceHandle

@@ -23,6 +23,7 @@ import attrs
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand, LimitExceeded, UsageError
+from folkmoot.core.state.contract.signature import Key
 from folkmoot.core.state.machine import (
     Context,
     Machine,
@@ -33,7 +34,6 @@ from folkmoot.core.state.machine import (
     frees_if,
     needs,
 )
-from folkmoot.core.state.signature import Key
 from folkmoot.core.util.sorted_keys import SortedKeys
 
 KEY = "key"

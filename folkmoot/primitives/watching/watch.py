@@ -31,7 +31,7 @@ from folkmoot.core.client.deadline import NO_DEADLINE, Retry
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import READER, instead
 from folkmoot.core.errors import FolkmootError, Overloaded, UsageError
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import Consistency, Duration
 from folkmoot.primitives.watching.callbacks import Callback
 from folkmoot.primitives.watching.feed import Feed, WatchEvent, feed_of

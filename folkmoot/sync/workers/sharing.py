@@ -30,7 +30,7 @@ from folkmoot.core.client.resource import ResourceHandle
 from folkmoot.core.errors import ClosedError, FolkmootError, SessionClosed, UsageError
 from folkmoot.core.session.claim_states import State
 from folkmoot.core.session.requests import CLOSED, Ending, Request
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.coordination.double_barrier import DoubleBarrier
 from folkmoot.primitives.grants.claim import Claim

@@ -381,7 +381,7 @@ async def test_a_typing_error_is_undone_by_correcting_it(deployed, kind, stop, v
 
 
 async def test_writes_that_fail_in_replay_after_a_power_cut_are_rescued(deployed, monkeypatch):
-    monkeypatch.setattr("folkmoot.core.state.fault_votes.SETTLED_MS", 10**9)
+    monkeypatch.setattr("folkmoot.core.state.machine_faults.votes.SETTLED_MS", 10**9)
     async with deployed(Embedded, "kill") as site:
         await anyio.Path("data/applied").unlink()
         site.install(2, typo="command")

@@ -12,7 +12,7 @@ import time
 import pytest
 
 import folkmoot.sync
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.system import file_proof
 from folkmoot.system.process_proof import PROOF_FILE
 from tests.releases.archives import extract

@@ -27,7 +27,7 @@ from folkmoot.core.config import LimitsConfig, StorageConfig
 from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.batch import Batch, decode_batch
 from folkmoot.core.protocol.levels import higher
-from folkmoot.core.state import context
+from folkmoot.core.state.applying import context
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
 from folkmoot.transport.codec import pack

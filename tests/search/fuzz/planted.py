@@ -17,8 +17,8 @@ from folkmoot.core.replica.admin.dispatch import ADMIN_OPERATIONS
 from folkmoot.core.replica.serving.sessions import ClientSessions
 from folkmoot.core.state import deadlines
 from folkmoot.core.state.apply_results import Opened
-from folkmoot.core.state.resource_types import ResourceTypes
-from folkmoot.core.state.signature import Between, Operation
+from folkmoot.core.state.contract.signature import Between, Operation
+from folkmoot.core.state.resources.resource_types import ResourceTypes
 from folkmoot.primitives.locking.lock_machine import LockMachine
 
 PLANTED: dict[str, list[tuple[Any, str, Any]]] = {}

@@ -27,7 +27,7 @@ from folkmoot.core.replica.member_frames import check_forwarded
 from folkmoot.core.session.queries import AdminRequest
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.types import Consistency, NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.testing import virtual_time

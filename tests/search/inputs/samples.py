@@ -23,10 +23,10 @@ from folkmoot.core.raft import messages
 from folkmoot.core.replica import member_frames
 from folkmoot.core.snapshot.frames import Damaged, encode_snapshot
 from folkmoot.core.state import sessions
-from folkmoot.core.state.fault_votes import encode_findings
 from folkmoot.core.state.journal import BY_CLIENTS, LossReport
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.machine_faults.votes import encode_findings
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.storage.archive import Archive
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack

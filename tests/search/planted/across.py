@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from folkmoot.core.errors import NotDone
-from folkmoot.core.state import transactions as together
-from folkmoot.core.state.context import EntryContext
-from folkmoot.core.state.deadlock import BlockedTask, BlockedTasks
-from folkmoot.core.state.transactions import TransactionRunner
+from folkmoot.core.state.applying import transactions as together
+from folkmoot.core.state.applying.context import EntryContext
+from folkmoot.core.state.applying.transactions import TransactionRunner
+from folkmoot.core.state.sessions.deadlock import BlockedTask, BlockedTasks
 from tests.search.planted.registry import plants
 
 circle, attempt = BlockedTasks.circle, TransactionRunner._try_all

@@ -20,10 +20,10 @@ from folkmoot.core.snapshot.jobs import Job, Sweep
 from folkmoot.core.snapshot.log_trimming import LogTrimmer
 from folkmoot.core.snapshot.receiver import SnapshotReceiver
 from folkmoot.core.state.deadlines import Deadlines
-from folkmoot.core.state.events import PendingEvents
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.restore import ItemContext, encode_core
 from folkmoot.core.state.sessions import Session
+from folkmoot.core.state.sessions.events import PendingEvents
 from folkmoot.core.state.snapshot_freeze import Changes, Freeze
 from folkmoot.core.storage import (
     compaction_plan,

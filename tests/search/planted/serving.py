@@ -16,9 +16,9 @@ from folkmoot.core.replica.applier import Applier
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.routing import Router
 from folkmoot.core.replica.serving.read_queue import PendingRead, ReadQueue
-from folkmoot.core.state import fencing
 from folkmoot.core.state.apply_results import Results
-from folkmoot.core.state.context import EntryContext
+from folkmoot.core.state.applying import fencing
+from folkmoot.core.state.applying.context import EntryContext
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.primitives.base.grant_queue import Claim, GrantQueue, Tokens

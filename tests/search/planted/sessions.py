@@ -19,11 +19,11 @@ from folkmoot.core.session.liveness import SignsOfLife
 from folkmoot.core.session.pipeline import Pipeline
 from folkmoot.core.session.traffic import Traffic
 from folkmoot.core.state.apply_results import Results
-from folkmoot.core.state.commands import CommandRunner
-from folkmoot.core.state.context import EntryContext
-from folkmoot.core.state.events import PendingEvents
+from folkmoot.core.state.applying.commands import CommandRunner
+from folkmoot.core.state.applying.context import EntryContext
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import Session
+from folkmoot.core.state.sessions.events import PendingEvents
 from folkmoot.primitives.watching.subscription import Subscription
 from tests.search.planted.registry import Hidden, plants
 

@@ -20,7 +20,7 @@ import anyio
 
 import folkmoot
 from folkmoot.core.protocol.client_frames import commands_header
-from folkmoot.core.state import context
+from folkmoot.core.state.applying import context
 from folkmoot.testing import Simulation, simulate
 from tests.search.programs.plan import CANCELLATIONS, ENDS, OUTAGES, ROOMY, SESSION_S, Plan
 from tests.search.programs.steps import USES, Failed, Function, audit_once

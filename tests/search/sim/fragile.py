@@ -11,7 +11,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from folkmoot.core.errors import ConditionFailed, ResourceBroken, ResourceDeleted
-from folkmoot.core.state.fault_votes import Reports
 from folkmoot.core.state.machine import (
     Context,
     Machine,
@@ -20,6 +19,7 @@ from folkmoot.core.state.machine import (
     Retention,
     command,
 )
+from folkmoot.core.state.machine_faults.votes import Reports
 from tests.support.core.careless import FAULTS
 
 if TYPE_CHECKING:

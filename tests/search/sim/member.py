@@ -27,9 +27,9 @@ from folkmoot.core.server.member_loop import MemberLoop
 from folkmoot.core.server.startup import Environment, build_replica
 from folkmoot.core.snapshot.compaction_states import Phase
 from folkmoot.core.snapshot.trace import SnapshotDiscarded, SnapshotOvertaken, SnapshotTaken
-from folkmoot.core.state.fault_votes import Reports
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import KnownFault, MachineFault, NotSaved, ResourceFailed
+from folkmoot.core.state.machine_faults.votes import Reports
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.memory import PowerCut
 from folkmoot.core.types import NodeId

@@ -19,7 +19,7 @@ from folkmoot.core.snapshot import compaction_policy as compacting
 from folkmoot.core.snapshot import frames as snapshot_frames
 from folkmoot.core.snapshot import receiver as snapshot_receiver
 from folkmoot.core.snapshot import sender as snapshot_sender
-from folkmoot.core.state import context, entry_frame
+from folkmoot.core.state.applying import context, entry_frame
 from folkmoot.core.storage import compaction, snapshot_output
 from tests.search.sim.options import Options
 from tests.support.low_bounds import LIMITS, PORTIONS, lowered

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from folkmoot.core.protocol.levels import Calls, Levels, calls_of
 from folkmoot.core.state.machine import Registry
-from folkmoot.core.state.resource_directory import shapes_of
+from folkmoot.core.state.resources.directory import shapes_of
 
 
 def known_by(registry: Registry) -> tuple[Levels, Calls]:

@@ -15,7 +15,7 @@ from folkmoot.core.replica.member_frames import FORWARD, decode_consensus, encod
 from folkmoot.core.replica.membership.changes import MemberChanges
 from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.state.machine import Registry
-from folkmoot.core.state.resource_directory import shapes_of
+from folkmoot.core.state.resources.directory import shapes_of
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
 from folkmoot.views.members import merge

@@ -5,9 +5,9 @@ from __future__ import annotations
 from folkmoot.core.protocol.batch import Kind
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.apply_results import Applied
-from folkmoot.core.state.fault_votes import decode_findings
 from folkmoot.core.state.machine import Context, Registry, command
 from folkmoot.core.state.machine_faults import ResourceFailed
+from folkmoot.core.state.machine_faults.votes import decode_findings
 from folkmoot.core.types import NodeId
 from tests.support.core.members import Members
 from tests.support.core.scratch import Scratch

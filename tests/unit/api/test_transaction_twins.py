@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.state import transactions as together_module
+from folkmoot.core.state.applying import transactions as together_module
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.scratch import Client, Log

@@ -14,9 +14,9 @@ import pytest
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError, LimitExceeded
 from folkmoot.core.replica.admin.dispatch import ADMIN_OPERATIONS
+from folkmoot.core.state.contract.signature import Count, Key, Operation, Rule, _Elements, rule_of
 from folkmoot.core.state.machine import Context, Machine, Registry, command
-from folkmoot.core.state.resource_directory import Directory
-from folkmoot.core.state.signature import Count, Key, Operation, Rule, _Elements, rule_of
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.primitives.base import grant_queue as _grant_queue
 from folkmoot.primitives.coordination.double_barrier_machine import DoubleBarrierMachine

@@ -7,7 +7,7 @@ import pytest
 
 import folkmoot
 from folkmoot.core.protocol.client_frames import FrameType
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.testing import simulate
 from tests.support.replica.access import ANN, SECRET, Caller, cluster
 

@@ -6,8 +6,8 @@ import pytest
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.protocol.choice import CHOICES_MAX, NUMBER_BITS
-from folkmoot.core.state import context
-from folkmoot.core.state.context import ASIDE_MAX
+from folkmoot.core.state.applying import context
+from folkmoot.core.state.applying.context import ASIDE_MAX
 from folkmoot.core.state.machine import Registry
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.scratch import Log

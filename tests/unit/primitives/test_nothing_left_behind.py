@@ -16,8 +16,8 @@ import pytest
 import folkmoot
 from folkmoot.core.protocol import choice
 from folkmoot.core.session.requests import Ending
-from folkmoot.core.state.entry_frame import EntryFrame
-from folkmoot.core.state.signature import INDEX_MAX
+from folkmoot.core.state.applying.entry_frame import EntryFrame
+from folkmoot.core.state.contract.signature import INDEX_MAX
 from folkmoot.testing import Simulation, simulate
 from tests.support.primitives.simulated import run
 
@@ -722,7 +722,7 @@ def test_a_listing_waits_for_a_resync_that_the_servers_owe(
 
         monkeypatch.setattr(type(read._resource), "query", write_between_pages)
         with monkeypatch.context() as patch:  # events are left out, and nobody is told so yet
-            patch.setattr("folkmoot.core.state.context.FLOOD_MAX", -1)
+            patch.setattr("folkmoot.core.state.applying.context.FLOOD_MAX", -1)
             patch.setattr(EntryFrame, "_tell_session", lambda *_: None)
             reading = read.children() if how == "children" else read.items()
             listing: asyncio.Task[Any] = asyncio.create_task(reading)

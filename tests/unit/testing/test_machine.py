@@ -13,7 +13,7 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot import kit
-from folkmoot.core.state.answers import BadAnswer
+from folkmoot.core.state.applying.answers import BadAnswer
 from folkmoot.testing import MachineHarness, check_machine, simulate
 from tests import ROOT
 

@@ -23,8 +23,8 @@ from folkmoot.core.replica.serving.read_gate import ReadGate
 from folkmoot.core.replica.serving.read_queue import PendingRead
 from folkmoot.core.snapshot.backups import Backups
 from folkmoot.core.state.access.policy import ANYBODY
+from folkmoot.core.state.contract.signature import Operation, operation_of
 from folkmoot.core.state.machine import declared_action
-from folkmoot.core.state.signature import Operation, operation_of
 
 ADMIN_WORK = 100
 """What a question of an operator counts for, in operations."""

@@ -17,8 +17,8 @@ from folkmoot.core.replica.membership.changes import TRANSFER_REST, MemberChange
 from folkmoot.core.replica.membership.handshake import PeerHandshake
 from folkmoot.core.replica.ports import Post
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
+from folkmoot.core.state.contract.signature import INDEX_MAX, Between, Count, Size
 from folkmoot.core.state.machine import operates
-from folkmoot.core.state.signature import INDEX_MAX, Between, Count, Size
 from folkmoot.core.types import STALL_S, NodeId
 
 Address = Annotated[str, Size(300, 1)]

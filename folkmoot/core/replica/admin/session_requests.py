@@ -12,12 +12,12 @@ from typing import Annotated
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.serving.backlog import WorkMeter
+from folkmoot.core.state.contract.signature import INDEX_MAX, Between
 from folkmoot.core.state.journal import BY_CLIENTS, CLOSED, LossReport
 from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine import for_anybody, needs, operates
-from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.sessions import Session, hash_secret
-from folkmoot.core.state.signature import INDEX_MAX, Between
+from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.sessions.table import Session, hash_secret
 
 SESSIONS_MAX = 1000
 """Sessions in one answer."""

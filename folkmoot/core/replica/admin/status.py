@@ -19,9 +19,9 @@ from folkmoot.core.replica.serving.access_control import UNNAMED
 from folkmoot.core.replica.serving.backlog import WorkMeter
 from folkmoot.core.replica.serving.read_queue import ReadQueue
 from folkmoot.core.replica.timings import Timings
+from folkmoot.core.state.contract.signature import Between
 from folkmoot.core.state.machine import for_anybody, needs, operates
-from folkmoot.core.state.queue_census import AGES, COUNTS
-from folkmoot.core.state.signature import Between
+from folkmoot.core.state.resources.queue_census import AGES, COUNTS
 
 COUNTED_MAX = 10_000
 """A report examines at most this many resources, and this many sessions."""

@@ -10,7 +10,7 @@ import math
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.state.apply_results import Applied
-from folkmoot.core.state.fault_votes import SETTLED_MS, Findings
+from folkmoot.core.state.machine_faults.votes import SETTLED_MS, Findings
 
 
 class FaultReporter:

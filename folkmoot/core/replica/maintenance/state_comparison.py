@@ -27,7 +27,7 @@ from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.maintenance.version_check import VersionCheck
 from folkmoot.core.replica.member_frames import DIGEST_BYTES, DIGESTS_MAX, Digests, encode_digests
 from folkmoot.core.replica.ports import Post
-from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.types import NodeId
 
 ROUND_MS = 5000

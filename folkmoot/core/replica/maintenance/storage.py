@@ -18,7 +18,7 @@ from folkmoot.core.snapshot.jobs import Sweep
 from folkmoot.core.snapshot.log_trimming import LogTrimmer
 from folkmoot.core.snapshot.snapshots import Snapshots
 from folkmoot.core.snapshot.trace import SnapshotTaken
-from folkmoot.core.state.fault_votes import Findings
+from folkmoot.core.state.machine_faults.votes import Findings
 from folkmoot.core.state.multiplexer import Multiplexer
 
 

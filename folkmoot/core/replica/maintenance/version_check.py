@@ -33,7 +33,7 @@ from folkmoot.core.replica.member_frames import (
 from folkmoot.core.replica.ports import Post
 from folkmoot.core.state.access.usage import stored_bytes
 from folkmoot.core.state.machine import is_built_in
-from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.types import NodeId
 
 VERSION_CHECK_LEVEL = 4

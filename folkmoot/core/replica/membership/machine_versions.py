@@ -37,8 +37,8 @@ from folkmoot.core.protocol.levels import (
     replaced_types,
 )
 from folkmoot.core.raft import Configuration
-from folkmoot.core.state.level_rules import LevelRules
-from folkmoot.core.state.signature import Operation
+from folkmoot.core.state.contract.signature import Operation
+from folkmoot.core.state.resources.level_rules import LevelRules
 from folkmoot.core.types import NodeId
 
 

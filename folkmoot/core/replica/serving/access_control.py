@@ -34,8 +34,8 @@ from folkmoot.core.replica.serving.connection_table import ConnectionTable
 from folkmoot.core.state.access.authorizer import denied
 from folkmoot.core.state.access.policy import ANYBODY, EVERYTHING, LOCAL, NODE, Policy
 from folkmoot.core.state.access.policy_commands import token_id
-from folkmoot.core.state.resource_directory import REFUSALS
-from folkmoot.core.state.sessions import hash_secret
+from folkmoot.core.state.resources.directory import REFUSALS
+from folkmoot.core.state.sessions.table import hash_secret
 
 METRICS = "folkmoot/metrics"
 """The name on which "read" lets a client see the metrics."""

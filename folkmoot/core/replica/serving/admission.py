@@ -39,15 +39,15 @@ from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL, level_of
 from folkmoot.core.protocol.releases import AUTOMATIC_LEVEL
 from folkmoot.core.state.access.rule_validation import check_rule
 from folkmoot.core.state.leases.commands import LEASE_COMMANDS
-from folkmoot.core.state.resource_directory import TOGETHER
-from folkmoot.core.state.sessions import hash_secret
+from folkmoot.core.state.resources.directory import TOGETHER
+from folkmoot.core.state.sessions.table import hash_secret
 from folkmoot.transport.codec import pack
 
 if TYPE_CHECKING:
     from folkmoot.core.replica.membership.machine_versions import MemberTypes
     from folkmoot.core.state.machine import LevelRule
     from folkmoot.core.state.multiplexer import Multiplexer
-    from folkmoot.core.state.resource_directory import Directory
+    from folkmoot.core.state.resources.directory import Directory
 
 REASON_MAX = 200
 """Characters of an error in a marker, lest it be larger than what it stands for."""

@@ -37,10 +37,10 @@ from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.corrections import Correction
 from folkmoot.core.replica.serving.read_gate import ReadGate
 from folkmoot.core.replica.serving.read_queue import PendingRead
+from folkmoot.core.state.applying.rehearsal import Rehearsal
 from folkmoot.core.state.machine import LevelRule
-from folkmoot.core.state.rehearsal import Rehearsal
-from folkmoot.core.state.resource_directory import TOGETHER, Directory
-from folkmoot.core.state.sessions import Session
+from folkmoot.core.state.resources.directory import TOGETHER, Directory
+from folkmoot.core.state.sessions.table import Session
 
 CURRENT_S = 5.0
 """How long a server counts as caught up for a deferred call. Its client may have cancelled that

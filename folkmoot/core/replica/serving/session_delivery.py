@@ -19,7 +19,7 @@ from folkmoot.core.protocol.client_frames import RESULTS, FrameType
 from folkmoot.core.replica.serving.answer_frame import FRAME_BYTES, AnswerFrame
 from folkmoot.core.replica.serving.corrections import Correction, corrected
 from folkmoot.core.state.apply_results import Results
-from folkmoot.core.state.sessions import Session
+from folkmoot.core.state.sessions.table import Session
 from folkmoot.transport.codec import pack_checked
 from folkmoot.transport.frame import encode_frame
 

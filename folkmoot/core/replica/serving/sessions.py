@@ -36,7 +36,7 @@ from folkmoot.core.replica.serving.session_delivery import SessionDelivery
 from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.state.apply_results import Ended, Opened
 from folkmoot.core.state.journal import DISCONNECTED, SILENT, LossReport
-from folkmoot.core.state.sessions import Kept, encode_close, encode_open, hash_secret
+from folkmoot.core.state.sessions.table import Kept, encode_close, encode_open, hash_secret
 
 DISCONNECTED_MAX = 10_000
 """So many sessions without their connection are remembered: those that lost it last."""

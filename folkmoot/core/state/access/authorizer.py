@@ -4,8 +4,8 @@ Pure: no I/O, no clock, no randomness. It sees decoded operations one by one, so
 transaction are no special case. It is asked
 
     when a command is proposed    serving/access_control.py    what is denied stays out of the log
-    when it is applied            core/state/commands.py       by the rules as of that very entry
-    when a read is answered       core/state/multiplexer.py
+    when it is applied            core/state/applying/commands.py       by the rules as of that very
+    entry when a read is answered       core/state/multiplexer.py
 
 and `EntryContext.publish` asks the same policy for each event. A denial is the same whether the
 resource exists or not, and tells no name that the client has not said itself.
@@ -21,8 +21,8 @@ from folkmoot.core.state.access.policy import ANYBODY, EVERYTHING
 
 if TYPE_CHECKING:
     from folkmoot.core.state.access.resource_lookup import ResourceLookup
-    from folkmoot.core.state.resource import Resource
-    from folkmoot.core.state.sessions import SessionTable
+    from folkmoot.core.state.resources.resource import Resource
+    from folkmoot.core.state.sessions.table import SessionTable
 
 _REMEMBERED_MAX = 50_000
 _NAME_MAX = 512

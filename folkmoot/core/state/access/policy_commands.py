@@ -29,13 +29,13 @@ from folkmoot.core.state.access.policy import (
     Rule,
     Token,
 )
+from folkmoot.core.state.contract.signature import INDEX_MAX, Between, Count, Size
 from folkmoot.core.state.journal import EVICTED, REVOKED
 from folkmoot.core.state.machine import Machine, command, frees, operates, query
-from folkmoot.core.state.signature import INDEX_MAX, Between, Count, Size
 
 if TYPE_CHECKING:
-    from folkmoot.core.state.context import EntryContext, ReadContext
-    from folkmoot.core.state.sessions import Session, SessionTable
+    from folkmoot.core.state.applying.context import EntryContext, ReadContext
+    from folkmoot.core.state.sessions.table import Session, SessionTable
 
 ENTRIES_MAX = 2000
 """Rules, tokens and quotas: so many of each. They are written into every snapshot."""

@@ -26,9 +26,9 @@ from folkmoot.core.state.access.usage import ByteTally, stored_bytes
 
 if TYPE_CHECKING:
     from folkmoot.core.state.access.resource_lookup import ResourceLookup
-    from folkmoot.core.state.context import EntryContext
-    from folkmoot.core.state.resource import Resource
-    from folkmoot.core.state.sessions import SessionTable
+    from folkmoot.core.state.applying.context import EntryContext
+    from folkmoot.core.state.resources.resource import Resource
+    from folkmoot.core.state.sessions.table import SessionTable
     from folkmoot.core.state.snapshot_freeze import Changes
 
 TALLY_LEVEL = 7

@@ -6,8 +6,8 @@ Pure: no I/O, no clock, no randomness.
 from collections.abc import Mapping
 from typing import Protocol
 
-from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.resource_types import ResourceTypes
+from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.resources.resource_types import ResourceTypes
 
 
 class ResourceLookup(Protocol):

@@ -19,8 +19,8 @@ from folkmoot.core.state.machine import is_built_in
 
 if TYPE_CHECKING:
     from folkmoot.core.state.access.policy import Rights
-    from folkmoot.core.state.resource import Resource
-    from folkmoot.core.state.session_state import Session
+    from folkmoot.core.state.resources.resource import Resource
+    from folkmoot.core.state.sessions.session_state import Session
 
 K = TypeVar("K")
 _STORING = frozenset({"write", "publish", "lock"})

@@ -26,16 +26,16 @@ from folkmoot.core.protocol.lease_scope import (
     LEASE_TTL_MIN_MS,
 )
 from folkmoot.core.state.access.policy_commands import PolicyCommands
+from folkmoot.core.state.contract.signature import Between, Size
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.journal import CLOSED, EVICTED
 from folkmoot.core.state.leases import table as leases
 from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine import command, for_anybody, frees, operates, query
-from folkmoot.core.state.signature import Between, Size
 
 if TYPE_CHECKING:
     from folkmoot.core.state.access.quotas import Quotas
-    from folkmoot.core.state.context import EntryContext, ReadContext
+    from folkmoot.core.state.applying.context import EntryContext, ReadContext
     from folkmoot.core.state.snapshot_freeze import Changes
 
 LISTED_MAX = 500

@@ -24,8 +24,8 @@ from typing import Any, ClassVar
 
 from folkmoot.core import lazy_attrs
 from folkmoot.core.state.apply_results import Results
-from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.session_state import LEASE_RECORD, Session
+from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.sessions.session_state import LEASE_RECORD, Session
 from folkmoot.core.util.sorted_keys import SortedKeys
 
 LEASES_MAX = 250_000

@@ -8,8 +8,8 @@ from typing import Any
 import attrs
 
 from folkmoot.core.protocol.choice import NUMBER_BITS
-from folkmoot.core.state.deadlock import BlockedTask
 from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.state.sessions.deadlock import BlockedTask
 from tests.search.sim.across import EITHER, SOLD
 from tests.search.sim.checks import Checker, Step
 

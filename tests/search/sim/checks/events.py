@@ -31,7 +31,7 @@ class EventsOnceInOrder(Checker):
     """Session -> how many of them have been delivered."""
     cut_index: dict[int, int] = attrs.field(factory=dict)
     """Session -> below this index, whatever may be dropped may have been (see
-    core/state/events.py).
+    core/state/sessions/events.py).
     """
     answered_index: dict[int, int] = attrs.field(factory=dict)
     """Session -> the highest index of an answer to a command of it."""

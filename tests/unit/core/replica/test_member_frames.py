@@ -18,7 +18,7 @@ from folkmoot.core.protocol.batch import (
 from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.replica.member_frames import FORWARD, encode_forward
-from folkmoot.core.state.fault_votes import encode_findings
+from folkmoot.core.state.machine_faults.votes import encode_findings
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack
 from tests.support.core.members import Members

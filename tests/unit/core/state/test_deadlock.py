@@ -12,8 +12,8 @@ import attrs
 import pytest
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.state.deadlock import ALL_MAX
 from folkmoot.core.state.machine import Registry
+from folkmoot.core.state.sessions.deadlock import ALL_MAX
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.scratch import Client, Log
 from tests.support.sampling import scaled
@@ -349,7 +349,7 @@ def test_two_tasks_that_say_they_wait_by_one_claim() -> None:
 
 
 def test_one_session_has_only_its_share(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("folkmoot.core.state.deadlock.SESSION_MAX", 2)
+    monkeypatch.setattr("folkmoot.core.state.sessions.deadlock.SESSION_MAX", 2)
     world = World(5)
     holder, first, stranger, _, second = world.tasks
     assert first.client is second.client
@@ -360,6 +360,6 @@ def test_one_session_has_only_its_share(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_a_search_that_is_given_up_refuses_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("folkmoot.core.state.resource_directory.SEARCH_WORK_MAX", 1)
+    monkeypatch.setattr("folkmoot.core.state.resources.directory.SEARCH_WORK_MAX", 1)
     _, answer = circle_of("abc")
     assert answer is None

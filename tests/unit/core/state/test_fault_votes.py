@@ -12,7 +12,9 @@ from folkmoot.core.errors import ConfigError, RemoteProtocolError
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.replica.member_frames import FORWARD
 from folkmoot.core.state.apply_results import Applied, Found
-from folkmoot.core.state.fault_votes import (
+from folkmoot.core.state.machine import Registry
+from folkmoot.core.state.machine_faults import MachineFault, NotSaved, ResourceFailed
+from folkmoot.core.state.machine_faults.votes import (
     FAULTS_MAX,
     KEYS_MAX,
     Findings,
@@ -20,8 +22,6 @@ from folkmoot.core.state.fault_votes import (
     decode_findings,
     encode_findings,
 )
-from folkmoot.core.state.machine import Registry
-from folkmoot.core.state.machine_faults import MachineFault, NotSaved, ResourceFailed
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack
 from tests.support.core.disks import leave_free

@@ -17,9 +17,15 @@ from folkmoot.core.protocol.batch import (
 )
 from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.state.apply_results import Applied, Found
-from folkmoot.core.state.fault_votes import KEYS_MAX, SETTLED_MS, Findings, Reports, decode_findings
 from folkmoot.core.state.machine import Context, Registry, command
 from folkmoot.core.state.machine_faults import MachineFault
+from folkmoot.core.state.machine_faults.votes import (
+    KEYS_MAX,
+    SETTLED_MS,
+    Findings,
+    Reports,
+    decode_findings,
+)
 from folkmoot.core.types import NodeId
 from tests.support.core.scratch import Scratch
 from tests.support.state.fault_votes import (
@@ -120,7 +126,7 @@ def test_a_member_that_starts_again_knows_all_verdicts_in_its_log(
     """Reproduces a member with a mended machine that stopped at each start, as more resources had
     broken than a member remembers while it runs.
     """
-    monkeypatch.setattr("folkmoot.core.state.fault_votes.KEYS_MAX", 3)
+    monkeypatch.setattr("folkmoot.core.state.machine_faults.votes.KEYS_MAX", 3)
     world = cluster()
     names = [f"bad {number}" for number in range(8)]
     for name in names:

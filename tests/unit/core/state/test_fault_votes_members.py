@@ -15,7 +15,8 @@ from folkmoot.core.raft.membership import as_of
 from folkmoot.core.replica.member_frames import FORWARD
 from folkmoot.core.server.startup import quorums_of
 from folkmoot.core.state.apply_results import Applied, Found
-from folkmoot.core.state.fault_votes import (
+from folkmoot.core.state.machine_faults import MachineFault, Outvoted
+from folkmoot.core.state.machine_faults.votes import (
     REMIND,
     Findings,
     Key,
@@ -23,8 +24,7 @@ from folkmoot.core.state.fault_votes import (
     decode_findings,
     encode_findings,
 )
-from folkmoot.core.state.machine_faults import MachineFault, Outvoted
-from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.types import NodeId
 from tests.support.core.members import Members
 from tests.support.core.scratch import Scratch

@@ -13,7 +13,6 @@ from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.protocol.space_shortage import Shortage, Supply
 from folkmoot.core.replica.storage_full import sift
-from folkmoot.core.state import resource_directory
 from folkmoot.core.state.machine import (
     Context,
     Machine,
@@ -23,6 +22,7 @@ from folkmoot.core.state.machine import (
     frees,
     query,
 )
+from folkmoot.core.state.resources import directory as resource_directory
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.scratch import Log, session_of
 from tests.support.tables import TABLES

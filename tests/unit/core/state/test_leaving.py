@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.state import context
-from folkmoot.core.state.context import ASIDE_MAX, TOLD_MAX
+from folkmoot.core.state.applying import context
+from folkmoot.core.state.applying.context import ASIDE_MAX, TOLD_MAX
 from folkmoot.core.state.machine import Context, Registry
 from folkmoot.core.state.sessions import encode_close
 from tests.support.core.scratch import Client, Log, Scratch, session_of

@@ -10,6 +10,7 @@ import pytest
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError, ConfigError, UsageError
+from folkmoot.core.state.contract.signature import Between, Size, rule_of
 from folkmoot.core.state.machine import (
     Context,
     Machine,
@@ -21,7 +22,6 @@ from folkmoot.core.state.machine import (
     frees_if,
     query,
 )
-from folkmoot.core.state.signature import Between, Size, rule_of
 from tests.support.core.sample_machines import Unsure
 from tests.support.core.scratch import Log
 

@@ -16,8 +16,8 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.batch import Group, Kind, decode_batch, encode_batch
 from folkmoot.core.protocol.client_frames import check_operation, decode_operations, encode_commands
-from folkmoot.core.state import context, entry_frame
 from folkmoot.core.state.apply_results import Applied
+from folkmoot.core.state.applying import context, entry_frame
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, encode_open
 from tests import ROOT

@@ -9,12 +9,12 @@ import pytest
 from folkmoot.core.errors import CommandError, ConfigError
 from folkmoot.core.protocol.batch import decode_batch
 from folkmoot.core.protocol.fault_record import Fault
-from folkmoot.core.state import context
-from folkmoot.core.state.commands import CHANGED
-from folkmoot.core.state.events import PendingEvents
+from folkmoot.core.state.applying import context
+from folkmoot.core.state.applying.commands import CHANGED
 from folkmoot.core.state.machine import Context, Machine, Registry, command
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.state.sessions.events import PendingEvents
 from folkmoot.transport.codec import unpack
 from tests.support.core.scratch import SMALL, Client, Log, Other, Scratch, codes, named, session_of
 from tests.support.core.snapshot_twin import finish, restore

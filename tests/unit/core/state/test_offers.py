@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.state.context import LOSS
+from folkmoot.core.state.applying.context import LOSS
 from folkmoot.core.state.journal import EndedSession
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import hash_secret
@@ -62,7 +62,7 @@ def test_under_access_rules_a_history_does_not_tell_where_clients_were() -> None
 
 def test_an_offer_leaves_only_as_much_as_one_batch_may(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reproduces one that took five seconds. The rest goes with the session."""
-    monkeypatch.setattr("folkmoot.core.state.resource_directory.TOLD_MAX", 25)
+    monkeypatch.setattr("folkmoot.core.state.resources.directory.TOLD_MAX", 25)
     log = Log()
     old = log.client()
     ids = [old.open(str(number)) for number in range(5)]

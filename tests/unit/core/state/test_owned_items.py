@@ -8,7 +8,7 @@ import pytest
 
 from folkmoot.core.errors import UsageError
 from folkmoot.core.state.machine import Machine, Registry
-from folkmoot.core.state.owned_items import OwnedItems
+from folkmoot.core.state.resources.owned_items import OwnedItems
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core import histories
 from tests.support.core.histories import History

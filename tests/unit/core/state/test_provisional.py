@@ -5,8 +5,7 @@ import pytest
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.confirmation import PROMISING_ATTEMPT, PROMISING_REQUESTS
 from folkmoot.core.protocol.levels import PROGRAM
-from folkmoot.core.state import provisional
-from folkmoot.core.state.sessions import encode_open
+from folkmoot.core.state.sessions import encode_open, provisional
 from folkmoot.transport.codec import pack
 from tests.support import invariants
 from tests.support.core.scratch import Client, named

@@ -6,7 +6,7 @@ import pytest
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.state.machine import Registry
-from folkmoot.core.state.queue_census import COUNTS
+from folkmoot.core.state.resources.queue_census import COUNTS
 from folkmoot.primitives.messaging.queue_machine import QueueMachine
 from tests.support.core.scratch import Log, Scratch, finish, named
 from tests.support.sampling import scaled

@@ -9,12 +9,12 @@ from hypothesis import strategies as st
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import BadCommand, CommandError
 from folkmoot.core.protocol.batch import decode_batch
-from folkmoot.core.state.context import ReadContext
+from folkmoot.core.state.applying.context import ReadContext
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import MachineMissing
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.resource_directory import LIST_MAX, Directory
+from folkmoot.core.state.resources.directory import LIST_MAX, Directory
+from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.state.sessions import SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
 from tests.support.core.scratch import REGISTRY, Client, Log, named
@@ -351,7 +351,7 @@ def test_the_directory_checks_its_arguments_like_any_machine() -> None:
 
 def test_a_session_has_only_so_many_resources_open(monkeypatch: pytest.MonkeyPatch) -> None:
     """The end of one with 450,000 locks stopped a server for 11 s, and others lost theirs."""
-    monkeypatch.setattr("folkmoot.core.state.resource_directory.OPENED_MAX", 2)
+    monkeypatch.setattr("folkmoot.core.state.resources.directory.OPENED_MAX", 2)
     log = Log()
     client, other = log.client(), log.client()
     first = client.do(named("a"), "add", 1)[0]

@@ -14,9 +14,9 @@ import pytest
 
 from folkmoot.core.errors import CommandError, StorageCorrupt
 from folkmoot.core.protocol.snapshot_data import Items, RecordKind
-from folkmoot.core.state.context import EntryContext
+from folkmoot.core.state.applying.context import EntryContext
 from folkmoot.core.state.multiplexer import MachineFault
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.state.restore import ItemContext, Restore
 from folkmoot.core.state.snapshot_freeze import Changes, Freeze
 from folkmoot.primitives.messaging.topic_machine import TopicMachine

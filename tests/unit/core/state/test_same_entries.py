@@ -11,7 +11,7 @@ import attrs
 
 from folkmoot.core.config import LimitsConfig, replicated_limits
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.pins import applying, check, recorded
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
 from folkmoot.core.state.apply_results import Ended
-from folkmoot.core.state.events import KEPT, PendingEvents
+from folkmoot.core.state.sessions.events import KEPT, PendingEvents
 from folkmoot.transport.codec import unpack
 from tests.support.core.scratch import Client, Log, named
 
@@ -332,7 +332,9 @@ def test_bug_h8_nothing_of_a_dead_session_is_left_anywhere() -> None:
 
 @pytest.mark.parametrize("seed", range(30))
 def test_bug_h1_over_reconnects_and_cuts_no_event_is_lost_or_repeated(seed: int) -> None:
-    """A client takes batches by the rule of `core/state/events.py`, and reconnects at will."""
+    """A client takes batches by the rule of `core/state/sessions/events.py`, and reconnects at
+    will.
+    """
     generator = random.Random(seed)
     pending = PendingEvents()
     last = index = 0

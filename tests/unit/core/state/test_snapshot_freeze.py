@@ -12,8 +12,8 @@ from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.protocol.snapshot_data import Items, Ledger, RecordKey, RecordKind
 from folkmoot.core.state import snapshot_freeze
 from folkmoot.core.state.apply_results import Ended
-from folkmoot.core.state.fault_votes import encode_findings
 from folkmoot.core.state.machine import Machine, Registry, RestoreContext
+from folkmoot.core.state.machine_faults.votes import encode_findings
 from folkmoot.core.state.multiplexer import MachineFault, Multiplexer
 from folkmoot.core.state.sessions import encode_open, encode_restored
 from folkmoot.transport.codec import pack, unpack

@@ -8,10 +8,10 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.protocol.batch import decode_batch
 from folkmoot.core.protocol.space_shortage import Shortage
 from folkmoot.core.replica.storage_full import sift_late
+from folkmoot.core.state.applying.transactions import EVENTS_MAX
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.state.transactions import EVENTS_MAX
 from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.scratch import SMALL, Client, Log, Scratch
@@ -344,7 +344,7 @@ def test_those_who_wait_count_as_well_also_of_a_single_session(
     monkeypatch: pytest.MonkeyPatch, kind: str, wait: list[Any], end: list[Any]
 ) -> None:
     """Reproduces transactions that took every server up to eleven seconds."""
-    monkeypatch.setattr("folkmoot.core.state.transactions.EVENTS_MAX", 15)
+    monkeypatch.setattr("folkmoot.core.state.applying.transactions.EVENTS_MAX", 15)
     client = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES)).client()
     a, b = client.open("a", kind), client.open("b", kind)
     for request in range(1, 11):
@@ -358,7 +358,7 @@ def test_those_who_wait_for_cursors_count_where_topics_are_named(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Commands by name take the long way."""
-    monkeypatch.setattr("folkmoot.core.state.transactions.EVENTS_MAX", 15)
+    monkeypatch.setattr("folkmoot.core.state.applying.transactions.EVENTS_MAX", 15)
     client = Log(LimitsConfig(), Registry.of(BUILTIN_MACHINES)).client()
     topics = [[name, "topic", 1, {}] for name in "ab"]
     for request in range(1, 11):

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.state import context
 from folkmoot.core.state.apply_results import Untaken
+from folkmoot.core.state.applying import context
 from tests.support.core.scratch import Client, Log, session_of
 
 KIB = b"x" * 1024

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.state import context, session_end
-from folkmoot.core.state.context import TOLD_MAX
+from folkmoot.core.state.applying import context
+from folkmoot.core.state.applying.context import TOLD_MAX
 from folkmoot.core.state.machine import Context, Registry
-from folkmoot.core.state.sessions import encode_restored
+from folkmoot.core.state.sessions import encode_restored, session_end
 from tests.support.core.scratch import Client, Log, Scratch, session_of
 from tests.support.core.snapshot_twin import finish, restore
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.state import commands, context
 from folkmoot.core.state.apply_results import Untaken
-from folkmoot.core.state.context import TOLD_MAX
+from folkmoot.core.state.applying import commands, context
+from folkmoot.core.state.applying.context import TOLD_MAX
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import encode_close
 from folkmoot.primitives import BUILTIN_MACHINES

@@ -15,7 +15,7 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.core.session.requests import Ending
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.primitives.grants.guarded_grant import claim_of
 from folkmoot.testing import simulate
 from tests.support.refusals import refusing

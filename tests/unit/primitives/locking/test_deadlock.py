@@ -13,7 +13,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 
 pytestmark = pytest.mark.anyio
 

@@ -6,7 +6,7 @@ import anyio
 import pytest
 
 import folkmoot
-from folkmoot.core.state import entry_frame
+from folkmoot.core.state.applying import entry_frame
 from folkmoot.primitives.base import options
 from folkmoot.primitives.maps._expiry import EPOCH
 from folkmoot.primitives.maps.map_entries import RawEntry, read_entries, write_entries

@@ -16,10 +16,10 @@ from folkmoot.core.replica.membership.founding import Founding, Introduction, ne
 from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.replica.serving.admission import admitted, doubts
 from folkmoot.core.snapshot.bootstrap import Bootstrap
+from folkmoot.core.state.contract.signature import Count
 from folkmoot.core.state.machine import Context, Machine, Registry, command
 from folkmoot.core.state.machine_faults import MachineFault
-from folkmoot.core.state.resource_directory import shapes_of
-from folkmoot.core.state.signature import Count
+from folkmoot.core.state.resources.directory import shapes_of
 from folkmoot.core.types import NodeId
 from tests.support.core.members import Members
 from tests.support.core.scratch import Log, named

@@ -12,7 +12,7 @@ from folkmoot.core.replica.membership.machine_versions import MemberTypes
 from folkmoot.core.replica.serving.admission import admitted, doubts
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import MachineFault
-from folkmoot.core.state.resource_types import CONFIG_BYTES_MAX
+from folkmoot.core.state.resources.resource_types import CONFIG_BYTES_MAX
 from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.scratch import Client, Log

@@ -17,8 +17,8 @@ from folkmoot.core.replica.applier import APPLY_ENTRIES_PER_TURN
 from folkmoot.core.replica.serving.backlog import SHARE, TURN, TURN_S
 from folkmoot.core.replica.serving.command_gate import ACKNOWLEDGE_S
 from folkmoot.core.replica.serving.connection import ClientConnection
-from folkmoot.core.state import context, entry_frame
 from folkmoot.core.state.apply_results import Kept
+from folkmoot.core.state.applying import context, entry_frame
 from tests.support.core.members import Members
 from tests.support.replica.links import ADD, Client, Link, served
 

@@ -14,7 +14,7 @@ from folkmoot.core.errors import PermissionDenied, UsageError
 from folkmoot.core.replica.admin.dispatch import ADMIN_OPERATIONS, action_of
 from folkmoot.core.state.access.policy import ACTIONS
 from folkmoot.core.state.machine import Machine, Registry, command, declared_action, needs
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 from folkmoot.core.state.sessions import encode_open
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests import ROOT

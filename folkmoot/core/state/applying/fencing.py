@@ -12,9 +12,9 @@ from typing import Any
 from folkmoot.core.errors import Fenced
 from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.protocol.lease_scope import SCOPE_FIELDS
-from folkmoot.core.state.context import EntryContext
+from folkmoot.core.state.applying.context import EntryContext
 from folkmoot.core.state.leases.table import Lease
-from folkmoot.core.state.resource_directory import Directory
+from folkmoot.core.state.resources.directory import Directory
 
 
 def check_fence(context: EntryContext, directory: Directory, resource_id: int, token: int) -> None:

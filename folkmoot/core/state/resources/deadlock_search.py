@@ -1,6 +1,6 @@
 """The queries that a deadlock search makes of machines, and the work that they are charged.
 
-Pure: no I/O, no clock, no randomness. The search itself is in core/state/deadlock.py.
+Pure: no I/O, no clock, no randomness. The search itself is in core/state/sessions/deadlock.py.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from folkmoot.core.errors import (
     BadCommand,
 )
 from folkmoot.core.state.access.usage import stored_bytes
-from folkmoot.core.state.deadlock import Claim
-from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.sessions.deadlock import Claim
 from folkmoot.core.state.work_budget import HOOK_WORK
 
 if TYPE_CHECKING:
-    from folkmoot.core.state.context import EntryContext
-    from folkmoot.core.state.sessions import Session
+    from folkmoot.core.state.applying.context import EntryContext
+    from folkmoot.core.state.sessions.table import Session
 
 SEARCH_WORK_MAX = 20_000
 """The work, in units of the batch's budget, after which a search is abandoned."""

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Protocol
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
-from folkmoot.core.state.context_checks import (
+from folkmoot.core.state.applying.context_checks import (
     pack_event,
 )
-from folkmoot.core.state.events import KEPT, PendingEvents
-from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.sessions import Session, SessionTable
+from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.sessions.events import KEPT, PendingEvents
+from folkmoot.core.state.sessions.table import Session, SessionTable
 from folkmoot.core.state.work_budget import WorkBudget
 from folkmoot.transport.codec import pack, pack_checked
 

@@ -1,8 +1,8 @@
 """The end of a session: each resource that it has open is told, and gives up what it held there.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/state/entry_frame.py`. WHEN a silent session
-ends the leader decides (core/replica/session_expiry.py). Here it ends: in the entry that says so,
-or, where it has very much open, over that and the next batches.
+Pure: no I/O, no clock, no randomness. Driven by `core/state/applying/entry_frame.py`. WHEN a silent
+session ends the leader decides (core/replica/session_expiry.py). Here it ends: in the entry that
+says so, or, where it has very much open, over that and the next batches.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from itertools import islice
 from folkmoot.core.diagnostics.audit import Audited
 from folkmoot.core.protocol.lease_scope import LEASE_ENDED
 from folkmoot.core.state.apply_results import Applied, Ended
-from folkmoot.core.state.context import EntryContext
+from folkmoot.core.state.applying.context import EntryContext
 from folkmoot.core.state.journal import CLOSED, EXITED, OFFERED, UNREAD, EndedSession
 from folkmoot.core.state.leases.table import Lease
-from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.sessions import Session, SessionTable
+from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.sessions.table import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
 from folkmoot.core.state.work_budget import HOOK_WORK
 

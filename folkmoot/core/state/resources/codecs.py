@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 from folkmoot.core.protocol.codec_record import CODEC_KEY, CodecClaim, CodecMismatch, followed
 
 if TYPE_CHECKING:
-    from folkmoot.core.state.context import EntryContext
-    from folkmoot.core.state.resource import Resource
-    from folkmoot.core.state.sessions import SessionTable
+    from folkmoot.core.state.applying.context import EntryContext
+    from folkmoot.core.state.resources.resource import Resource
+    from folkmoot.core.state.sessions.table import SessionTable
     from folkmoot.core.state.snapshot_freeze import Changes
 
 _RECORDING_RIGHTS = frozenset({"write", "publish", "consume", "lock"})

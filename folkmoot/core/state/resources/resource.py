@@ -1,7 +1,7 @@
 """One named resource: its machine, what the directory knows of it, and how it is called.
 
 Pure: no I/O, no clock, no randomness. Resources are made and kept by
-`core/state/resource_directory.py`; the multiplexer calls them.
+`core/state/resources/directory.py`; the multiplexer calls them.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand, CommandError, by_machine, text_of
 from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.state.contract.signature import Operation
 from folkmoot.core.state.machine import (
     Context,
     Machine,
@@ -29,8 +30,7 @@ from folkmoot.core.state.machine_faults import (
     MachineFault,
     broken,
 )
-from folkmoot.core.state.owned_items import NOTHING, OwnedItems
-from folkmoot.core.state.signature import Operation
+from folkmoot.core.state.resources.owned_items import NOTHING, OwnedItems
 from folkmoot.transport.codec import pack
 
 UNTRACKED = 1 << 63

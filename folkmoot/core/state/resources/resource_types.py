@@ -3,7 +3,7 @@
 Pure: no I/O, no clock, no randomness. Nothing here depends on the replicated state: what is refused
 here is refused by every server at every index. So the server that a client is connected to can ask
 before it proposes a command (`core/replica/serving/admission.py`), and
-`core/state/resource_directory.py` asks again in apply.
+`core/state/resources/directory.py` asks again in apply.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from folkmoot.core.errors import BadCommand, CommandError, ConfigError, UsageErr
 from folkmoot.core.protocol.codec_record import CODEC_KEY, without_claim
 from folkmoot.core.protocol.levels import PROGRAM, PROGRAM_LEVEL, Levels, level_of
 from folkmoot.core.protocol.releases import AUTOMATIC_LEVEL, RELEASES
+from folkmoot.core.state.contract.signature import Operation, Size
 from folkmoot.core.state.machine import Machine, Registry, declares, is_built_in
-from folkmoot.core.state.resource import unknown
-from folkmoot.core.state.signature import Operation, Size
+from folkmoot.core.state.resources.resource import unknown
 from folkmoot.transport.codec import pack, unpack
 
 _NAME_BYTES = 64

@@ -34,10 +34,10 @@ from folkmoot.core.protocol.unacknowledged_bytes import KeptTotal
 from folkmoot.core.state.access.policy import Policy
 from folkmoot.core.state.access.usage import WatchTallies
 from folkmoot.core.state.apply_results import Ended, Kept, Opened, Results
-from folkmoot.core.state.deadlock import BlockedTasks
 from folkmoot.core.state.leases.table import Lease, LeaseTable
-from folkmoot.core.state.session_limit import Places
-from folkmoot.core.state.session_state import Session
+from folkmoot.core.state.sessions.deadlock import BlockedTasks
+from folkmoot.core.state.sessions.session_limit import Places
+from folkmoot.core.state.sessions.session_state import Session
 from folkmoot.transport.codec import pack, unpack
 
 __all__ = [

@@ -7,7 +7,7 @@ feature level. `Deadlines` and `OwnedItems` check their own arguments.
 from __future__ import annotations
 
 from folkmoot.core.errors import UsageError
-from folkmoot.core.state.answers import INT_MAX
+from folkmoot.core.state.applying.answers import INT_MAX
 from folkmoot.core.state.journal import NOTE_MAX
 from folkmoot.transport.codec import pack
 

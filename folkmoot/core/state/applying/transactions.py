@@ -1,6 +1,6 @@
 """Applies several commands atomically.
 
-Pure: no I/O, no clock, no randomness. Called by `core/state/commands.py`.
+Pure: no I/O, no clock, no randomness. Called by `core/state/applying/commands.py`.
 
 A transaction is a marker entry, the directory's `together(count)`, followed by one entry per
 command. They share a client frame and therefore a batch, so no other entry or read comes between
@@ -42,18 +42,18 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.client_frames import DIRECTORY, REQUIRE
 from folkmoot.core.protocol.lease_scope import LeaseScope, acts_for_lease
-from folkmoot.core.state.answers import BadAnswer, carry, carry_error
-from folkmoot.core.state.fencing import check_scope
+from folkmoot.core.state.applying.answers import BadAnswer, carry, carry_error
+from folkmoot.core.state.applying.fencing import check_scope
 from folkmoot.core.state.machine_faults import FailingName, KnownFault
-from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.resource_directory import REFUSALS
-from folkmoot.core.state.resource_table import deleted
-from folkmoot.core.state.resource_types import UnknownType
+from folkmoot.core.state.resources.directory import REFUSALS
+from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.resources.resource_types import UnknownType
+from folkmoot.core.state.resources.table import deleted
 
 if TYPE_CHECKING:
-    from folkmoot.core.state.context import EntryContext
-    from folkmoot.core.state.resource_directory import Directory
-    from folkmoot.core.state.sessions import Session
+    from folkmoot.core.state.applying.context import EntryContext
+    from folkmoot.core.state.resources.directory import Directory
+    from folkmoot.core.state.sessions.table import Session
     from folkmoot.core.state.snapshot_freeze import Changes
 
 TRANSACTION_FAULT_PREFIX = "was done together with"

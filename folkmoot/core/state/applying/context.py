@@ -10,7 +10,7 @@ queue, or removing an unused resource. The context records them, and `EntryFrame
 after the command. A resource's machine is therefore never called while another one runs.
 
 When a machine fails, `quarantine` breaks its resource and undoes its effects in this entry
-(core/state/machine_faults.py).
+(core/state/machine_faults/).
 """
 
 from __future__ import annotations
@@ -25,25 +25,25 @@ from folkmoot.core.protocol.choice import CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.protocol.event_kinds import ESCAPED
 from folkmoot.core.protocol.levels import LEVEL_1_ITEMS_MAX, PROGRAM, Levels, level_of
 from folkmoot.core.protocol.snapshot_data import Unbooked
-from folkmoot.core.state.context_checks import (
+from folkmoot.core.state.applying.context_checks import (
     STALE_CONTEXT,
     check_item_count,
     check_note,
     check_work,
 )
+from folkmoot.core.state.applying.outbox import EventOutbox
 from folkmoot.core.state.deadlines import Deadlines
-from folkmoot.core.state.events import SERVER_EVENT_KINDS, wrong_kind
-from folkmoot.core.state.fault_log import FaultLog
 from folkmoot.core.state.journal import NOTE_MAX, Journal
 from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine_faults import (
     ResourceFailed,
     broken,
 )
-from folkmoot.core.state.outbox import EventOutbox
-from folkmoot.core.state.provisional import ProvisionalClaims
-from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.sessions import Session, SessionTable
+from folkmoot.core.state.machine_faults.fault_log import FaultLog
+from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.sessions.events import SERVER_EVENT_KINDS, wrong_kind
+from folkmoot.core.state.sessions.provisional import ProvisionalClaims
+from folkmoot.core.state.sessions.table import Session, SessionTable
 from folkmoot.core.state.work_budget import HOOK_WORK, WorkBudget
 from folkmoot.transport.codec import pack
 

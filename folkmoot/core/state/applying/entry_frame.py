@@ -21,12 +21,12 @@ from collections.abc import Callable, Iterable
 from itertools import takewhile
 
 from folkmoot.core.state.apply_results import Applied, Flooded
-from folkmoot.core.state.context import EntryContext
+from folkmoot.core.state.applying.context import EntryContext
 from folkmoot.core.state.deadlines import Deadlines, Due
 from folkmoot.core.state.machine_faults import KnownFault, ResourceFailed
-from folkmoot.core.state.resource_directory import Directory
-from folkmoot.core.state.session_end import SessionEnd, as_many_as_fit
-from folkmoot.core.state.sessions import Session, SessionTable
+from folkmoot.core.state.resources.directory import Directory
+from folkmoot.core.state.sessions.session_end import SessionEnd, as_many_as_fit
+from folkmoot.core.state.sessions.table import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
 from folkmoot.core.state.work_budget import HOOK_WORK
 

@@ -11,7 +11,7 @@ many before it (SequenceGap; it comes again), one of a session that is gone (ses
 every one of a group that does not decode or does not add up (BadCommand).
 One that was counted before gets the answer that was kept.
 
-A MACHINE THAT FAILS breaks its resource (core/state/machine_faults.py). Each answer is checked
+A MACHINE THAT FAILS breaks its resource (core/state/machine_faults/). Each answer is checked
 before the next command is applied, so that the resource breaks at the very entry that failed.
 
 THE HOT PATH is the loop of `_run`. A command by id on a resource that the session has open takes
@@ -41,11 +41,16 @@ from folkmoot.core.protocol.codec_record import CODEC_KEY, claim_in
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.lease_scope import ATTEMPT_AT, LEASE_AT, acts_for_lease
 from folkmoot.core.protocol.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BYTES
-from folkmoot.core.state.answers import INT_MAX, INT_MIN, BadAnswer, carry, carry_error
 from folkmoot.core.state.apply_results import Results, Untaken
-from folkmoot.core.state.context import EntryContext
-from folkmoot.core.state.entry_frame import EntryFrame
-from folkmoot.core.state.fencing import check_scope
+from folkmoot.core.state.applying.answers import INT_MAX, INT_MIN, BadAnswer, carry, carry_error
+from folkmoot.core.state.applying.context import EntryContext
+from folkmoot.core.state.applying.entry_frame import EntryFrame
+from folkmoot.core.state.applying.fencing import check_scope
+from folkmoot.core.state.applying.transactions import (
+    TRANSACTION_FAULT_PREFIX,
+    Answers,
+    TransactionRunner,
+)
 from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine_faults import (
     FailingName,
@@ -55,12 +60,11 @@ from folkmoot.core.state.machine_faults import (
     Unserved,
     check_cause,
 )
-from folkmoot.core.state.resource_directory import TOGETHER, Directory
-from folkmoot.core.state.resource_table import deleted
-from folkmoot.core.state.resource_types import UnknownType
-from folkmoot.core.state.sessions import Session, SessionTable
+from folkmoot.core.state.resources.directory import TOGETHER, Directory
+from folkmoot.core.state.resources.resource_types import UnknownType
+from folkmoot.core.state.resources.table import deleted
+from folkmoot.core.state.sessions.table import Session, SessionTable
 from folkmoot.core.state.snapshot_freeze import Changes
-from folkmoot.core.state.transactions import TRANSACTION_FAULT_PREFIX, Answers, TransactionRunner
 from folkmoot.core.state.work_budget import BATCH_WORK_MAX
 
 _SMALL = frozenset({bool, type(None)})
@@ -143,7 +147,7 @@ class CommandRunner:
             if fault.is_command and index <= entry:
                 reference, name, *rest = operations[entry - index]
                 if name == TOGETHER or fault.error.startswith(TRANSACTION_FAULT_PREFIX):
-                    continue  # another resource's: see core/state/transactions.py
+                    continue  # another resource's: see core/state/applying/transactions.py
                 operations[entry - index] = [reference, FailingName(fault, name), *rest]
         return operations
 

@@ -13,16 +13,16 @@ from folkmoot.core.errors import BadCommand, CommandError, NotDone, text_of
 from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.protocol.levels import Levels
 from folkmoot.core.state.apply_results import Applied
-from folkmoot.core.state.context import EntryContext
+from folkmoot.core.state.applying.context import EntryContext
+from folkmoot.core.state.applying.transactions import Plan, Trials
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.machine_faults import broken
-from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.state.snapshot_freeze import Changes
-from folkmoot.core.state.transactions import Plan, Trials
 
 if TYPE_CHECKING:
     from folkmoot.core.state.multiplexer import Multiplexer
-    from folkmoot.core.state.sessions import Session
+    from folkmoot.core.state.sessions.table import Session
 
 T = TypeVar("T")
 

@@ -34,9 +34,9 @@ from folkmoot.core.protocol.levels import PROGRAM, Levels, level_of
 
 if TYPE_CHECKING:
     from folkmoot.core.state.deadlines import Deadlines
-    from folkmoot.core.state.resource import Resource
-    from folkmoot.core.state.session_state import ClaimKey, Session
-    from folkmoot.core.state.sessions import SessionTable
+    from folkmoot.core.state.resources.resource import Resource
+    from folkmoot.core.state.sessions.session_state import ClaimKey, Session
+    from folkmoot.core.state.sessions.table import SessionTable
     from folkmoot.core.state.snapshot_freeze import Changes
     from folkmoot.core.state.work_budget import WorkBudget
 

@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Any
 
 from folkmoot.core.state.machine import is_built_in
-from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.resources.resource import Resource
 
 COUNTS = "ready", "running", "delayed", "dead"
 AGES = "ready_age", "running_age", "blocked_age"

@@ -9,7 +9,7 @@ from collections.abc import Container, Mapping
 
 from folkmoot.core.protocol.fault_record import Fault, bounded
 from folkmoot.core.state.machine_faults import KnownFault, ResourceFailed, changed, check_cause
-from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.resources.resource import Resource
 
 
 class FaultLog:

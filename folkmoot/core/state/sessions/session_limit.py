@@ -1,7 +1,8 @@
 """Places in the session table: who gets one while there are few.
 
-Pure: no I/O, no clock, no randomness. Part of `core/state/sessions.py`. It decides what entries do,
-so it is the same on every server; nothing of it is stored, as it follows from the sessions.
+Pure: no I/O, no clock, no randomness. Part of `core/state/sessions/table.py`. It decides what
+entries do, so it is the same on every server; nothing of it is stored, as it follows from the
+sessions.
 
 Sessions live on when their clients go away, for up to an hour. So a client that only connects and
 leaves, again and again, could fill the table, and no other client could take a lock. Therefore
@@ -21,7 +22,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict, deque
 from collections.abc import Mapping
 
-from folkmoot.core.state.session_state import Session
+from folkmoot.core.state.sessions.session_state import Session
 
 RESERVED = 8
 MANY = 16

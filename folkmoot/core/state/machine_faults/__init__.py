@@ -1,23 +1,25 @@
-"""Faults of machines, and the machine that stands in for a broken one.
+"""Containment of state machines that fail.
 
-Pure: no I/O, no clock, no randomness. A machine may raise a CommandError before it has changed
-anything; everything else that it raises, and an answer that no frame can carry, is a FAULT. A fault
-costs one resource: from that entry on the resource is BROKEN, on every server, until an operator
-deletes it. `EntryContext.quarantine` is the one place that sees to it.
+Pure: no I/O, no clock, no randomness.
 
-What may be the server's own trouble and not the machine's (`SERVERS_OWN`) breaks nothing: the other
-servers may have had none, so this one stops (`MachineFault`) before it differs from them. A
-RecursionError is a fault like any other: a client's text can bring it up on all servers, and one
-whose stack happened to be a few calls deeper hears what the majority found
-(core/state/fault_votes.py).
+A machine may raise CommandError before it has changed anything. Any other exception, or a result
+that cannot be encoded, is a fault. `EntryContext.quarantine` then breaks that one resource: on
+every server, `BrokenMachine` replaces its machine until an operator deletes it.
 
-All else is a fault, whatever its class: wherever a machine is called, BaseException is caught. No
-event loop runs inside of a machine, so that a SystemExit, a CancelledError or a GeneratorExit that
-comes out of one is its own, and would end every server if it went on.
+Callers catch BaseException. No event loop runs inside a machine, so even SystemExit, CancelledError
+and GeneratorExit are the machine's own, and would stop every server if they propagated.
 
-KNOWN FAULTS. A server that applies an entry again, after a start, may do so with a machine that was
-mended meanwhile, and would not fail. So it is told what is known of the log behind its snapshot: at
-the call that failed, the machine is not called, and fails as it did (`KnownFault`).
+Errors that may be local to one server (`SERVERS_OWN`) break nothing. That server stops with
+`MachineFault`, so that it cannot diverge. RecursionError is an ordinary fault, because a client's
+input can cause it on all servers. A server whose stack happened to be deeper learns the majority's
+outcome from the log.
+
+After a restart, a server may replay an entry with corrected code that no longer fails. It is
+therefore given the faults recorded after its snapshot, and raises `KnownFault` instead of making
+each call that failed.
+
+This module defines the errors and reports. Read `fault_log.py` next, which reproduces known faults,
+and then `votes.py`, in which members compare their outcomes.
 """
 
 from __future__ import annotations

@@ -29,14 +29,14 @@ from folkmoot.core.state.machine import (
     Registry,
 )
 from folkmoot.core.state.machine_faults import BrokenMachine
-from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.util.sharded_dict import PLAIN_MAX, sharded
 from folkmoot.core.util.sorted_keys import SortedKeys
 from folkmoot.transport.codec import pack
 
 if TYPE_CHECKING:
-    from folkmoot.core.state.context import EntryContext
-    from folkmoot.core.state.sessions import Session, SessionTable
+    from folkmoot.core.state.applying.context import EntryContext
+    from folkmoot.core.state.sessions.table import Session, SessionTable
     from folkmoot.core.state.snapshot_freeze import Changes
 
 OPENED_MAX = 100_000
@@ -72,9 +72,9 @@ class ResourceTable:
         # Clients import the directory only to name its operations, and need none of these.
         from folkmoot.core.state.access.authorizer import Authorizer
         from folkmoot.core.state.access.quotas import Quotas
-        from folkmoot.core.state.codecs import CodecRecords
-        from folkmoot.core.state.level_rules import LevelRules
-        from folkmoot.core.state.resource_types import ResourceTypes
+        from folkmoot.core.state.resources.codecs import CodecRecords
+        from folkmoot.core.state.resources.level_rules import LevelRules
+        from folkmoot.core.state.resources.resource_types import ResourceTypes
 
         self.resources: dict[int, Resource] = {}
         self.broken: dict[int, Resource] = {}

@@ -1,7 +1,7 @@
 """Findings of members about machines that fail, told in the log, so that none goes its own way.
 
 Pure: no I/O, no clock, no randomness. Equal machines fail alike, and then the state is the same
-everywhere (core/state/machine_faults.py). They are not always equal: one member may run another
+everywhere (core/state/machine_faults/). They are not always equal: one member may run another
 version of a machine. So what a member FINDS at an entry, a fault or none, goes into the log.
 
     1. entry 17 breaks a resource on A and B. Both say so in the log; C was down.
@@ -73,7 +73,7 @@ from folkmoot.core.protocol.batch import (
 from folkmoot.core.protocol.fault_record import MARKED, Fault
 from folkmoot.core.state.apply_results import Applied, Found
 from folkmoot.core.state.machine_faults import Outvoted
-from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack, unpack
 

@@ -36,9 +36,8 @@ from folkmoot.core.protocol.codec_record import check_codec_name
 from folkmoot.core.protocol.confirmation import CONFIRMATION_LEVEL
 from folkmoot.core.protocol.levels import Shapes
 from folkmoot.core.protocol.space_shortage import Shortage, Supply
+from folkmoot.core.state.contract.signature import Between, Count, Milliseconds, Request, Size
 from folkmoot.core.state.deadlines import Deadlines
-from folkmoot.core.state.deadlock import NAMED_MAX, BlockedTask, Place, deadlock
-from folkmoot.core.state.deadlock_search import charge_search, has_claim, held_up, is_before
 from folkmoot.core.state.leases.commands import LeaseCommands
 from folkmoot.core.state.machine import (
     Machine,
@@ -53,14 +52,20 @@ from folkmoot.core.state.machine import (
     query,
 )
 from folkmoot.core.state.machine_faults import FailingName, broken
-from folkmoot.core.state.resource import Resource
-from folkmoot.core.state.resource_table import OPENED_MAX, NoRoom, ResourceTable, deleted
-from folkmoot.core.state.signature import Between, Count, Milliseconds, Request, Size
+from folkmoot.core.state.resources.deadlock_search import (
+    charge_search,
+    has_claim,
+    held_up,
+    is_before,
+)
+from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.resources.table import OPENED_MAX, NoRoom, ResourceTable, deleted
+from folkmoot.core.state.sessions.deadlock import NAMED_MAX, BlockedTask, Place, deadlock
 from folkmoot.core.state.work_budget import BATCH_WORK_MAX, HOOK_WORK
 
 if TYPE_CHECKING:
-    from folkmoot.core.state.context import EntryContext, ReadContext
-    from folkmoot.core.state.sessions import Session, SessionTable
+    from folkmoot.core.state.applying.context import EntryContext, ReadContext
+    from folkmoot.core.state.sessions.table import Session, SessionTable
     from folkmoot.core.state.snapshot_freeze import Changes
 
 T = TypeVar("T")
@@ -198,7 +203,7 @@ class Directory(ResourceTable, LeaseCommands):
     @for_anybody
     @needs_level(CONFIRMATION_LEVEL)
     def confirm_grant(self, context: EntryContext, resource_id: int, request: int) -> None:
-        """Give a provisional grant its owner's lifetime (see core/state/provisional.py).
+        """Give a provisional grant its owner's lifetime (see core/state/sessions/provisional.py).
 
         The caller passes the grant as the fence, so this fails if it was dropped first.
         """
@@ -290,7 +295,7 @@ class Directory(ResourceTable, LeaseCommands):
     ) -> None:
         """Note that a task of the session, a number of its choice, waits for some claims while it
         holds others: [resource id, request] each. Raises Deadlock, which says why, where it would
-        never go on (see core/state/deadlock.py).
+        never go on (see core/state/sessions/deadlock.py).
         """
         session, tasks = self._session(context), self._sessions.blocked
         waits, holds = (
@@ -331,7 +336,8 @@ class Directory(ResourceTable, LeaseCommands):
         count: Annotated[int, Between(1, TOGETHER_MAX)],
     ) -> int | None:
         """Do as many commands that follow in the same frame, or none (see
-        core/state/transactions.py). Returns None, or the position of the one that was refused.
+        core/state/applying/transactions.py). Returns None, or the position of the one that was
+        refused.
         """
         raise BadCommand(f"together: no {count} commands follow in its frame")
 

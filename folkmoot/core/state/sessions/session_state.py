@@ -15,9 +15,9 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import ResultExpired
 from folkmoot.core.protocol.client_frames import error_fields
 from folkmoot.core.state.apply_results import Results
-from folkmoot.core.state.deadlock import BlockedTask
-from folkmoot.core.state.events import PendingEvents
-from folkmoot.core.state.resource import Resource
+from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.state.sessions.deadlock import BlockedTask
+from folkmoot.core.state.sessions.events import PendingEvents
 from folkmoot.transport.codec import pack_checked, unpack
 
 LEASE_RECORD = "lease"
@@ -33,7 +33,7 @@ class Session:
     - `low_water` <= `sequence`; the answers to all sequences between are kept, in order and without
       a gap.
     - `ended` is set in the entry that ends it. It is LEAVING from then on, until the last resource
-      that it had open has heard so (core/state/entry_frame.py).
+      that it had open has heard so (core/state/applying/entry_frame.py).
     - `early` says that it ended before its timeout was over. Until then its client may count on
       what it holds, so no resource hears of the end before. With a `witness`, that is until the
       process exits or gives the session up.
@@ -63,14 +63,14 @@ class Session:
     witness: int = 0
     """With the process lifetime, the member that can tell when the process exits. Otherwise 0."""
     awaited: set[ClaimKey] = attrs.field(factory=set, repr=False)
-    """The provisional claims that it has asked for (core/state/provisional.py)."""
+    """The provisional claims that it has asked for (core/state/sessions/provisional.py)."""
     result_bytes: int = 0
     choices: dict[int, None] = attrs.field(factory=dict)
     """Those that were made and that it may still have requests of, in order
     (core/protocol/choice.py).
     """
     blocked: dict[int, BlockedTask] = attrs.field(factory=dict, repr=False)
-    """Those of its tasks that hold something while they wait (core/state/deadlock.py)."""
+    """Those of its tasks that hold something while they wait (core/state/sessions/deadlock.py)."""
     heir: tuple[bytes, tuple[int, ...]] | None = None
     """Who may take over what it holds: the hash of a secret, and the resources."""
     taken: tuple[int, ...] = ()

@@ -1,0 +1,16 @@
+"""Named resources, and the directory that creates, finds and removes them.
+
+Pure: no I/O, no clock, no randomness.
+
+A `Resource` pairs a name with one state machine. The first command that succeeds on a name creates
+the resource, and that entry's index becomes its ID. The resource lasts until it is deleted, or
+until it is idle and no session has it open. `Directory` is itself a machine, with the ID 0.
+
+Reading order:
+
+- `resource.py`: one resource, and how its machine is called.
+- `table.py`: the indexes by ID and name, and the life cycle.
+- `directory.py`: the directory's commands and queries. `deadlock_search.py` serves `blocked`.
+- `resource_types.py` and `level_rules.py`: the known types, and the levels that commands need.
+- `codecs.py`, `owned_items.py` and `queue_census.py`: bookkeeping for individual resources.
+"""
