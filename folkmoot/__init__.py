@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any
 
 from folkmoot._old_paths import install as _install_old_paths
 from folkmoot._old_paths import moved_submodule as _moved_submodule
+from folkmoot.core import environment_hook as _environment_hook
 from folkmoot.core.version import __version__ as __version__
 
 if TYPE_CHECKING:
@@ -461,6 +462,15 @@ _ALIASES = {"LockGrant": "Grant"}
 
 assert _HOMES.keys() == {*__all__}, _HOMES.keys() ^ {*__all__}
 _install_old_paths()
+
+
+def _read_client_config(settings: dict[str, object]) -> object:
+    from folkmoot.settings.client_environment import combined  # most programs never need it
+
+    return combined(settings)
+
+
+_environment_hook.read_client_config = _read_client_config
 
 
 def __getattr__(name: str) -> Any:

@@ -1,6 +1,6 @@
 """Every setting and every limit, with unit, default, reason and bound.
 
-Ground layer: only `ClientConfig.from_environment` imports from a higher one.
+Ground layer: it imports nothing from a higher one.
 
 All classes are frozen and keyword-only. Values are checked once, when an object is made; a wrong
 one raises `ConfigError` naming the field, the value and the bound. Durations are seconds (float),
@@ -16,7 +16,7 @@ from typing import Any, get_args
 
 import attrs
 
-from folkmoot.core import lazy_attrs
+from folkmoot.core import environment_hook, lazy_attrs
 from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.diagnostics.usage_hints import instead
 from folkmoot.core.errors import ConfigError
@@ -683,10 +683,8 @@ class ClientConfig:
             ConfigError: A variable or a setting has an invalid value.
             UsageError: There is no setting of that name.
         """
-        # The parser is built from this module's classes, so it can be loaded only at run time.
-        from folkmoot.settings.client_environment import combined
-
-        return combined(settings)
+        config: ClientConfig = environment_hook.read_client_config(settings)
+        return config
 
 
 def limits_for_clients(limits: LimitsConfig) -> dict[str, int]:
