@@ -47,7 +47,7 @@ from folkmoot.core.snapshot.receiver import SnapshotReceiver
 from folkmoot.core.snapshot.sender import SnapshotSender
 from folkmoot.core.state.access.quotas import Quotas
 from folkmoot.core.state.access.usage import Tally, WatchTallies, stored_bytes, watches_of
-from folkmoot.core.state.applying.context import _NOBODY, EntryContext
+from folkmoot.core.state.applying.context import _NO_RESOURCE, EntryContext
 from folkmoot.core.state.contract import signature
 from folkmoot.core.state.deadlines import _BUCKET_MAX, Deadlines
 from folkmoot.core.state.leases.table import _SMALL, Lease, LeaseTable
@@ -522,9 +522,10 @@ def _(it: PendingEvents) -> None:
 @holds(EntryContext)
 def _(it: EntryContext) -> None:
     assert not it.unsettled
-    assert not it.overflowed
-    assert not it.bereft
-    assert it.resource is _NOBODY
+    assert not it.outbox.overflowed
+    assert not it.outbox.flooded
+    assert not it.maybe_unused
+    assert it.resource is _NO_RESOURCE
 
 
 @holds(Freeze)

@@ -41,7 +41,8 @@ PORTIONS: Bounds = {
     "core.replica.routing": {"BATCH_ENTRIES_MAX": FEW},
     "core.replica.maintenance.state_comparison": {"STATE_BYTES_MAX": BYTES},
     "core.util.sorted_keys": {"_BUCKET": (2, 4)},
-    "core.state.applying.context": {"ASIDE_MAX": FEW, "FLOOD_MAX": (0, 2, 6)},
+    "core.state.work_budget": {"CLEANUP_WORK_MAX": FEW},
+    "core.state.applying.outbox": {"BATCH_EVENTS_MAX": (0, 2, 6)},
     "core.state.applying.entry_frame": {"DUE_MAX": FEW},
     "core.state.journal": {
         "NAME_MAX": (2, 4),
@@ -49,7 +50,7 @@ PORTIONS: Bounds = {
         "ENDED_MAX": (10,),
         "UNTOLD_MAX": FEW,
     },
-    "core.state.resources.directory": {"LEASE_OPENED_MIN": (1, 2)},
+    "core.state.resources.table": {"LEASE_OPENED_MIN": (1, 2)},
     "core.state.contract.signature": {"_FITTING_MAX": (0, 1)},
     "primitives.base.grant_queue": {"WALKED_MAX": FEW},
     "primitives.base.grant_machine": {"GRANTED_MAX": FEW},
@@ -67,7 +68,7 @@ PORTIONS: Bounds = {
 
 LIMITS: Bounds = {
     "core.state.leases.table": {"LEASES_MAX": (2, 4), "FOLLOWERS_MAX": FEW},
-    "core.state.resources.directory": {"OPENED_MAX": (3, 8)},
+    "core.state.resources.table": {"OPENED_MAX": (3, 8)},
     "core.state.applying.transactions": {"EVENTS_MAX": (3, 8)},
     "primitives.base.grant_queue": {"HOLDERS_MAX": FEW, "WAITING_BYTES_MAX": (500, 1000)},
     "primitives.watching.range_waiters": {"RANGES_MAX": FEW},
@@ -86,6 +87,14 @@ LIMITS: Bounds = {
 }
 """Beyond these a call may fail with LimitExceeded."""
 
+FORMER_NAMES = {
+    "CLEANUP_WORK_MAX": "core.state.context.ASIDE_MAX",
+    "BATCH_EVENTS_MAX": "core.state.context.FLOOD_MAX",
+    "LEASE_OPENED_MIN": "core.state.resource_directory.LEASE_OPENED_MIN",
+    "OPENED_MAX": "core.state.resource_directory.OPENED_MAX",
+}
+"""The names that seed the draws of renamed constants, so that stored seeds stay valid."""
+
 
 @contextlib.contextmanager
 def lowered(seed: int, *tables: Bounds) -> Iterator[dict[str, int]]:
@@ -94,7 +103,8 @@ def lowered(seed: int, *tables: Bounds) -> Iterator[dict[str, int]]:
     with contextlib.ExitStack() as stack:
         for place, bounds in (item for table in tables for item in table.items()):
             for name, values in bounds.items():
-                random = Random(f"folkmoot {seed} {_original_name(place)}.{name}")
+                label = FORMER_NAMES.get(name) or f"{_original_name(place)}.{name}"
+                random = Random(f"folkmoot {seed} {label}")
                 low, is_lowered = random.choice(values), random.random() < 0.5
                 users = _users(place, name)
                 if is_lowered:
@@ -107,8 +117,6 @@ def lowered(seed: int, *tables: Bounds) -> Iterator[dict[str, int]]:
 @functools.cache
 def _original_name(place: str) -> str:
     """Return the name that seeds a module's draws, so that stored seeds survive a move."""
-    if place == "core.state.applying.context":  # absorbed another module, but did not move
-        return place
     old_paths = (old for old, new in NEW_PATHS.items() if new == f"folkmoot.{place}")
     return next(old_paths, place).removeprefix("folkmoot.")
 

@@ -27,6 +27,7 @@ from folkmoot.core.config import LimitsConfig, StorageConfig
 from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.batch import Batch, decode_batch
 from folkmoot.core.protocol.levels import higher
+from folkmoot.core.state import work_budget
 from folkmoot.core.state.applying import context
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Applied, Multiplexer
@@ -129,7 +130,9 @@ class Conversation:
         # Throttle a full disk at the default rate. With these segments it is a few bytes a second.
         scale = STORAGE.segment_bytes / StorageConfig().segment_bytes
         with (
-            mock.patch.object(context, "LOSS", context.TOLD_MAX // 3 if self.seed % 2 else 1),
+            mock.patch.object(
+                context, "HOOK_WORK", work_budget.BATCH_WORK_MAX // 3 if self.seed % 2 else 1
+            ),
             mock.patch.object(disk, "_SEGMENT_S", scale * disk._SEGMENT_S),
         ):
             return self._run(steps)

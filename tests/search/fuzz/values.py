@@ -137,7 +137,9 @@ def _signatures(kind: type[Machine], which: str) -> list[tuple[str, list[tuple[s
     found = []
     for name, operation in sorted(getattr(kind, which).items()):
         function = operation.function
-        hints = typing.get_type_hints(function)
+        hints = typing.get_type_hints(
+            function, localns={"EntryContext": object, "ReadContext": object}
+        )
         names = function.__code__.co_varnames[2 : function.__code__.co_argcount]
         required = len(names) - len(function.__defaults__ or ())
         found.append((name, [(one, hints[one]) for one in names], required))

@@ -62,7 +62,7 @@ _GROUPS = (
     ),
     Group(
         "sessions",
-        _files("folkmoot/core/state/", "sessions events session_end session_state"),
+        _files("folkmoot/core/state/sessions/", "table events session_end session_state"),
         _files(
             "tests/unit/core/state/test_",
             "session* leases leaving process_lifetime provisional snapshot_freeze "

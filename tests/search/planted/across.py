@@ -11,21 +11,21 @@ from folkmoot.core.state.applying.transactions import TransactionRunner
 from folkmoot.core.state.sessions.deadlock import BlockedTask, BlockedTasks
 from tests.search.planted.registry import plants
 
-circle, attempt = BlockedTasks.circle, TransactionRunner._try_all
+find_cycle, attempt = BlockedTasks.find_cycle, TransactionRunner._try_all
 
 
-@plants(BlockedTasks, "circle")
+@plants(BlockedTasks, "find_cycle")
 def circles_not_seen(*_: Any) -> list[Any]:
     """Everybody may wait for everybody."""
     return []
 
 
-@plants(BlockedTasks, "circle")
+@plants(BlockedTasks, "find_cycle")
 def whoever_holds_something_is_refused(
     self: BlockedTasks, task: BlockedTask, *ask: Any
 ) -> list[Any]:
     """As if a lock that is held were never given back."""
-    found = circle(self, task, *ask)
+    found = find_cycle(self, task, *ask)
     return found or [(task.waits[0][0], task)]
 
 

@@ -18,7 +18,7 @@ from folkmoot.core.replica.routing import Router
 from folkmoot.core.replica.serving.read_queue import PendingRead, ReadQueue
 from folkmoot.core.state.apply_results import Results
 from folkmoot.core.state.applying import fencing
-from folkmoot.core.state.applying.context import EntryContext
+from folkmoot.core.state.applying.outbox import EventOutbox
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import Session, SessionTable
 from folkmoot.primitives.base.grant_queue import Claim, GrantQueue, Tokens
@@ -244,7 +244,7 @@ def everything_applied_in_one_turn(self: Applier, commit_index: int, now: float)
 # -- machines that fail ------------------------------------------------------------------------
 
 
-@plants(Multiplexer, "foresee")
+@plants(Multiplexer, "add_known_faults")
 def mended_machines_called_where_the_old_ones_failed(
     self: Multiplexer, faults: Iterable[Fault]
 ) -> None:
@@ -256,6 +256,6 @@ def applied_entries_may_fail(self: Multiplexer, settled: int, told: object) -> N
     """A start with changed code breaks a resource at an entry that had succeeded."""
 
 
-@plants(EntryContext, "_take_back")
-def events_of_a_failed_entry_stay(self: EntryContext, resource_id: int) -> None:
+@plants(EventOutbox, "retract")
+def events_of_a_failed_entry_stay(self: EventOutbox, index: int, resource_id: int) -> None:
     """A machine that failed has published, all the same."""

@@ -169,7 +169,11 @@ def kept_answers_unbounded(self: CommandRunner, session: Session) -> int:
     return 0 if session.ended else 1 << 30
 
 
-@plants(EntryContext, "lose", test="test_bug_h8_nothing_of_a_dead_session_is_left_anywhere")
+@plants(
+    EntryContext,
+    "notify_session_ended",
+    test="test_bug_h8_nothing_of_a_dead_session_is_left_anywhere",
+)
 def machines_not_told_of_a_sessions_end(*_: Any) -> None:
     return None
 

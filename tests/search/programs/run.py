@@ -20,7 +20,7 @@ import anyio
 
 import folkmoot
 from folkmoot.core.protocol.client_frames import commands_header
-from folkmoot.core.state.applying import context
+from folkmoot.core.state.applying import outbox
 from folkmoot.testing import Simulation, simulate
 from tests.search.programs.plan import CANCELLATIONS, ENDS, OUTAGES, ROOMY, SESSION_S, Plan
 from tests.search.programs.steps import USES, Failed, Function, audit_once
@@ -245,7 +245,7 @@ class Run:
         excused: list[type[Exception]] = [Failed, *turn.excused]
         if plan.outbox_max < ROOMY or plan.refused_part:
             excused.append(folkmoot.Overloaded)
-        if context.FLOOD_MAX == 0 and "changes come faster" in str(error):
+        if outbox.BATCH_EVENTS_MAX == 0 and "changes come faster" in str(error):
             excused.append(folkmoot.Overloaded)  # nearly each change cuts a watch then
         if plan.low_limits:
             excused.append(folkmoot.LimitExceeded)

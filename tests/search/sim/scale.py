@@ -19,7 +19,8 @@ from folkmoot.core.snapshot import compaction_policy as compacting
 from folkmoot.core.snapshot import frames as snapshot_frames
 from folkmoot.core.snapshot import receiver as snapshot_receiver
 from folkmoot.core.snapshot import sender as snapshot_sender
-from folkmoot.core.state.applying import context, entry_frame
+from folkmoot.core.state import work_budget
+from folkmoot.core.state.applying import entry_frame
 from folkmoot.core.storage import compaction, snapshot_output
 from tests.search.sim.options import Options
 from tests.support.low_bounds import LIMITS, PORTIONS, lowered
@@ -42,7 +43,7 @@ def scaled(options: Options) -> Iterator[None]:
         (client_turns, "SHARE", max(1, options.frame_bytes >> 8)),
         (client_turns, "TURN", max(2, options.frame_bytes >> 6)),
         (applier, "APPLY_BYTES_PER_TURN", options.apply_bytes),
-        (context, "TOLD_MAX", max(2, options.frame_bytes >> 6)),
+        (work_budget, "BATCH_WORK_MAX", max(2, options.frame_bytes >> 6)),
         (entry_frame, "DUE_MAX", max(2, options.frame_bytes >> 8)),
         (compaction, "STEP_COUNT", max(2, options.block_bytes // 64)),
         (snapshot_output, "BLOCK_BYTES", options.block_bytes),

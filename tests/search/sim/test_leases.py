@@ -54,7 +54,7 @@ BUGS = {
     "an evicted lease's locks pass on at once": (
         BUSY,
         SessionTable,
-        "over_at",
+        "release_time",
         lambda *_: 0,
         "LeasesLast",
     ),

@@ -29,8 +29,20 @@ BUGS = {
         "RulesDecide",
     ),
     "the policy is not restored": (POLICY, Policy, "of", lambda data: Policy(), "OneDigest"),
-    "revoked locks pass on at once": (POLICY, SessionTable, "over_at", lambda *_: 0, "KeptWhile"),
-    "revoked locks stay": (POLICY, SessionTable, "over_at", lambda *_: 1 << 60, "NothingOwned"),
+    "revoked locks pass on at once": (
+        POLICY,
+        SessionTable,
+        "release_time",
+        lambda *_: 0,
+        "KeptWhile",
+    ),
+    "revoked locks stay": (
+        POLICY,
+        SessionTable,
+        "release_time",
+        lambda *_: 1 << 60,
+        "NothingOwned",
+    ),
     "watches are not counted": (POLICY, Quotas, "_check_watches", lambda *_: None, "QuotasHold"),
     "bytes are not counted": (POLICY, Quotas, "_check_bytes", lambda *_: None, "QuotasHold"),
     "the leader raises the version alone": (

@@ -40,7 +40,8 @@ def applying(without: frozenset[str] = RECOVERY) -> dict[str, ast.Module]:
         if {getattr(node, "name", "") for node in tree.body} & (APART | without):
             continue
         found[name] = tree
-        for node in tree.body:
+        # The resource table imports its server-side parts in its constructor.
+        for node in ast.walk(tree) if name.endswith(".resources.table") else tree.body:
             if isinstance(node, ast.ImportFrom):
                 source = import_module(str(node.module))
                 imported = [source, *(getattr(source, one.name) for one in node.names)]

@@ -249,7 +249,7 @@ class Log:
         """
         mux = Multiplexer(registry or self.registry, self.limits)
         if registry is not None:
-            mux.foresee(self.faults)
+            mux.add_known_faults(self.faults)
         for data in self.batches:
             mux.apply(decode_batch(data))
         return mux

@@ -144,10 +144,10 @@ def test_what_is_ended_in_silence_counts_as_work() -> None:
     old.do(0, "offer", hashlib.sha256(b"secret").digest(), 1000, [room])
     new.do(0, "take_over", old.id, b"secret", 1000)
     new.do(room, "acquire", 1, None, 2)
-    assert context.told >= 100
+    assert context.budget.used >= 100
     new.send(*[[counter, "wait_for", [7 << 32 | request, 1, None]] for request in range(100)])
     new.do(counter, "add", 1)
-    assert context.told >= 100
+    assert context.budget.used >= 100
 
 
 @pytest.mark.slow

@@ -354,11 +354,11 @@ def test_what_is_refused_after_a_long_look_counts_as_work() -> None:
         client.do(tree, "grow", f"/a/{number}", b"")
     for _ in range(10):
         client.do(many, "insert", None, [b"x"] * 1000)
-    told = log.mux._frame.context
+    budget = log.mux._frame.context.budget
     for resource, name, args, least in (
         (tree, "cut", ["/a", True], 1000),
         (many, "remove", [b"y"], 200),
     ):
         client.do(resource, name, *args)
-        assert told.told >= least
+        assert budget.used >= least
     assert steps(lambda: client.do(tree, "cut", "/a", False)) < 8000, "one child is enough"

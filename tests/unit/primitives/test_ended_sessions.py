@@ -7,8 +7,8 @@ import pytest
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.protocol.choice import CHOICES_MAX, NUMBER_BITS
 from folkmoot.core.state.applying import context
-from folkmoot.core.state.applying.context import ASIDE_MAX
 from folkmoot.core.state.machine import Registry
+from folkmoot.core.state.work_budget import CLEANUP_WORK_MAX
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.scratch import Log
 
@@ -22,7 +22,9 @@ def test_a_party_whose_session_has_ended_lets_nobody_in(
     log: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Reproduces a barrier for two that opened for one: it had not heard of the end yet."""
-    monkeypatch.setattr(context, "LOSS", ASIDE_MAX // 3 + 1)  # three hear of it in a batch
+    monkeypatch.setattr(
+        context, "HOOK_WORK", CLEANUP_WORK_MAX // 3 + 1
+    )  # three hear of it in a batch
     for barrier, wait in (("barrier", "wait"), ("double_barrier", "enter")):
         gone, again, other = log.client(), log.client(), log.client()
         for number in range(9):

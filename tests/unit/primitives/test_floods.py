@@ -30,7 +30,7 @@ def kinds(log: Log, client: Client) -> list[str]:
 )
 def test_a_bulk_write_leaves_the_same_state_as_key_by_key(monkeypatch, limits, flood):
     """Earlier releases apply it key by key."""
-    monkeypatch.setattr("folkmoot.core.state.applying.context.FLOOD_MAX", flood)
+    monkeypatch.setattr("folkmoot.core.state.applying.outbox.BATCH_EVENTS_MAX", flood)
 
     def states():
         log, random = Log(LimitsConfig(**limits), Registry.of(BUILTIN_MACHINES)), Random(1)
@@ -42,7 +42,12 @@ def test_a_bulk_write_leaves_the_same_state_as_key_by_key(monkeypatch, limits, f
             keys = [random.choice("aaaaaaab") + str(n) for n in random.sample(range(12), 7)]
             values = dict.fromkeys(keys, bytes(random.choice([0, 200])))
             clients[0].do(m, "set_many", values, random.choice([0, -1, 5]))
-            yield log.mux.digest(), context.told, context.sent, log.mux.sessions.kept.size_bytes
+            yield (
+                log.mux.digest(),
+                context.budget.used,
+                context.outbox.sent,
+                log.mux.sessions.kept.size_bytes,
+            )
         log.restart()
 
     in_bulk = [*states()]
@@ -55,7 +60,7 @@ def test_watchers_look_anew_where_one_entry_has_too_much_to_tell(
     monkeypatch: pytest.MonkeyPatch, by_closing: bool
 ) -> None:
     """Reproduces 9,000 candidacies that ended before 500 watchers, which took ten seconds."""
-    monkeypatch.setattr("folkmoot.core.state.applying.context.FLOOD_MAX", 10)
+    monkeypatch.setattr("folkmoot.core.state.applying.outbox.BATCH_EVENTS_MAX", 10)
     log = new_log()
     many, successor, *watchers = (log.client() for _ in range(5))
     election = many.open("e", "election")
@@ -65,7 +70,9 @@ def test_watchers_look_anew_where_one_entry_has_too_much_to_tell(
     for watcher in watchers:
         watcher.do(election, "subscribe", "key", "candidates")
     many.close() if by_closing else many.do(election, "resign")
-    assert len(log.mux._frame.context.publications[election]) < 130, "not 300 for the watchers"
+    assert len(log.mux._frame.context.outbox.publications[election]) < 130, (
+        "not 300 for the watchers"
+    )
     successor.keep_alive()  # any later batch tells who was cut
     assert [kinds(log, watcher)[-1] for watcher in watchers] == ["resync"] * 3
     if by_closing:
@@ -76,7 +83,7 @@ def test_watchers_look_anew_where_one_entry_has_too_much_to_tell(
 def test_the_bound_is_for_a_whole_transaction_and_other_events_stay(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("folkmoot.core.state.applying.context.FLOOD_MAX", 10)
+    monkeypatch.setattr("folkmoot.core.state.applying.outbox.BATCH_EVENTS_MAX", 10)
     log = new_log()
     many, watcher = log.client(), log.client()
     counter, elections = many.open("c", "counter"), [many.open(one, "election") for one in "abd"]
@@ -152,7 +159,7 @@ class Noisy(Machine):
 
 @pytest.fixture
 def noisy(monkeypatch: pytest.MonkeyPatch) -> tuple[Log, Client, int]:
-    monkeypatch.setattr("folkmoot.core.state.applying.context.FLOOD_MAX", 3)
+    monkeypatch.setattr("folkmoot.core.state.applying.outbox.BATCH_EVENTS_MAX", 3)
     log = Log(LimitsConfig(), Registry.of([Noisy]))
     client = log.client()
     return log, client, client.open("a", "noisy")

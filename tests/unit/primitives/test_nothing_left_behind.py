@@ -722,8 +722,8 @@ def test_a_listing_waits_for_a_resync_that_the_servers_owe(
 
         monkeypatch.setattr(type(read._resource), "query", write_between_pages)
         with monkeypatch.context() as patch:  # events are left out, and nobody is told so yet
-            patch.setattr("folkmoot.core.state.applying.context.FLOOD_MAX", -1)
-            patch.setattr(EntryFrame, "_tell_session", lambda *_: None)
+            patch.setattr("folkmoot.core.state.applying.outbox.BATCH_EVENTS_MAX", -1)
+            patch.setattr(EntryFrame, "_send_resyncs", lambda *_: None)
             reading = read.children() if how == "children" else read.items()
             listing: asyncio.Task[Any] = asyncio.create_task(reading)
             await has_written.wait()

@@ -68,7 +68,7 @@ def test_a_quarantine_overrides_the_refusal():
 
 def test_a_fault_that_is_not_in_the_log_yet_may_recur(monkeypatch):
     world = cluster(1)
-    monkeypatch.setattr(type(world[1].replica.findings), "say", lambda *_: None)
+    monkeypatch.setattr(type(world[1].replica.findings), "next_report", lambda *_: None)
     world.do(FAIL)
     applied_log(world[1]).record_stop()
     start(world, OLD)

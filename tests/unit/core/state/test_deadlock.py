@@ -306,7 +306,7 @@ def test_the_work_that_a_search_counts_grows_with_its_steps() -> None:
         world.do(client, resource, "acquire", request, None)
     world.do(client, 0, "blocked", 98, [[mine, 2]], [[world.ids["c"], 1]])
     search = partial(world.do, client, 0, "blocked", 99, [[room, 9000]], [[mine, 1]])
-    assert 2000 < steps_of(world, search) < 20 * world.log.mux._frame.context.told
+    assert 2000 < steps_of(world, search) < 20 * world.log.mux._frame.context.budget.used
 
 
 def test_a_circle_is_found_beside_tasks_that_wait_for_many_locks() -> None:
@@ -360,6 +360,6 @@ def test_one_session_has_only_its_share(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_a_search_that_is_given_up_refuses_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("folkmoot.core.state.resources.directory.SEARCH_WORK_MAX", 1)
+    monkeypatch.setattr("folkmoot.core.state.resources.deadlock_search.SEARCH_WORK_MAX", 1)
     _, answer = circle_of("abc")
     assert answer is None

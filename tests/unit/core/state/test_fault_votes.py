@@ -413,9 +413,9 @@ def test_what_is_remembered_is_bounded() -> None:
 def test_what_the_log_has_by_now_is_not_told_again() -> None:
     findings = Findings(NodeId(1), 1.0, 0)
     findings.applied(failed(FAULT), {}, QUORUMS)
-    assert findings.say(now=0.0) is not None
+    assert findings.next_report(now=0.0) is not None
     findings.applied(Applied(found=[Found(1, [FAULT], [])]), {}, QUORUMS)
-    assert findings.say(now=1.0) is None
+    assert findings.next_report(now=1.0) is None
 
 
 def test_many_faults_at_once_are_told_at_once() -> None:
@@ -426,11 +426,11 @@ def test_many_faults_at_once_are_told_at_once() -> None:
         Applied(failed=[ResourceFailed("bad", one, None) for one in faults]), {}, QUORUMS
     )
     told = []
-    while (group := findings.say(now=1.0)) is not None:
+    while (group := findings.next_report(now=1.0)) is not None:
         told += decode_findings(group.payload).faults
     assert told == faults
     assert findings.deadline() == 2.0
-    group = findings.say(now=2.0)
+    group = findings.next_report(now=2.0)
     assert group is not None
     assert decode_findings(group.payload).faults == faults[:FAULTS_MAX], "until the log has them"
 
@@ -444,13 +444,13 @@ def test_what_there_is_to_say_goes_into_entries_of_a_bounded_size() -> None:
         findings.could_not_save(resource_id)
     told = []
     for now in (0.0, 2.0):
-        group = findings.say(now)
+        group = findings.next_report(now)
         assert group is not None
         said = decode_findings(group.payload)
         told.append((len(said.faults), len(said.unsaved)))
         findings.applied(Applied(found=[said]), {}, [{NodeId(1), NodeId(3)}])
     assert told == [(FAULTS_MAX, FAULTS_MAX), (5, 5)]
-    assert findings.say(4.0) is None
+    assert findings.next_report(4.0) is None
 
 
 @pytest.mark.parametrize(

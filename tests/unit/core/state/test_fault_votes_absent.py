@@ -115,7 +115,7 @@ def test_what_is_not_there_was_deleted_or_never_was(where: str) -> None:
     if where == "failed here":
         findings.applied(failed(FAULT), {}, QUORUMS)
     findings.applied(Applied(found=[Found(2, [FAULT], [])]), {}, QUORUMS)
-    group = findings.say(0.0)
+    group = findings.next_report(0.0)
     assert group is not None
     assert decode_findings(group.payload).faults == [SOUND if where == "nowhere" else FAULT]
 
@@ -175,7 +175,7 @@ def test_a_lone_server_that_stalled_before_it_told_of_a_fault_starts_again(
         member.turn()
     world.now += 2.0 * SETTLED_MS / 1000
     member.replica.router.take_forwarded(NodeId(2), [later])
-    with mock.patch.object(Findings, "say", return_value=None):
+    with mock.patch.object(Findings, "next_report", return_value=None):
         member.turn()
     member.write()
     restart(world, 1)

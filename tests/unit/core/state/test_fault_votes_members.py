@@ -184,14 +184,14 @@ def test_who_awaits_a_verdict_says_again_what_it_found() -> None:
     findings = Findings(NodeId(1), 1.0, 0)
     findings.applied(failed(FAULT), {}, QUORUMS)
     for now in (0.0, REMIND, 2 * REMIND):
-        group = findings.say(now)
+        group = findings.next_report(now)
         assert group is not None
         found = decode_findings(group.payload)
         assert found.faults == [FAULT]
         findings.applied(Applied(found=[found]), {}, QUORUMS)
-        assert findings.say(now + REMIND - 1) is None
+        assert findings.next_report(now + REMIND - 1) is None
     findings.applied(Applied(found=[Found(2, [FAULT], [])]), {}, QUORUMS)
-    assert findings.say(10 * REMIND) is None
+    assert findings.next_report(10 * REMIND) is None
 
 
 def test_who_has_nothing_left_that_could_differ_follows_the_verdict() -> None:
@@ -211,7 +211,7 @@ def test_who_began_with_a_wrong_snapshot_hears_the_verdict_again() -> None:
     for speaker, expected in ((late, SOUND), (first, FAULT)):
         first.applied(Applied(found=[found]), {}, QUORUMS)
         late.applied(Applied(found=[found]), {resource.id: resource}, QUORUMS)
-        group = speaker.say(0.0)
+        group = speaker.next_report(0.0)
         assert group is not None
         found = decode_findings(group.payload)
         assert found.faults == [expected]
@@ -302,7 +302,7 @@ def test_what_was_found_is_said_again_to_the_next_leader_at_once() -> None:
     findings = next(one for one in world.up if one is not old).replica.findings
     findings.retry_s = 1000
     findings.could_not_save(99)
-    assert findings.say(world.now) is not None  # and lost on its way
+    assert findings.next_report(world.now) is not None  # and lost on its way
     old.kill()
     world.elect()
     world.run(1.0)

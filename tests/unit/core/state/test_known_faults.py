@@ -164,7 +164,7 @@ class Story:
 def replay(log: Log) -> Iterator[tuple[Any, bytes]]:
     """Apply the log on a server that is told of all faults before."""
     told = Multiplexer(MACHINES, NARROW)
-    told.foresee(log.faults)
+    told.add_known_faults(log.faults)
     for data in log.batches:
         yield told.apply(decode_batch(data)), told.digest()
 

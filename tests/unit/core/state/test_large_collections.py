@@ -134,7 +134,7 @@ def test_a_snapshot_has_all_that_a_large_clear_superseded(monkeypatch, is_given_
             state.multiplexer.freeze()
         next(pauses.remove(state))
         if is_given_up:
-            state.multiplexer._changes.give_up()
+            state.multiplexer._changes.abort_freeze()
         freeze = state.multiplexer.freeze()
         while not freeze.step(1):
             pass

@@ -6,9 +6,9 @@ import pytest
 
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.state.applying import context
-from folkmoot.core.state.applying.context import ASIDE_MAX, TOLD_MAX
 from folkmoot.core.state.machine import Context, Registry
 from folkmoot.core.state.sessions import encode_close
+from folkmoot.core.state.work_budget import BATCH_WORK_MAX, CLEANUP_WORK_MAX
 from tests.support.core.scratch import Client, Log, Scratch, session_of
 
 COUNT = 12
@@ -17,7 +17,7 @@ COUNT = 12
 @pytest.fixture(autouse=True)
 def three_in_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     """So many machines hear of ends in one batch."""
-    monkeypatch.setattr(context, "LOSS", ASIDE_MAX // 3 + 1)
+    monkeypatch.setattr(context, "HOOK_WORK", CLEANUP_WORK_MAX // 3 + 1)
 
 
 def holder_and_waiter(log: Log) -> tuple[Client, Client, list[int]]:
@@ -125,7 +125,7 @@ def test_deadlines_go_before_the_ends_of_sessions() -> None:
 def test_who_leaves_many_resources_leaves_room_for_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(context, "LOSS", TOLD_MAX // 3 + 1)
+    monkeypatch.setattr(context, "HOOK_WORK", BATCH_WORK_MAX // 3 + 1)
     log = Log(LimitsConfig())
     holder, _, resources = holder_and_waiter(log)
     (results,) = holder.send(*([0, "close", [[one]]] for one in resources[:9]))[:1]
@@ -148,7 +148,7 @@ def test_what_was_told_before_a_known_fault_is_taken_back_everywhere(
     """One resource hears of two ends at one index, and fails at the second; another has failed in
     between. Who is told of the faults does not call the machine there.
     """
-    monkeypatch.setattr(context, "LOSS", ASIDE_MAX // 16)
+    monkeypatch.setattr(context, "HOOK_WORK", CLEANUP_WORK_MAX // 16)
     log = Log(LimitsConfig(), Registry.of([Moody]))
     busy, both, one, watcher = (log.client(str(number), 10_000) for number in range(4))
     for number in range(16):

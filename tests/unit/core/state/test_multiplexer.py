@@ -16,8 +16,9 @@ from folkmoot.core.errors import (
 )
 from folkmoot.core.protocol.batch import Group, Kind, decode_batch, encode_batch
 from folkmoot.core.protocol.client_frames import check_operation, decode_operations, encode_commands
+from folkmoot.core.state import work_budget
 from folkmoot.core.state.apply_results import Applied
-from folkmoot.core.state.applying import context, entry_frame
+from folkmoot.core.state.applying import entry_frame
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, encode_open
 from tests import ROOT
@@ -144,7 +145,7 @@ def test_very_many_deadlines_are_divided_among_batches(monkeypatch: pytest.Monke
 def test_deadlines_leave_half_of_what_a_batch_may_tell_to_its_commands(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(context, "TOLD_MAX", 4)
+    monkeypatch.setattr(work_budget, "BATCH_WORK_MAX", 4)
     log = Log()
     client = log.client()
     client.do(SUM, "watch")

@@ -9,6 +9,7 @@ import pytest
 from folkmoot.core.errors import CommandError, ConfigError
 from folkmoot.core.protocol.batch import decode_batch
 from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.state import work_budget
 from folkmoot.core.state.applying import context
 from folkmoot.core.state.applying.commands import CHANGED
 from folkmoot.core.state.machine import Context, Machine, Registry, command
@@ -181,8 +182,8 @@ def test_what_a_failed_command_has_told_takes_no_room_of_those_behind_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Or a server that knows of the fault, where nothing is told, would take more of the batch."""
-    monkeypatch.setattr(context, "TOLD_MAX", 10)
-    monkeypatch.setattr(context, "LOSS", 1)
+    monkeypatch.setattr(work_budget, "BATCH_WORK_MAX", 10)
+    monkeypatch.setattr(context, "HOOK_WORK", 1)
     log = Log(SMALL, Registry.of([Scratch, Flooding]))
     client, other = log.client(), log.client()
     sound, flooding = client.open("sound"), client.open("f", "flooding")
@@ -227,7 +228,7 @@ def test_a_write_that_a_failed_fence_kept_out_stays_out_where_the_machine_was_me
 
 def test_failures_are_work(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reproduces 2,000 machines that failed at one index, and stopped all servers for seconds."""
-    monkeypatch.setattr(context, "TOLD_MAX", 100)
+    monkeypatch.setattr(work_budget, "BATCH_WORK_MAX", 100)
     log = Log(registry=Registry.of([Broken, Scratch]))
     client, gone = log.client("", 60_000), log.client("", 60_000)
     for number in range(30):
@@ -256,8 +257,8 @@ def test_a_failure_takes_back_what_its_resource_did_and_nothing_else(
     """Reproduces one broken machine after another, between which a batch could clear any number of
     maps: all servers stood still.
     """
-    monkeypatch.setattr(context, "TOLD_MAX", 100)
-    monkeypatch.setattr(context, "LOSS", 1)
+    monkeypatch.setattr(work_budget, "BATCH_WORK_MAX", 100)
+    monkeypatch.setattr(context, "HOOK_WORK", 1)
     log = Log(registry=Registry.of([Busy]))
     client = log.client()
     sound, *failing = (client.open(str(number), "busy") for number in range(4))
@@ -267,7 +268,7 @@ def test_a_failure_takes_back_what_its_resource_did_and_nothing_else(
     assert len(results[0].values) == 5
     assert log.replay().digest() == log.mux.digest()
     known = Multiplexer(log.registry, log.limits)
-    known.foresee(log.faults)
+    known.add_known_faults(log.faults)
     for data in log.batches:
         known.apply(decode_batch(data))
     assert known.digest() == log.mux.digest()
@@ -424,7 +425,7 @@ def test_a_resource_that_cannot_be_restored_is_broken_where_that_is_known(
     assert (fault.index, fault.resource_id) == (5, resource)
     restored = restore(log.snapshot, log.registry, log.limits, known=[fault])
     replayed = Multiplexer(log.registry, log.limits)
-    replayed.foresee([fault])
+    replayed.add_known_faults([fault])
     for number, data in enumerate(log.batches):
         replayed.apply(decode_batch(data))
         if number >= behind:
@@ -442,7 +443,7 @@ def test_a_fault_that_is_heard_of_late_breaks_what_is_sound_here() -> None:
     resource = client.open("sum")
     assert client.do(resource, "fault", "raise") is None
     fault = Fault(3, resource, "'fault'", "raised KeyError")
-    log.mux.foresee([fault, Fault(3, 99, "'gone'", "raised KeyError")])
+    log.mux.add_known_faults([fault, Fault(3, 99, "'gone'", "raised KeyError")])
     assert log.tick().failed[0].fault == fault
     assert fault_of(log, resource) == fault
     assert client.kinds() == ["broken"]

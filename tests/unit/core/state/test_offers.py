@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.config import LimitsConfig
-from folkmoot.core.state.applying.context import LOSS
 from folkmoot.core.state.journal import EndedSession
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import hash_secret
+from folkmoot.core.state.work_budget import HOOK_WORK
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.scratch import Log
 
@@ -62,7 +62,7 @@ def test_under_access_rules_a_history_does_not_tell_where_clients_were() -> None
 
 def test_an_offer_leaves_only_as_much_as_one_batch_may(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reproduces one that took five seconds. The rest goes with the session."""
-    monkeypatch.setattr("folkmoot.core.state.resources.directory.TOLD_MAX", 25)
+    monkeypatch.setattr("folkmoot.core.state.resources.directory.BATCH_WORK_MAX", 25)
     log = Log()
     old = log.client()
     ids = [old.open(str(number)) for number in range(5)]
@@ -85,5 +85,5 @@ def test_the_heirs_waits_count_as_work_and_only_where_something_is_handed_over()
     for old in holding, empty_handed:
         old.do(0, "offer", hash_secret(SECRET), 5000, [semaphore])
         assert heir.do(0, "take_over", old.id, SECRET, 5000) == ["s"]
-        work.append(log.mux._frame.context.told)
-    assert work[0] > 250 > work[1] >= 2 * LOSS
+        work.append(log.mux._frame.context.budget.used)
+    assert work[0] > 250 > work[1] >= 2 * HOOK_WORK

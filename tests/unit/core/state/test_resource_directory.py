@@ -84,7 +84,7 @@ def test_a_type_or_version_that_this_server_does_not_know_stops_it() -> None:
                 client.send(operation)
             (missing,) = error.value.resources
             again = Multiplexer(client.log.registry, client.log.limits)
-            again.foresee([missing.fault])
+            again.add_known_faults([missing.fault])
             for data in client.log.batches:
                 again.apply(decode_batch(data))
             found = [(one.name, one.id) for one in again.directory.broken.values()]
@@ -351,7 +351,7 @@ def test_the_directory_checks_its_arguments_like_any_machine() -> None:
 
 def test_a_session_has_only_so_many_resources_open(monkeypatch: pytest.MonkeyPatch) -> None:
     """The end of one with 450,000 locks stopped a server for 11 s, and others lost theirs."""
-    monkeypatch.setattr("folkmoot.core.state.resources.directory.OPENED_MAX", 2)
+    monkeypatch.setattr("folkmoot.core.state.resources.table.OPENED_MAX", 2)
     log = Log()
     client, other = log.client(), log.client()
     first = client.do(named("a"), "add", 1)[0]

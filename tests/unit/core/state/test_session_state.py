@@ -32,5 +32,5 @@ def test_a_record_omits_trailing_defaults_as_earlier_releases_did(fields, option
 
 @pytest.mark.parametrize(("early", "witness"), [(False, 0), (True, 3)])
 def test_an_ended_session_awaits_nothing_and_keeps_its_witness_only_if_early(early, witness):
-    left = attrs.evolve(session(), witness=3, awaited={(2, 1, 7)}).what_is_left(early=early)
+    left = attrs.evolve(session(), witness=3, awaited={(2, 1, 7)}).ended_copy(early=early)
     assert (left.awaited, left.witness) == (set(), witness)

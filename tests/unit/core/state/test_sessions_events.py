@@ -77,7 +77,7 @@ def test_sets_of_sessions_are_published_in_order() -> None:
     context.index = log.mux.index + 1
     assert list({1, 8}) == [8, 1], "the order that a small set happens to have"
     context.publish({1, 8}, "x")
-    assert list(context.dirty) == [1, 8]
+    assert list(context.outbox.dirty) == [1, 8]
 
 
 def test_bug_h3_a_new_leader_has_the_same_events_and_no_others() -> None:
@@ -188,7 +188,7 @@ def test_one_entry_cannot_fill_memory_before_it_is_settled() -> None:
     context.resource = log.mux.directory.resources[resource]
     context.publish([client.id] * 1000, "x")
     assert session.events.count == MAX + 1
-    assert context.overflowed == {client.id: {resource: True}}
+    assert context.outbox.overflowed == {client.id: {resource: True}}
     context.publish([client.id] * 3, "grant", keep=True)
     assert session.events.count == MAX + 4, "what may not be dropped is not"
 

@@ -10,10 +10,10 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.core.protocol.batch import encode_batch
 from folkmoot.core.protocol.unacknowledged_bytes import weight_of_events
-from folkmoot.core.state import sessions
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import Results, Session, SessionTable
+from folkmoot.core.state.sessions import table as sessions
 from folkmoot.core.state.sessions.deadlock import BlockedTask
 from folkmoot.core.state.sessions.events import KEPT, PendingEvents
 from folkmoot.core.state.sessions.session_end import as_many_as_fit
@@ -102,7 +102,7 @@ def test_a_hand_over_survives_a_snapshot_but_not_the_session() -> None:
     restored = Session.restore(unpack(Session.encode(one.snapshot())), {}, {})
     assert (restored.heir, restored.taken, restored.choices) == (one.heir, (5,), {6: None})
     assert restored.blocked[8].as_data() == one.blocked[8].as_data()
-    left = one.what_is_left(early=False)
+    left = one.ended_copy(early=False)
     assert (left.heir, left.taken, left.choices, left.kept_bytes) == (None, (), {}, 0)
 
 
@@ -116,7 +116,7 @@ def test_a_removed_session_counts_nowhere() -> None:
     assert (table.cut, table.kept.sessions, table.leave_at) == ({1: one}, 1, 0)
     assert table.places.unused_for("") is one
     table.leave_at = 99
-    assert table.over_at(table.remove(one)) == 0
+    assert table.release_time(table.remove(one)) == 0
     assert one.ended
     assert not table.places._origins
     one.events.add(9, b"late", KEPT)
@@ -173,8 +173,8 @@ def test_the_end_of_a_session_is_recorded_with_its_cause() -> None:
 
 def test_a_batch_that_has_told_its_share_tells_no_further_resource() -> None:
     context = Multiplexer(Registry.of([]), LimitsConfig())._frame.context
-    context.told = 50
-    assert not list(as_many_as_fit(context, [1], told_max=50))
+    context.budget.used = 50
+    assert not list(as_many_as_fit(context, [1], work_max=50))
 
 
 def test_extending_the_newest_batch_equals_adding_each_event() -> None:

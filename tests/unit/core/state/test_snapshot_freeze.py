@@ -518,7 +518,7 @@ def test_a_freeze_that_is_given_up_leaves_all_to_the_next(monkeypatch: pytest.Mo
         assert str(failed.cause) == "'a bug'"
         with pytest.raises(MachineFault, match=r"remainder\(\) of tally 't' "):
             snapshot_freeze.result()
-    log.mux.give_up_freeze()
+    log.mux.abort_freeze()
     client.do(shelf, "put", "e", 3)
     log.restart()
     assert log.mux.query(0, [shelf, "get", ["e"]]) == 3

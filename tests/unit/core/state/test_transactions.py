@@ -158,7 +158,7 @@ def test_what_may_have_failed_on_one_server_stops_it() -> None:
         together(client, [a, "change", [1]], [b, "change", [1, "has no memory"]])
     assert caught.value.fault is not None
     again = Multiplexer(REGISTRY, SMALL)
-    again.foresee([caught.value.fault.marked()])  # as an operator does, on all servers
+    again.add_known_faults([caught.value.fault.marked()])  # as an operator does, on all servers
     for data in log.batches:
         again.apply(decode_batch(data))
     assert [*again.directory.broken] == [b, a]

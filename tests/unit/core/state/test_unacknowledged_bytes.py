@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.state import work_budget
 from folkmoot.core.state.apply_results import Untaken
-from folkmoot.core.state.applying import context
 from tests.support.core.scratch import Client, Log, session_of
 
 KIB = b"x" * 1024
@@ -69,7 +69,7 @@ def test_a_batch_tells_so_much_and_the_commands_behind_come_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Reproduces 1,000 empty messages to 2,000 sessions, which stopped all servers for 30 s."""
-    monkeypatch.setattr(context, "TOLD_MAX", 20)
+    monkeypatch.setattr(work_budget, "BATCH_WORK_MAX", 20)
     log = Log(LimitsConfig())
     writer, *readers = (log.client() for _ in range(9))
     resource = writer.open("scratch")

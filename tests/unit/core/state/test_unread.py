@@ -7,10 +7,11 @@ from typing import Any
 import pytest
 
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.state import work_budget
 from folkmoot.core.state.applying import context
-from folkmoot.core.state.applying.context import TOLD_MAX
 from folkmoot.core.state.machine import Context, Registry
 from folkmoot.core.state.sessions import encode_restored, session_end
+from folkmoot.core.state.work_budget import BATCH_WORK_MAX
 from tests.support.core.scratch import Client, Log, Scratch, session_of
 from tests.support.core.snapshot_twin import finish, restore
 
@@ -74,8 +75,8 @@ def test_who_reads_no_grants_ends_however_many_they_are(monkeypatch: pytest.Monk
     """Reproduces five times `kept_bytes_max`: to cut those first in whom nothing can be cut was all
     that a second had time for.
     """
-    monkeypatch.setattr(context, "TOLD_MAX", 30)
-    monkeypatch.setattr(context, "ASIDE_MAX", 30)
+    monkeypatch.setattr(work_budget, "BATCH_WORK_MAX", 30)
+    monkeypatch.setattr(work_budget, "CLEANUP_WORK_MAX", 30)
     log = Log(SMALL)
     writer = log.client("writer", 3_600_000)
     resource = writer.open("scratch")
@@ -127,7 +128,7 @@ def test_what_a_machine_says_of_a_cut_session_does_not_end_it() -> None:
 def cut(monkeypatch: pytest.MonkeyPatch) -> tuple[Log, Client, Client, list[int]]:
     """A client that is to hear of thirty lost resources, over many batches."""
     for module in (context, session_end):
-        monkeypatch.setattr(module, "LOSS", TOLD_MAX // 16)
+        monkeypatch.setattr(module, "HOOK_WORK", BATCH_WORK_MAX // 16)
     log = Log(LimitsConfig(session_events_max=100))
     lazy, writer = log.client("lazy", 60_000), log.client("writer", 60_000)
     resources = [lazy.open(str(number)) for number in range(30)]
@@ -249,7 +250,7 @@ def test_who_leaves_does_not_wait_for_those_that_ended_early(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for module in (context, session_end):
-        monkeypatch.setattr(module, "LOSS", TOLD_MAX // 4)
+        monkeypatch.setattr(module, "HOOK_WORK", BATCH_WORK_MAX // 4)
     log = Log(SMALL)
     ended_early(log, log.client("", 3_600_000).open("lock"))
     log.tick()

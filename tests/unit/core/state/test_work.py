@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.config import LimitsConfig
+from folkmoot.core.state import work_budget
 from folkmoot.core.state.apply_results import Untaken
 from folkmoot.core.state.applying import commands, context
-from folkmoot.core.state.applying.context import TOLD_MAX
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.sessions import encode_close
+from folkmoot.core.state.work_budget import BATCH_WORK_MAX
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.scratch import Log, named
 
@@ -26,7 +27,7 @@ def test_a_frame_of_clears_is_done_over_several_batches(ttl: int) -> None:
     count = 400
     maps = [client.open(f"m{number}", "map") for number in range(3)]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(context, "TOLD_MAX", count // 20 if not ttl else count)
+        patch.setattr(work_budget, "BATCH_WORK_MAX", count // 20 if not ttl else count)
         for resource in maps:
             for key in range(count + 1):
                 client.do(resource, "set", str(key), b"", ttl)
@@ -47,7 +48,7 @@ def test_a_lock_that_many_dead_sessions_waited_for_has_rising_tokens() -> None:
     for one in (holder, *waiting, last):
         one.do(lock, "acquire", 1, None)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(context, "LOSS", TOLD_MAX)
+        patch.setattr(context, "HOOK_WORK", BATCH_WORK_MAX)
         log.batch(*(encode_close(one.id) for one in (holder, *waiting)))
     while log.mux.sessions.leaving:
         log.tick()
@@ -69,7 +70,7 @@ def test_a_waiter_behind_dead_ones_has_the_lock_when_they_are_gone() -> None:
     dead.do(lock, "acquire", 1, None)
     full = [dead.open(f"other {number}", "lock") for number in range(3)]
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(context, "LOSS", TOLD_MAX // 2 + 1)
+        patch.setattr(context, "HOOK_WORK", BATCH_WORK_MAX // 2 + 1)
         dead.close()  # two of the four hear of it: those with the lowest ids
         assert len(full) > len(log.mux.sessions.leaving) == 1
     holder.do(lock, "release", token)
@@ -85,7 +86,7 @@ def test_nobody_waits_in_an_election_that_only_dead_candidates_are_in(
     """Reproduces a candidate that waited though nobody led, and a transfer to it that broke the
     election, as the machine takes it that somebody leads then.
     """
-    monkeypatch.setattr(context, "LOSS", TOLD_MAX // 3 + 1)
+    monkeypatch.setattr(context, "HOOK_WORK", BATCH_WORK_MAX // 3 + 1)
     log = new_log()
     leader, gone, alive = (log.client(str(number), 10_000) for number in range(3))
     for number in range(12):
@@ -113,7 +114,7 @@ def test_a_session_that_loses_events_keeps_its_locks(
     for resource in watched:
         holder.do(resource, "watch")
         writer.do(resource, "add", 1)
-    monkeypatch.setattr(context, "TOLD_MAX", 1 if is_full else TOLD_MAX)
+    monkeypatch.setattr(work_budget, "BATCH_WORK_MAX", 1 if is_full else BATCH_WORK_MAX)
     writer.do(watched[0], "add", 1)
     assert set(holder.kinds()) == {"resync"}
     assert log.mux.sessions.get(holder.id) is not None
@@ -130,7 +131,7 @@ def test_all_that_takes_long_counts() -> None:
     def counted(resource: int, name: str, *args: object) -> int:
         client.low_water = client.sequence
         client.do(resource, name, *args)
-        return log.mux._frame.context.told
+        return log.mux._frame.context.budget.used
 
     large, topic = client.open("m", "map"), client.open("t", "topic", count=count)
     assert counted(large, "set_many", {str(key): b"" for key in range(count)}, 0) >= count
@@ -157,15 +158,17 @@ def test_all_that_takes_long_counts() -> None:
             one.do(waited, claim, request, *args)
         one.low_water = one.sequence
         one.do(0, "close", [waited])
-        assert log.mux._frame.context.told >= count, kind
+        assert log.mux._frame.context.budget.used >= count, kind
     watched = [gone.open(str(number), "map") for number in range(30)]
     for resource in watched:
         gone.do(resource, "subscribe", "prefix", "")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(context, "LOSS", TOLD_MAX // 4)
+        patch.setattr(context, "HOOK_WORK", BATCH_WORK_MAX // 4)
         gone.close()
         told = counted(watched[-1], "set", "x", b"")
-    assert told == TOLD_MAX // 4 + 2, "a filter was let go, and a dead session was passed over"
+    assert told == BATCH_WORK_MAX // 4 + 2, (
+        "a filter was let go, and a dead session was passed over"
+    )
 
 
 def test_behind_very_much_work_nothing_is_done_in_the_same_batch(
@@ -175,8 +178,8 @@ def test_behind_very_much_work_nothing_is_done_in_the_same_batch(
     log = new_log()
     clients = [log.client(str(number), 60_000) for number in range(5)]
     values = {str(key): b"" for key in range(100)}
-    monkeypatch.setattr(context, "TOLD_MAX", 120)
-    monkeypatch.setattr(commands, "TOLD_MAX", 120)
+    monkeypatch.setattr(work_budget, "BATCH_WORK_MAX", 120)
+    monkeypatch.setattr(commands, "BATCH_WORK_MAX", 120)
     operation = [named("m", "map"), "set_many", [values, 0]]
     results = log.batch(*(one.group(operation) for one in clients)).results
     assert [one.untaken for one in results] == [None, None, None, Untaken.LATE, Untaken.LATE]

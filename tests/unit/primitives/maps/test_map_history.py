@@ -116,7 +116,7 @@ async def test_a_gap_is_a_resync(cluster, cause):
 @pytest.mark.parametrize("is_configured_later", [False, True])
 async def test_an_overflow_inside_a_write(cluster, monkeypatch, cause, is_configured_later):
     if cause == "flood":
-        monkeypatch.setattr("folkmoot.core.state.applying.context.FLOOD_MAX", 1)
+        monkeypatch.setattr("folkmoot.core.state.applying.outbox.BATCH_EVENTS_MAX", 1)
     m = cluster.map("m", history=0 if is_configured_later else 100)
     async with m.watch(buffer=2 if cause == "buffer" else None) as changes:
         if is_configured_later:

@@ -61,7 +61,7 @@ def test_the_leader_names_a_resource_that_had_too_much_to_tell(
 ) -> None:
     world, traced = cluster(3), list[object]()
     world.do([named("x"), "watch", []])
-    monkeypatch.setattr("folkmoot.core.state.applying.context.FLOOD_MAX", 0)
+    monkeypatch.setattr("folkmoot.core.state.applying.outbox.BATCH_EVENTS_MAX", 0)
     for one in world.up:
         monkeypatch.setattr(one.replica.local, "trace", traced.append)
     world.do(*[[named("x"), "add", [1]]] * 3)

@@ -17,8 +17,9 @@ from folkmoot.core.replica.applier import APPLY_ENTRIES_PER_TURN
 from folkmoot.core.replica.serving.backlog import SHARE, TURN, TURN_S
 from folkmoot.core.replica.serving.command_gate import ACKNOWLEDGE_S
 from folkmoot.core.replica.serving.connection import ClientConnection
+from folkmoot.core.state import work_budget
 from folkmoot.core.state.apply_results import Kept
-from folkmoot.core.state.applying import context, entry_frame
+from folkmoot.core.state.applying import entry_frame
 from tests.support.core.members import Members
 from tests.support.replica.links import ADD, Client, Link, served
 
@@ -221,7 +222,7 @@ def test_a_held_session_may_fill_no_more_than_its_own_room(count: int) -> None:
 def test_commands_that_tell_very_many_are_applied_over_several_batches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(context, "TOLD_MAX", 10)
+    monkeypatch.setattr(work_budget, "BATCH_WORK_MAX", 10)
     world = served()
     clients = [Client(world) for _ in range(5)]
     topic = ["t", "topic", 1, {}]
