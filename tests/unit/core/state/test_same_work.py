@@ -13,7 +13,6 @@ from copy import deepcopy
 from functools import cache
 from importlib import import_module
 from operator import attrgetter
-from pathlib import Path
 from zlib import crc32
 
 from folkmoot import Context, Machine, command
@@ -25,6 +24,7 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_close, hash_secret
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.releases import old_logs
+from tests.releases.archives import RECORDED
 from tests.support.core import pins
 from tests.support.core.scratch import Log
 
@@ -209,7 +209,7 @@ def test_measured_work_is_unchanged(rewrite: bool) -> None:
             log.batch(Group(Kind.INITIALIZE, 1, payload))
             found += [f"{leader} leader, {step}: {work(log.mux)}" for step in scenario(log)]
     for name, numbers in LOGS.items():
-        logs = old_logs.load(Path(old_logs.__file__).with_name(f"{name}.logs.xz"))
+        logs = old_logs.load(RECORDED / f"{name}.logs.xz")
         for number in numbers:
             limits = with_replicated_limits(LimitsConfig(), logs[number].limits)
             state, counts = Multiplexer(REGISTRY, limits), []
