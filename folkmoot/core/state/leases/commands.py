@@ -29,13 +29,12 @@ from folkmoot.core.state.access.policy_commands import PolicyCommands
 from folkmoot.core.state.contract.signature import Between, Size
 from folkmoot.core.state.deadlines import Deadlines
 from folkmoot.core.state.journal import CLOSED, EVICTED
-from folkmoot.core.state.leases import table as leases
-from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine import command, for_anybody, frees, operates, query
 
 if TYPE_CHECKING:
     from folkmoot.core.state.access.quotas import Quotas
     from folkmoot.core.state.applying.context import EntryContext, ReadContext
+    from folkmoot.core.state.leases.table import Lease
     from folkmoot.core.state.snapshot_freeze import Changes
 
 LISTED_MAX = 500
@@ -74,11 +73,13 @@ class LeaseCommands(PolicyCommands):
         label: Annotated[str, Size(LEASE_LABEL_BYTES_MAX)],
     ) -> int:
         """Create a lease, and return its number."""
+        from folkmoot.core.state.leases.table import LEASES_MAX, Lease  # not loaded in clients
+
         table, creator = self._sessions.leases, self._sessions.holder(context.session)
         self.quotas.check(
             context.identity, "leases", len(table.by_identity.get(context.identity, ()))
         )
-        if len(table) >= leases.LEASES_MAX:
+        if len(table) >= LEASES_MAX:
             raise LimitExceeded(
                 f"the cluster has {len(table)} leases, which is the limit: revoke some, or wait "
                 "until they expire"
@@ -146,6 +147,8 @@ class LeaseCommands(PolicyCommands):
 
         An admin also sees those that have ended early and keep their grants, to revoke them.
         """
+        from folkmoot.core.state.leases.table import Lease  # not loaded in clients
+
         table, by_number = self._sessions.leases, attrgetter("id")
         leaving = self._sessions.leaving.values()
         ended = [one for one in leaving if isinstance(one, Lease) and one.early and one.id > after]
@@ -179,7 +182,7 @@ class LeaseCommands(PolicyCommands):
                 "token of the client that created it"
             )
         followers = lease.followers
-        is_crowded = len(followers) >= leases.FOLLOWERS_MAX and all(
+        is_crowded = len(followers) >= table.followers_max and all(
             map(self._sessions.get, followers)
         )
         if is_crowded and attempt and context.session not in followers:

@@ -131,6 +131,11 @@ class LeaseTable:
     def __iter__(self) -> Iterator[Lease]:
         return iter(self.by_number.values())
 
+    @property
+    def followers_max(self) -> int:
+        """The most sessions that may receive the events of one lease."""
+        return FOLLOWERS_MAX
+
     def after(self, number: int) -> Iterator[Lease]:
         """Iterate over the leases with higher numbers, in order."""
         return map(self.by_number.__getitem__, self._numbers.walk(number + 1))

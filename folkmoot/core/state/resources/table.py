@@ -23,7 +23,6 @@ from folkmoot.core.protocol.codec_record import CODEC_KEY, claim_in, without_cla
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.access.policy import CLIENT
 from folkmoot.core.state.deadlines import Deadlines
-from folkmoot.core.state.leases.table import Lease
 from folkmoot.core.state.machine import (
     Machine,
     Registry,
@@ -36,6 +35,7 @@ from folkmoot.transport.codec import pack
 
 if TYPE_CHECKING:
     from folkmoot.core.state.applying.context import EntryContext
+    from folkmoot.core.state.leases.table import Lease
     from folkmoot.core.state.sessions.table import Session, SessionTable
     from folkmoot.core.state.snapshot_freeze import Changes
 
