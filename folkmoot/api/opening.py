@@ -190,9 +190,9 @@ def _report_unused(
     if count_downtime and not root:
         report_unapplied("url", url, "count_downtime=True", "shared:// or a directory")
     if count_downtime is False and root:
-        from folkmoot.core.storage.downtime_files import SETTING
+        from folkmoot.core.storage.layout import COUNT_DOWNTIME
 
-        if os.path.exists(path := os.path.join(root, SETTING)):
+        if os.path.exists(path := os.path.join(root, COUNT_DOWNTIME)):
             report_unapplied("downtime_kept", path)
 
 

@@ -14,6 +14,7 @@ import attrs
 
 from folkmoot.core.config import TlsConfig
 from folkmoot.core.diagnostics import loggers
+from folkmoot.core.storage.layout import MANIFEST
 
 
 class _Anchored(str):
@@ -39,7 +40,7 @@ def as_given(path: str) -> str:
 
 def data_directory(path: str) -> str:
     """Return the data directory to use for a result of `anchored`, at first use."""
-    return _choose(path, "MANIFEST", "data")
+    return _choose(path, MANIFEST, "data")
 
 
 def with_certificates(tls: TlsConfig) -> TlsConfig:

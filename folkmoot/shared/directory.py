@@ -6,6 +6,7 @@ import os
 from pathlib import Path
 
 from folkmoot.core.errors import StorageError
+from folkmoot.core.storage.layout import is_data_directory
 from folkmoot.shared.layout import Layout
 from folkmoot.system import disk, ownership, volumes
 
@@ -35,7 +36,7 @@ def validate(root: str) -> None:
 
 def has_data(root: str) -> bool:
     """Whether a server has initialized the directory."""
-    return Path(root, "MANIFEST").exists()
+    return is_data_directory(root)
 
 
 def require_data(root: str) -> None:

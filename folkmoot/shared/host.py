@@ -20,7 +20,7 @@ from folkmoot.core.errors import DirectoryLocked
 from folkmoot.core.protocol.levels import PROGRAM, level_of
 from folkmoot.core.server.unsynced_tail import UnsyncedTail
 from folkmoot.core.state.access.policy import LOCAL
-from folkmoot.core.storage import hard_state
+from folkmoot.core.storage.layout import HARD_STATE
 from folkmoot.node import Node
 from folkmoot.shared import directory
 from folkmoot.shared.control import ServerInfo, query
@@ -122,7 +122,7 @@ class Host:
             kind = volumes.file_system(layout.root)
             if kind in volumes.DOUBTFUL or kind.startswith("fuse"):
                 raise OSError(f"file locks on {kind} are not reliable")
-            issuer = stack.enter_context(closing(ReceiptIssuer(f"{layout.root}/{hard_state.NAME}")))
+            issuer = stack.enter_context(closing(ReceiptIssuer(f"{layout.root}/{HARD_STATE}")))
             listener = stack.enter_context(endpoint.listening(layout.receipts))
         except OSError as error:
             log.info("every lock is synced to the disk: %s", error)

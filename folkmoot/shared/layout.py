@@ -10,10 +10,11 @@ import os
 from contextlib import suppress
 from typing import Protocol
 
+from folkmoot.core.storage.layout import SHARED_DIR
 from folkmoot.system import disk, locks
 from folkmoot.system.processes import at_fork
 
-SUBDIRECTORY = ".shared"
+SUBDIRECTORY = SHARED_DIR
 POLL_S = 0.01
 
 _FLAGS = os.O_RDWR | os.O_CREAT | disk.NO_FOLLOW

@@ -35,6 +35,7 @@ from folkmoot.cli.local.ports import HOST, Reservation
 from folkmoot.cli.local.ports import free_ports as free_ports
 from folkmoot.core.config import Member
 from folkmoot.core.errors import ConfigError, Unavailable
+from folkmoot.core.storage.layout import is_data_directory
 from folkmoot.core.types import NodeId
 from folkmoot.settings import config_sources
 from folkmoot.system.error_text import error_text
@@ -362,7 +363,7 @@ def newcomer(
     finally:
         server.kill()
         ports.close()
-        if has_left() or not (directory / "data" / "MANIFEST").exists():
+        if has_left() or not is_data_directory(directory / "data"):
             shutil.rmtree(directory, ignore_errors=True)
 
 

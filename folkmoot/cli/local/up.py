@@ -24,6 +24,7 @@ from folkmoot.cli.operate.gateway import (
     curl_examples,
     prepare_process,
 )
+from folkmoot.core.storage.layout import is_data_directory
 from folkmoot.system import shell
 
 if TYPE_CHECKING:
@@ -194,7 +195,7 @@ async def add_server(options: Options, machines: Sequence[str]) -> int:
                     await leave(options, server.member.peer_address)
                     has_left = True
             finally:
-                if not has_left and (server.config_path.parent / "data" / "MANIFEST").exists():
+                if not has_left and is_data_directory(server.config_path.parent / "data"):
                     options.notice(
                         "the server could not leave, and the cluster may need its vote: restart "
                         f"it with `folkmoot server --config {server.config_path}{named}`, then "

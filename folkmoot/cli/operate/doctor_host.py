@@ -25,7 +25,7 @@ from folkmoot.core.errors import FolkmootError, StorageError
 from folkmoot.core.replica.membership.founding import check_founder, required_node_id
 from folkmoot.core.server.self_report import host_facts, settings_of
 from folkmoot.core.snapshot.bootstrap import Bootstrap
-from folkmoot.core.storage import applied_file, hard_state, manifest, rescue_folder
+from folkmoot.core.storage import layout, rescue_folder
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.keyring import KeyMissing, Keyring
 from folkmoot.core.storage.live_copy import current_manifest
@@ -136,7 +136,7 @@ def _identity(config: NodeConfig, status: Mapping[str, Any]) -> Iterator[Finding
     directory = Path(config.data_dir or "")
     wrong = partial(judged, "identity", advice=_OTHER_DIRECTORY, fails=True)
     found = None
-    if (directory / manifest.NAME).exists():
+    if layout.is_data_directory(directory):
         found = current_manifest(DirectoryFiles(directory)).identity
     if found is None or found.is_blank:
         if not config.join.addresses:
@@ -176,9 +176,9 @@ def _directory(config: NodeConfig) -> Iterator[Finding]:
 
 def _stored_files(directory: Path) -> Iterator[Path]:
     """Yield the files that a server opens. A volume may have others, such as lost+found."""
-    for name in "LOCK", manifest.NAME, hard_state.NAME, applied_file.NAME:
+    for name in layout.OPENED_AT_STARTUP:
         yield directory / name
-    if (directory / manifest.NAME).exists():
+    if layout.is_data_directory(directory):
         for name in rescue_folder.listed_files(current_manifest(DirectoryFiles(directory))):
             yield from ((directory / name).parent, directory / name)
 
@@ -216,7 +216,7 @@ def _credentials(config: NodeConfig) -> Iterator[Finding]:
 
 def _keyring(config: NodeConfig) -> Iterator[Finding]:
     keyring, directory = Keyring.load(config.storage.keyring), Path(config.data_dir or "")
-    if os.access(directory / manifest.NAME, os.R_OK):
+    if os.access(directory / layout.MANIFEST, os.R_OK):
         _check_keys(DirectoryFiles(directory, keyring))
     if config.storage.keyring:
         yield Finding(State.OK, "keyring", f"key {keyring.current_id}")

@@ -18,6 +18,7 @@ from folkmoot.cli.common.argument_types import Whole, moment
 from folkmoot.cli.common.exits import ExitCode
 from folkmoot.cli.common.machines import load_machine, machine_option
 from folkmoot.cli.common.options import CliGroup, Options
+from folkmoot.core.storage import layout
 from folkmoot.system.processes import is_running
 from folkmoot.views.units import size
 
@@ -312,7 +313,7 @@ def _examined(options: Options, directory: Path) -> tuple[Examination, Directory
     from folkmoot.core.storage.files import DirectoryFiles
     from folkmoot.core.storage.keyring import Keyring
 
-    if not any((directory / name).exists() for name in ("MANIFEST", "hard_state", "log")):
+    if not any((directory / name).exists() for name in layout.ESSENTIAL):
         raise UsageError(
             f"{directory} is not a Folkmoot data directory: specify a server's data_dir"
         )
@@ -329,7 +330,7 @@ def _examined(options: Options, directory: Path) -> tuple[Examination, Directory
 def holder_of(directory: Path) -> str:
     """Say which process has the directory, if one on this machine seems to; LOCK is not touched."""
     try:
-        text = (directory / "LOCK").read_text(errors="replace").strip()
+        text = (directory / layout.LOCK).read_text(errors="replace").strip()
         _, pid, _, host, *_ = text.split()
         is_here = host == socket.gethostname() and is_running(int(pid))
     except (OSError, ValueError):

@@ -17,9 +17,10 @@ from folkmoot.cli.storage.offline import StoppedMember, keep_owner, stopped_memb
 from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.resources.directory import TOGETHER
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.keyring import Keyring
-from folkmoot.core.storage.known_faults import NAME, write_known_faults
+from folkmoot.core.storage.known_faults import write_known_faults
 from folkmoot.core.storage.memory import MemoryFiles
 
 if TYPE_CHECKING:
@@ -55,7 +56,7 @@ def quarantine(options: Options, directory: Path, index: int, resource_id: int, 
             write_known_faults(files, list(known.values()))
         finally:
             files.close()
-        keep_owner([directory / NAME], directory)
+        keep_owner([directory / layout.KNOWN_FAULTS], directory)
         return True
 
 

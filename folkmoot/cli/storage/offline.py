@@ -21,7 +21,7 @@ from folkmoot.core.errors import DirectoryLocked, UsageError
 from folkmoot.core.server.replay import EntryFault, Replay, cut_before
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
-from folkmoot.core.storage import manifest
+from folkmoot.core.storage import layout, manifest
 from folkmoot.core.storage.files import DirectoryFiles, Files
 from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.live_copy import current_manifest, open_copy, open_from, restore_points
@@ -191,8 +191,10 @@ def earlier_members(
 
 
 def _open(options: Options, directory: Path) -> tuple[NodeConfig, Files]:
-    if not (directory / manifest.NAME).is_file():
-        raise UsageError(f"{directory} is not a Folkmoot data directory: it has no {manifest.NAME}")
+    if not (directory / layout.MANIFEST).is_file():
+        raise UsageError(
+            f"{directory} is not a Folkmoot data directory: it has no {layout.MANIFEST}"
+        )
     config = options.load().node
     return config, DirectoryFiles(directory, Keyring.load(config.storage.keyring))
 

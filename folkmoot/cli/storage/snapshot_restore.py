@@ -23,6 +23,7 @@ from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.snapshot.new_cluster import Beginning, beginning
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.backup_file import Backup
 from folkmoot.core.storage.encrypted_backup import decrypting
 from folkmoot.core.storage.files import DirectoryFiles
@@ -36,8 +37,6 @@ if TYPE_CHECKING:
     from folkmoot.core.config import NodeConfig
 
 SUFFIX = ".restoring"
-_OURS = frozenset({"LOCK", "MANIFEST", "MANIFEST.new", "hard_state", "log", "prefix"})
-"""What a directory that is being built may hold."""
 
 
 class NoRoomToRestore(StorageFull):
@@ -140,7 +139,7 @@ def first_content(config: NodeConfig, begun: Beginning) -> FirstContent:
 
 def _refuse_existing(directory: Path) -> None:
     """Refuse a place where something is already."""
-    if (directory / "MANIFEST").exists():
+    if layout.is_data_directory(directory):
         raise UsageError(
             f"{directory} holds a member's data already; move it or choose another directory"
         )
@@ -192,7 +191,7 @@ def _built_beside(path: Path, keyring: Keyring) -> Iterator[DirectoryFiles]:
     files = DirectoryFiles(path, keyring)
     try:
         files.lock()
-        strange = sorted({*os.listdir(path)} - _OURS)
+        strange = sorted({*os.listdir(path)} - {*layout.WRITTEN_BY_RESTORE})
         if strange:
             raise UsageError(f"{path} is in the way: it holds {strange[0]}; move it away")
         try:
@@ -212,5 +211,5 @@ def _clear(path: Path) -> None:
     for one in path.iterdir():
         if one.is_dir():
             shutil.rmtree(one)
-        elif one.name != "LOCK":
+        elif one.name != layout.LOCK:
             one.unlink()

@@ -20,8 +20,13 @@ from folkmoot.core.errors import StorageError
 from folkmoot.core.raft.state import TimeOrigin
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.runtime import real_time
-from folkmoot.core.storage.downtime_files import CLOCK, REPORTED, SETTING, UNREPORTED
 from folkmoot.core.storage.files import DirectoryFiles, Files
+from folkmoot.core.storage.layout import (
+    CLOCK,
+    COUNT_DOWNTIME,
+    DOWNTIME_REPORTED,
+    DOWNTIME_UNREPORTED,
+)
 
 log = loggers.server
 
@@ -48,7 +53,7 @@ class Downtime:
         self._from_ms = self._until_ms = replica.raft.log_time
         """The downtime, as the log times that it spans if it is counted."""
         if self._can_measure:
-            self._is_counted = SETTING in files.list()
+            self._is_counted = COUNT_DOWNTIME in files.list()
             if (origin := self._read_origin()) is not None:
                 self._until_ms = origin.log_time(replica.raft.state.log, now)
                 if self._is_counted:
@@ -66,8 +71,8 @@ class Downtime:
             if not self.recorded_term and self._has_delayed_a_duration():
                 seconds = (self._until_ms - self._from_ms) / 1000
                 log.info("durations were paused for %.1f s: count_downtime is off", seconds)
-                if REPORTED not in self._files.list():
-                    self._write(UNREPORTED, b"")
+                if DOWNTIME_REPORTED not in self._files.list():
+                    self._write(DOWNTIME_UNREPORTED, b"")
         self.recorded_term = raft.term
 
     async def catch_up(self) -> None:

@@ -72,7 +72,7 @@ from folkmoot.core.snapshot.bootstrap import Bootstrap, differing
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import KnownFault, Outvoted
 from folkmoot.core.state.resources.directory import shapes_of
-from folkmoot.core.storage import hard_state, manifest
+from folkmoot.core.storage import layout, manifest
 from folkmoot.core.storage.files import DirectoryFiles, Files
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
@@ -173,7 +173,7 @@ class Server:
         store = LogStore.open(files, self.config.storage, identity)
         try:
             has_later_receipt = isinstance(files, DirectoryFiles) and receipts.reaches_beyond(
-                files.describe(hard_state.NAME), store.last_index
+                files.describe(layout.HARD_STATE), store.last_index
             )
             recover_tail(store, files.describe(""), has_later_receipt)
         except BaseException:
@@ -240,7 +240,7 @@ class Server:
         levels, calls = self._registry.levels, calls_of(shapes_of(self._registry.machines))
         identity = new_identity(config, self.rng.randbytes(16), levels, calls)
         found = None
-        if manifest.NAME in self._files.list():
+        if layout.MANIFEST in self._files.list():
             found = manifest.load_manifest(self._files).identity
         if config.join.addresses and (directory_id := self._joins_as(identity.directory_id)):
             await check_free(self.transport, config)

@@ -13,9 +13,10 @@ import zlib
 
 from folkmoot.core.protocol.applied_record import AppliedRecord
 from folkmoot.core.protocol.identity import Identity
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.files import Files
 
-NAME = "applied"
+NAME = layout.APPLIED
 _HEAD = struct.Struct("<QQI")
 _FAULT = struct.Struct("<QQ")
 

@@ -41,11 +41,12 @@ from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Kind
 from folkmoot.core.protocol.lease_scope import SCOPE_FIELDS, LeaseScope
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, Parts, RecordKey
 from folkmoot.core.protocol.snapshot_files import SnapshotFileEntry
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.compaction_plan import to_rewrite
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.segment import Segment, read_records
 from folkmoot.core.storage.snapshot_blocks import ItemsBlock
-from folkmoot.core.storage.snapshot_file import SUBDIR, SpaceCheck, read_items
+from folkmoot.core.storage.snapshot_file import SpaceCheck, read_items
 from folkmoot.core.storage.snapshot_output import ItemsOutput, write_state
 from folkmoot.core.storage.snapshot_store import SnapshotStore
 from folkmoot.core.storage.stored_snapshot import ItemsFile
@@ -141,7 +142,7 @@ class Compaction:
             written_bytes, state = items_bytes + state_bytes, entry
             yield written_bytes
         assert state is not None, f"no state file of index {self.index}"
-        self._files.sync_dir(SUBDIR)
+        self._files.sync_dir(layout.SNAPSHOT_DIR)
         self.entries = [state, *(one.entry for one in self.items_files)]
         yield written_bytes
 

@@ -24,10 +24,9 @@ from pathlib import Path
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import DirectoryLocked, StorageError
+from folkmoot.core.storage import layout
 from folkmoot.system import disk, locks, volumes
 from folkmoot.system.ownership import open_inheriting
-
-_NAME = "LOCK"
 
 
 class DirectoryLock:
@@ -60,7 +59,7 @@ class DirectoryLock:
                     f"{self._root} was moved, removed or replaced while process {os.getpid()} used "
                     "it: put the directory back, and start again"
                 )
-            if self._file is None or not disk.is_at(self._file, self._root / _NAME):
+            if self._file is None or not disk.is_at(self._file, self._root / layout.LOCK):
                 self._close_file()
                 self._lock_file()
 
@@ -79,10 +78,10 @@ class DirectoryLock:
     def _lock_file(self) -> None:
         # The system makes a failing disk read-only, and that is when its data is to be saved.
         is_writable = not volumes.is_read_only(self._root)
-        if not is_writable and not (self._root / _NAME).exists():
+        if not is_writable and not (self._root / layout.LOCK).exists():
             return
         flags = os.O_RDWR | os.O_CREAT if is_writable else os.O_RDONLY
-        self._file = handle = open_inheriting(self._root / _NAME, flags)
+        self._file = handle = open_inheriting(self._root / layout.LOCK, flags)
         if not locks.try_lock(handle):
             raise self._held()
         if is_writable:
@@ -106,7 +105,7 @@ class DirectoryLock:
     def _held(self) -> DirectoryLocked:
         holder = ""
         with contextlib.suppress(OSError):
-            holder = (self._root / _NAME).read_text("utf-8", "replace").strip()
+            holder = (self._root / layout.LOCK).read_text("utf-8", "replace").strip()
         return DirectoryLocked(
             f"{self._root} is held by {holder or 'another process'}: stop that process. If it is a "
             "`folkmoot server`, you can connect to its folkmoot:// address instead. Unless it "

@@ -14,19 +14,11 @@ from typing import TypeVar
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import StorageError
+from folkmoot.core.storage import layout
 from folkmoot.system import disk
 from folkmoot.system.ownership import open_inheriting
 
 T = TypeVar("T")
-
-CLOCK = "clock"
-"""Relates log time to the boot clock. See `core/server/downtime.py`."""
-SETTING = "count_downtime"
-"""An empty file that turns counting on."""
-UNREPORTED, REPORTED = "downtime.unreported", "downtime.reported"
-"""A server creates the first when downtime has delayed a duration. The client that renames it to
-the second logs the warning, because a background server's log is rarely read.
-"""
 
 
 @asynccontextmanager
@@ -48,8 +40,8 @@ async def opened(
 
 def _enable_counting(root: str) -> None:
     """Turn counting on durably, if `root` is a data directory by now. Raises StorageError."""
-    path = Path(root, SETTING)
-    if os.path.exists(path) or not os.path.exists(Path(root, "MANIFEST")):
+    path = Path(root, layout.COUNT_DOWNTIME)
+    if os.path.exists(path) or not os.path.exists(Path(root, layout.MANIFEST)):
         return
     try:
         os.close(open_inheriting(path, os.O_WRONLY | os.O_CREAT))
@@ -63,10 +55,10 @@ def _enable_counting(root: str) -> None:
 
 def _report_delay(root: str) -> None:
     """Warn if downtime has delayed a duration, unless any process has done so before."""
-    if os.path.exists(Path(root, SETTING)):
+    if os.path.exists(Path(root, layout.COUNT_DOWNTIME)):
         return
     try:
-        Path(root, UNREPORTED).rename(Path(root, REPORTED))
+        Path(root, layout.DOWNTIME_UNREPORTED).rename(Path(root, layout.DOWNTIME_REPORTED))
     except OSError:
         return
     loggers.general.warning(

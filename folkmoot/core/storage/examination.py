@@ -20,7 +20,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
-from folkmoot.core.storage import hard_state, known_faults, manifest
+from folkmoot.core.storage import hard_state, known_faults, layout
 from folkmoot.core.storage.files import Files, own_names
 from folkmoot.core.storage.hard_state import Slot
 from folkmoot.core.storage.keyring import KeyMissing
@@ -28,7 +28,6 @@ from folkmoot.core.storage.manifest import Manifest, SegmentEntry, decode_manife
 from folkmoot.core.storage.recovery import NEWER, damage_in_tail, newer_segments, walk
 from folkmoot.core.storage.segment import (
     HEADER_BYTES,
-    SUBDIR,
     Segment,
     first_index_of,
     segment_name,
@@ -134,7 +133,7 @@ def examine(files: Files) -> Iterator[Examination]:
 def size_bytes_of(files: Files) -> int:
     """Return about how much `examine` will read; 0 where that is unknown."""
     try:
-        found = decode_manifest(files.read(manifest.NAME))
+        found = decode_manifest(files.read(layout.MANIFEST))
         active = files.size(segment_name(found.segments[-1].segment_id))
     except StorageError:
         return 0
@@ -143,13 +142,13 @@ def size_bytes_of(files: Files) -> int:
 
 def _examine_manifest(files: Files, seen: Examination) -> None:
     try:
-        seen.manifest = decode_manifest(files.read(manifest.NAME), manifest.NAME)
+        seen.manifest = decode_manifest(files.read(layout.MANIFEST), layout.MANIFEST)
     except StorageError as error:
-        seen.found(manifest.NAME, 0, str(error))
+        seen.found(layout.MANIFEST, 0, str(error))
 
 
 def _examine_hard_state(files: Files, seen: Examination) -> None:
-    name = hard_state.NAME
+    name = layout.HARD_STATE
     try:
         data = files.read(name)
         slots = [
@@ -178,12 +177,12 @@ def _choose_slot(seen: Examination, good: list[Slot]) -> None:
         same = first.sequence == last.sequence
         why = f"the slots hold {first.state} and {last.state}, sequences {first.sequence} and "
         what = f"{why}{last.sequence}" + ("" if same else ": a change was cut short")
-        seen.found(hard_state.NAME, hard_state.SLOT_BYTES, what, is_damage=same)
+        seen.found(layout.HARD_STATE, hard_state.SLOT_BYTES, what, is_damage=same)
     found = seen.manifest
     if found and (newest.directory_id, newest.node_id) != (found.directory_id, found.node_id):
         mine = f"node {newest.node_id}, directory {newest.directory_id.hex()}"
         theirs = f"node {found.node_id}, directory {found.directory_id.hex()}"
-        seen.found(hard_state.NAME, 0, f"it is of {mine}, MANIFEST of {theirs}")
+        seen.found(layout.HARD_STATE, 0, f"it is of {mine}, MANIFEST of {theirs}")
 
 
 # -- the log ---------------------------------------------------------------------------------------
@@ -191,10 +190,10 @@ def _choose_slot(seen: Examination, good: list[Slot]) -> None:
 
 def _unlisted(files: Files) -> Iterator[SegmentEntry]:
     """Yield the segments that are there, by their headers, where no MANIFEST says which count."""
-    for name in own_names(files, SUBDIR):
+    for name in own_names(files, layout.LOG_DIR):
         stem = name.removesuffix(".seg")
         if stem.isdecimal() and len(stem) <= 20:  # no 64-bit number is longer
-            yield SegmentEntry(int(stem), first_index_of(files, f"{SUBDIR}/{name}"))
+            yield SegmentEntry(int(stem), first_index_of(files, f"{layout.LOG_DIR}/{name}"))
 
 
 def _examine_segment(files: Files, seen: Examination, entry: SegmentEntry) -> None:
@@ -241,7 +240,7 @@ def _examine_rest(files: Files, seen: Examination, found: Manifest) -> None:
     try:
         known_faults.read_known_faults(files)
     except StorageCorrupt as error:
-        seen.found(known_faults.NAME, 0, str(error))
+        seen.found(layout.KNOWN_FAULTS, 0, str(error))
 
 
 def _check_links(seen: Examination, found: Manifest) -> None:
@@ -264,7 +263,7 @@ def _check_term(seen: Examination) -> None:
     terms = [one.segment.last_term for one in seen.segments if one.segment is not None]
     if seen.hard_state is not None and max(terms, default=0) > seen.hard_state.term:
         why = f"term {seen.hard_state.term}, and the log has an entry of term {max(terms)}"
-        seen.found(hard_state.NAME, 0, why)
+        seen.found(layout.HARD_STATE, 0, why)
 
 
 # -- the snapshot ----------------------------------------------------------------------------------
@@ -324,7 +323,7 @@ def _good_bytes(files: Files, name: str, entry: SnapshotFileEntry) -> int:
 def _drop_replaced(files: Files, seen: Examination) -> None:
     """Leave out what a running server has replaced meanwhile."""
     try:
-        now = decode_manifest(files.read(manifest.NAME))
+        now = decode_manifest(files.read(layout.MANIFEST))
     except StorageError:
         return
     if now == seen.manifest:
@@ -332,5 +331,5 @@ def _drop_replaced(files: Files, seen: Examination) -> None:
     seen.findings = [one for one in seen.findings if one.what != NEWER]
     listed = {segment_name(one.segment_id) for one in now.segments}
     listed |= {file_name(one.kind, one.file_id) for one in now.files}
-    listed |= {manifest.NAME, hard_state.NAME, known_faults.NAME}
+    listed |= {layout.MANIFEST, layout.HARD_STATE, layout.KNOWN_FAULTS}
     seen.findings = [one for one in seen.findings if one.file in listed]

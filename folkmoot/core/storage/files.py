@@ -35,6 +35,7 @@ from typing import Protocol, TypeVar, cast
 from weakref import WeakSet
 
 from folkmoot.core.errors import StorageError, StorageFull
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.directory_lock import DirectoryLock, warn_if_doubtful
 from folkmoot.core.storage.keyring import NO_KEYS, Keyring
 from folkmoot.system import disk
@@ -115,10 +116,7 @@ class Files(Protocol):
         """Give up every handle and the lock."""
 
 
-_OWN_NAME = re.compile(
-    r"\d{10,}\.(seg|items|state)"  # segments of the log, files of the snapshot
-    r"|\d+-\d{10,}-[0-9a-f]{8}\.(part|whole)|TABLE(\.new)?"  # a snapshot that is being received
-)
+_OWN_NAME = re.compile(f"{layout.DATA_FILE_PATTERN}|{layout.INCOMING_FILE_PATTERN}")
 
 
 def own_names(files: Files, subdir: str) -> list[str]:
@@ -131,14 +129,41 @@ def replace_file(files: Files, name: str, data: bytes, temporary: str, size_byte
 
     `temporary` is a name in the same directory. A file that a crash has left there is replaced.
     """
-    subdir, _, base = temporary.rpartition("/")
-    if base in files.list(subdir):
-        files.unlink(temporary)
+    remove_if_present(files, temporary)
+    write_and_rename(files, name, data, temporary, size_bytes)
+
+
+def write_and_rename(
+    files: Files,
+    name: str,
+    data: bytes,
+    temporary: str,
+    size_bytes: int = 0,
+    *,
+    remove_if_full: bool = False,
+) -> None:
+    """Do the work of `replace_file`, given that `temporary` does not exist.
+
+    A crash at any point leaves either the old file or the new one under `name`. With
+    `remove_if_full`, the temporary file is removed if the disk has no space for its data.
+    """
     files.create(temporary, size_bytes)
-    files.write(temporary, 0, data)
-    files.sync(temporary)
+    try:
+        files.write(temporary, 0, data)
+        files.sync(temporary)
+    except StorageFull:
+        if remove_if_full:
+            remove_if_present(files, temporary)
+        raise
     files.rename(temporary, name)
-    files.sync_dir(subdir)
+    files.sync_dir(temporary.rpartition("/")[0])
+
+
+def remove_if_present(files: Files, name: str) -> None:
+    """Remove a file if it exists. The removal is not durable before `sync_dir`."""
+    subdir, _, base = name.rpartition("/")
+    if base in files.list(subdir):
+        files.unlink(name)
 
 
 class DirectoryFiles:

@@ -36,9 +36,10 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.log_write import HardState
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.files import Files
 
-NAME = "hard_state"
+NAME = layout.HARD_STATE
 SLOT_BYTES = 4096
 _MAGIC = b"FMHARDST"
 _VERSION = 1

@@ -24,23 +24,21 @@ from collections.abc import Mapping, Sequence
 
 import attrs
 
-from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, StorageFull
+from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.protocol.snapshot_files import (
     ArchiveFile,
     ArchiveTable,
     SnapshotFileEntry,
     archive_id,
 )
-from folkmoot.core.storage.files import Files, own_names
+from folkmoot.core.storage import layout
+from folkmoot.core.storage.files import Files, own_names, remove_if_present, write_and_rename
 from folkmoot.core.storage.keyring import KeyMissing
-from folkmoot.core.storage.snapshot_file import SUBDIR as PREFIX
 from folkmoot.core.storage.snapshot_file import file_name, read_header, verified_bytes
 from folkmoot.core.storage.snapshot_store import SnapshotStore
 from folkmoot.core.storage.stored_snapshot import StoredSnapshot
 
-SUBDIR = "incoming"
-_TABLE = f"{SUBDIR}/TABLE"
-_NEW_TABLE = f"{SUBDIR}/TABLE.new"
+SUBDIR = layout.INCOMING_DIR
 _SYNC_BYTES = 4 << 20
 _COPY_BYTES = 1 << 20
 
@@ -116,16 +114,15 @@ class Incoming:
         table = ArchiveTable.decode(encoded)
         if archive_id(encoded) == self.id:
             return
-        self._remove(_NEW_TABLE)
-        self._files.create(_NEW_TABLE)
-        try:
-            self._files.write(_NEW_TABLE, 0, encoded)
-            self._files.sync(_NEW_TABLE)
-        except StorageFull:
-            self._remove(_NEW_TABLE)  # no other transfer may come, to do it
-            raise
-        self._files.rename(_NEW_TABLE, _TABLE)
-        self._files.sync_dir(SUBDIR)
+        remove_if_present(self._files, layout.NEW_INCOMING_TABLE)
+        # On a full disk, free the space now: there may be no later transfer to clean up.
+        write_and_rename(
+            self._files,
+            layout.INCOMING_TABLE,
+            encoded,
+            layout.NEW_INCOMING_TABLE,
+            remove_if_full=True,
+        )
         known = {}
         if self.table is not None:
             known = dict(zip(map(_name, self.table.files), self.have, strict=True))
@@ -149,7 +146,7 @@ class Incoming:
             return False
         name = _part(one)
         if not offset:
-            self._remove(name)
+            remove_if_present(self._files, name)
             self._files.create(name)
             self._files.sync_dir(SUBDIR)
         self._files.write(name, offset, data)
@@ -166,8 +163,8 @@ class Incoming:
         """Remove what has come of a file."""
         assert self.table is not None, "no archive is being received"
         one = self.table.files[file_number]
-        self._remove(_part(one))
-        self._remove(_whole(one))
+        remove_if_present(self._files, _part(one))
+        remove_if_present(self._files, _whole(one))
         self.have[file_number] = self._unsynced = 0
 
     def check(self) -> list[int]:
@@ -209,7 +206,7 @@ class Incoming:
             entries.append(entry)
         for items, entry in zip(self.source.items_files, entries[1:], strict=True):
             items.entry = entry
-        self._files.sync_dir(PREFIX)
+        self._files.sync_dir(layout.SNAPSHOT_DIR)
         self._files.sync_dir(SUBDIR)
         return entries
 
@@ -233,7 +230,7 @@ class Incoming:
         names = {_name(one) for one in table.files}
         for name in own_names(self._files, SUBDIR):
             path = f"{SUBDIR}/{name}"
-            if path != _TABLE and path.rpartition(".")[0] not in names:
+            if path != layout.INCOMING_TABLE and path.rpartition(".")[0] not in names:
                 self._files.unlink(path)
         present = {f"{SUBDIR}/{name}" for name in own_names(self._files, SUBDIR)}
         self.have = [self._present_bytes(one, present, known) for one in table.files]
@@ -278,10 +275,6 @@ class Incoming:
         self._files.release(_part(one))
         self._files.rename(_part(one), _whole(one))
 
-    def _remove(self, name: str) -> None:
-        if name.rpartition("/")[2] in self._files.list(SUBDIR):
-            self._files.unlink(name)
-
 
 def take_back(files: Files, names: Sequence[str]) -> list[str]:
     """Take back, of files in `prefix/` that MANIFEST does not list, what an install had moved.
@@ -308,13 +301,13 @@ def take_back(files: Files, names: Sequence[str]) -> list[str]:
             files.rename(name, _whole(one))
             taken.append(name)
     if taken:
-        files.sync_dir(PREFIX)
+        files.sync_dir(layout.SNAPSHOT_DIR)
         files.sync_dir(SUBDIR)
     return taken
 
 
 def _read_table(files: Files) -> bytes | None:
-    return files.read(_TABLE) if "TABLE" in files.list(SUBDIR) else None
+    return files.read(layout.INCOMING_TABLE) if "TABLE" in files.list(SUBDIR) else None
 
 
 def _decoded(encoded: bytes) -> ArchiveTable | None:

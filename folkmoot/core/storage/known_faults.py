@@ -21,12 +21,12 @@ from collections.abc import Sequence
 
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.protocol.fault_record import Fault
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.cipher import PLAIN, STAMP_BYTES
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.files import Files, replace_file
 from folkmoot.transport.codec import pack, unpack
 
-NAME = "known_faults"
-_NEW_NAME = "known_faults.new"
+NAME = layout.KNOWN_FAULTS
 _MAGIC = b"FMFAULT1"
 _ENCRYPTED_MAGIC = b"FMFAULT2"
 _HEAD = struct.Struct("<8sI")
@@ -66,11 +66,4 @@ def write_known_faults(files: Files, faults: Sequence[Fault]) -> None:
     magic = _ENCRYPTED_MAGIC if files.keyring.keys else _MAGIC
     cipher = files.keyring.new_cipher(magic)
     body = cipher.stamp + cipher.encrypt(0, pack([fault.pack() for fault in faults]))
-    if _NEW_NAME in files.list():
-        files.unlink(_NEW_NAME)
-    files.create(_NEW_NAME)
-    files.write(_NEW_NAME, 0, _HEAD.pack(magic, zlib.crc32(body)) + body)
-    files.sync(_NEW_NAME)
-    files.release(_NEW_NAME)
-    files.rename(_NEW_NAME, NAME)
-    files.sync_dir()
+    replace_file(files, NAME, _HEAD.pack(magic, zlib.crc32(body)) + body, layout.NEW_KNOWN_FAULTS)

@@ -11,7 +11,11 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageError, UsageError
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import Write
-from folkmoot.core.storage import applied_file, hard_state, known_faults, manifest, rescue_folder
+from folkmoot.core.storage import (
+    layout,
+    manifest,
+    rescue_folder,
+)
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.memory import MemoryFiles
@@ -70,7 +74,7 @@ def _persistently(read: Callable[[], T]) -> T:
 
 def current_manifest(files: Files) -> manifest.Manifest:
     """Read MANIFEST without syncing anything."""
-    return manifest.decode_manifest(files.read(manifest.NAME), files.describe(manifest.NAME))
+    return manifest.decode_manifest(files.read(layout.MANIFEST), files.describe(layout.MANIFEST))
 
 
 class _Copy(MemoryFiles):
@@ -108,7 +112,7 @@ def _open_whole(files: Files, config: StorageConfig, entry: int | None) -> LogSt
         first = min(points, default=current.compaction.index) + 1
         raise UsageError(
             f"entry {entry} is not in the log after the snapshot, nor in "
-            f"{files.describe(rescue_folder.SUBDIR)}: the earliest entry here is {first}, so try "
+            f"{files.describe(layout.RESCUE_DIR)}: the earliest entry here is {first}, so try "
             "another member, or use a backup"
         )
     compacted = _read_parts(files, parts, index + 1)
@@ -145,7 +149,7 @@ def _open_past(
 
 def _copy(files: Files, found: manifest.Manifest, sources: dict[str, str]) -> _Copy:
     # These are read last, so that they cover every entry that was copied.
-    small = hard_state.NAME, known_faults.NAME, applied_file.NAME
+    small = layout.NEEDED_FOR_REPLAY
     copy = _Copy(files, sources | {name: name for name in files.list() if name in small})
     manifest.replace_manifest(copy, found)
     return copy

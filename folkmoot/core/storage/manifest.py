@@ -43,11 +43,12 @@ from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.identity import NEVER_RESTORED, NO_CLUSTER, Identity
 from folkmoot.core.protocol.log_write import BEGINNING, LogPoint
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry, check_files
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage import layout
+from folkmoot.core.storage.files import Files, write_and_rename
 from folkmoot.core.types import NodeId
 
-NAME = "MANIFEST"
-NEW_NAME = "MANIFEST.new"
+NAME = layout.MANIFEST
+NEW_NAME = layout.NEW_MANIFEST
 _MAGIC = b"FMMANIFE"
 _VERSION = 3
 _HEAD = struct.Struct("<8sII16sQQ16sQQQQQQIIII16s")
@@ -259,9 +260,4 @@ def is_outdated(files: Files) -> bool:
 
 def replace_manifest(files: Files, manifest: Manifest) -> None:
     """Replace the file, durably. Cut short anywhere, the old one or the new one stands."""
-    data = encode_manifest(manifest)
-    files.create(NEW_NAME)
-    files.write(NEW_NAME, 0, data)
-    files.sync(NEW_NAME)
-    files.rename(NEW_NAME, NAME)
-    files.sync_dir()
+    write_and_rename(files, NAME, encode_manifest(manifest), NEW_NAME)

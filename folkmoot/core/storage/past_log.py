@@ -14,10 +14,11 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.segment import HEADER_BYTES, Segment, corrupt, read_records
 
-_NAME = re.compile(r"(\d{10,})-(\d{10,})-([0-9a-f]{8})\.part")
+_NAME = re.compile(layout.PAST_LOG_PATTERN)
 
 
 class Part(NamedTuple):

@@ -42,14 +42,13 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.identity import NO_CLUSTER, Identity
 from folkmoot.core.protocol.log_write import BEGINNING
-from folkmoot.core.storage import hard_state, manifest, segment
-from folkmoot.core.storage import snapshot_file as snapshot_file
+from folkmoot.core.storage import hard_state, layout, manifest, segment
 from folkmoot.core.storage.cipher import FORGED
 from folkmoot.core.storage.files import Files, own_names
 from folkmoot.core.storage.hard_state import HardStateFile
 from folkmoot.core.storage.incoming_snapshot import take_back
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry
-from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, SUBDIR, Segment, corrupt
+from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, Segment, corrupt
 from folkmoot.core.storage.snapshot_store import leftovers
 
 NEWER = "it has records and a higher id than any that MANIFEST lists: that is an old one"
@@ -99,7 +98,7 @@ def open_directory(
     started_s = time.perf_counter()
     if identity is not None and identity.is_founded:
         _forget_unused(files, identity)
-    created = manifest.NAME not in files.list()
+    created = layout.MANIFEST not in files.list()
     if created:
         _create(files, config, identity)
     found = manifest.load_manifest(files)
@@ -110,7 +109,7 @@ def open_directory(
     if (state.slot.directory_id, state.slot.node_id) != (found.directory_id, found.node_id):
         mine = f"node {state.slot.node_id}, directory {state.slot.directory_id.hex()}"
         theirs = f"node {found.node_id}, directory {found.directory_id.hex()}"
-        where = files.describe(hard_state.NAME)
+        where = files.describe(layout.HARD_STATE)
         raise corrupt(where, 0, f"it is of {mine}, MANIFEST of {theirs}")
     repaired += _remove_leftovers(files, found)
     needed = found.without_retained_log() if _drops_retained_log(files, config, found) else found
@@ -119,7 +118,7 @@ def open_directory(
     if last.last_term > state.state.term:
         # Bugs A2: a term is durable before its entries are, so this hard state is not the last one.
         why = f"term {state.state.term}, and the log has an entry of term {last.last_term}"
-        raise corrupt(files.describe(hard_state.NAME), 0, why)
+        raise corrupt(files.describe(layout.HARD_STATE), 0, why)
     if needed is not found:
         manifest.replace_manifest(files, needed)
         _remove_leftovers(files, needed)
@@ -155,7 +154,7 @@ def start_segment(files: Files, new: Segment, *, allocated: bool = False) -> Non
     """Make a segment's file, its header and its name durable. The manifest comes after."""
     if not allocated:
         files.create(new.name)
-        files.sync_dir(SUBDIR)
+        files.sync_dir(layout.LOG_DIR)
     files.extend(new.name, new.capacity)
     files.write(new.name, 0, new.header)
     files.sync(new.name)
@@ -170,10 +169,10 @@ def _create(files: Files, config: StorageConfig, identity: Identity | None) -> N
     if len(identity.directory_id) != 16 or identity.node_id < 1:
         raise StorageError(f"{identity} is not an identity: 16 bytes and a positive node id")
     for name in files.list():
-        if name in (hard_state.NAME, manifest.NEW_NAME):
+        if name in (layout.HARD_STATE, layout.NEW_MANIFEST):
             files.unlink(name)
-    for name in own_names(files, SUBDIR):
-        files.unlink(f"{SUBDIR}/{name}")
+    for name in own_names(files, layout.LOG_DIR):
+        files.unlink(f"{layout.LOG_DIR}/{name}")
     owner = identity.directory_id, identity.node_id
     HardStateFile.create(files, *owner)
     entry = SegmentEntry(segment_id=1, first_index=1)
@@ -186,9 +185,9 @@ def _create(files: Files, config: StorageConfig, identity: Identity | None) -> N
 
 def _check_nothing_was_promised(files: Files) -> None:
     """Without MANIFEST only the remains of a creation that was cut short may be here."""
-    where = files.describe(manifest.NAME)
-    if hard_state.NAME in files.list():
-        data = files.read(hard_state.NAME)
+    where = files.describe(layout.MANIFEST)
+    if layout.HARD_STATE in files.list():
+        data = files.read(layout.HARD_STATE)
         for start in (0, hard_state.SLOT_BYTES):
             slot = hard_state.decode_slot(data[start : start + hard_state.SLOT_BYTES])
             if slot is not None and slot.sequence > 1:
@@ -196,7 +195,7 @@ def _check_nothing_was_promised(files: Files) -> None:
                     f"{where} is missing, but hard_state at offset {start} holds {slot.state}: "
                     "restore the file, or rebuild this member from the others"
                 )
-    for subdir, start in (SUBDIR, HEADER_BYTES), (snapshot_file.SUBDIR, 0):
+    for subdir, start in (layout.LOG_DIR, HEADER_BYTES), (layout.SNAPSHOT_DIR, 0):
         for name in own_names(files, subdir):
             if any_but_zero(files.read(f"{subdir}/{name}"), start):
                 raise StorageCorrupt(
@@ -209,7 +208,7 @@ def is_unused(files: Files) -> bool:
     """Whether nothing has come of a directory yet: no cluster has begun with it, or its server has
     joined one and has got none of the log.
     """
-    if manifest.NAME not in files.list():
+    if layout.MANIFEST not in files.list():
         return True
     found = manifest.load_manifest(files)
     if found.identity.is_blank:
@@ -251,7 +250,7 @@ def _forget_unused(files: Files, identity: Identity) -> None:
 
     Under the same directory id it has only where it had heard a leader, and was given up.
     """
-    if manifest.NAME not in files.list():
+    if layout.MANIFEST not in files.list():
         return
     found = manifest.load_manifest(files)
     if found.directory_id != identity.directory_id:
@@ -261,20 +260,20 @@ def _forget_unused(files: Files, identity: Identity) -> None:
         is_forgotten = is_other and found.is_founded and has_no_log(files, found)
     if not is_forgotten:
         return
-    if manifest.NEW_NAME in files.list():
-        files.unlink(manifest.NEW_NAME)
+    if layout.NEW_MANIFEST in files.list():
+        files.unlink(layout.NEW_MANIFEST)
     # Blank first: after a crash in between, a directory without a hard state is still unused.
     manifest.replace_manifest(files, attrs.evolve(found, cluster_id=NO_CLUSTER, is_founded=False))
-    if moved := own_names(files, snapshot_file.SUBDIR):  # by an install that was cut short
+    if moved := own_names(files, layout.SNAPSHOT_DIR):  # by an install that was cut short
         for name in moved:
-            files.unlink(f"{snapshot_file.SUBDIR}/{name}")
-        files.sync_dir(snapshot_file.SUBDIR)
+            files.unlink(f"{layout.SNAPSHOT_DIR}/{name}")
+        files.sync_dir(layout.SNAPSHOT_DIR)
     first = segment.segment_name(found.segments[0].segment_id)
-    for name in own_names(files, SUBDIR):
-        if f"{SUBDIR}/{name}" < first:  # left by `discard_log`
-            files.unlink(f"{SUBDIR}/{name}")
-            files.sync_dir(SUBDIR)
-    for name in (hard_state.NAME, manifest.NAME):
+    for name in own_names(files, layout.LOG_DIR):
+        if f"{layout.LOG_DIR}/{name}" < first:  # left by `discard_log`
+            files.unlink(f"{layout.LOG_DIR}/{name}")
+            files.sync_dir(layout.LOG_DIR)
+    for name in (layout.HARD_STATE, layout.MANIFEST):
         if name in files.list():
             files.unlink(name)
             files.sync_dir()
@@ -301,27 +300,27 @@ def _remove_leftovers(files: Files, found: Manifest) -> list[str]:
     """
     unlisted, missing = leftovers(files, found)
     live = {segment.segment_name(entry.segment_id) for entry in found.segments}
-    present = [f"{SUBDIR}/{name}" for name in own_names(files, SUBDIR)]
+    present = [f"{layout.LOG_DIR}/{name}" for name in own_names(files, layout.LOG_DIR)]
     for name in [*sorted(live - set(present)), *missing]:
         raise corrupt(files.describe(name), 0, "the file is missing, and MANIFEST lists it")
     for name in newer_segments(files, found):
         raise corrupt(files.describe(name), HEADER_BYTES, NEWER)
     leftover = sorted((name for name in present if name not in live), reverse=True)
-    if segment.RENEWED_NAME.rpartition("/")[2] in files.list(SUBDIR):
-        leftover.append(segment.RENEWED_NAME)
+    if layout.NEW_SEGMENT.rpartition("/")[2] in files.list(layout.LOG_DIR):
+        leftover.append(layout.NEW_SEGMENT)
     said = []
-    if manifest.NEW_NAME in files.list():
-        files.unlink(manifest.NEW_NAME)
+    if layout.NEW_MANIFEST in files.list():
+        files.unlink(layout.NEW_MANIFEST)
         files.sync_dir()
-        said.append(f"{manifest.NEW_NAME} removed: its replacement was cut short")
+        said.append(f"{layout.NEW_MANIFEST} removed: its replacement was cut short")
     taken = take_back(files, unlisted)
     said += [f"{name} taken back: its installation was cut short" for name in taken]
     for name in [*leftover, *(name for name in unlisted if name not in taken)]:
         files.unlink(name)
         said.append(f"{name} removed: MANIFEST does not list it")
-    files.sync_dir(SUBDIR)
+    files.sync_dir(layout.LOG_DIR)
     if unlisted:
-        files.sync_dir(snapshot_file.SUBDIR)
+        files.sync_dir(layout.SNAPSHOT_DIR)
     return said
 
 
@@ -330,7 +329,7 @@ def newer_segments(files: Files, found: Manifest) -> list[str]:
     once MANIFEST lists it, and ids rise.
     """
     last = segment.segment_name(found.segments[-1].segment_id)
-    names = (f"{SUBDIR}/{name}" for name in own_names(files, SUBDIR))
+    names = (f"{layout.LOG_DIR}/{name}" for name in own_names(files, layout.LOG_DIR))
     return [name for name in names if name > last and any_but_zero(files.read(name), HEADER_BYTES)]
 
 

@@ -22,20 +22,19 @@ import attrs
 from folkmoot.core.budget.disk import DiskSpace
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.files import Files, own_names, replace_file
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry, decode_manifest, encode_manifest
 from folkmoot.core.storage.past_log import Part, key_label, parts_up_to
-from folkmoot.core.storage.segment import SUBDIR as LOG_SUBDIR
 from folkmoot.core.storage.segment import segment_name
 from folkmoot.core.storage.stored_snapshot import file_names
 
-SUBDIR = "rescue"
+SUBDIR = layout.RESCUE_DIR
 SMALL_PARTS_MAX = 8
 """This many small parts in a row are concatenated."""
 _SMALL_PARTS_PER_SEGMENT = 8
-_TEMPORARY = f"{SUBDIR}/manifest.new"
-_FOR_FAULT = re.compile(r"(0|[1-9]\d*)\.manifest")
-_FOR_PAST = re.compile(r"(0|[1-9]\d*)-[0-9a-f]{8}\.past")
+_FOR_FAULT = re.compile(layout.FAULT_MANIFEST_PATTERN)
+_FOR_PAST = re.compile(layout.PAST_MANIFEST_PATTERN)
 
 
 class RescueFolder:
@@ -165,19 +164,19 @@ class RescueFolder:
         files = self._files
         present = set(map(link_name, files.list(SUBDIR)))
         for name in listed_files(manifest):
-            if link_name(name) in present and name.startswith(LOG_SUBDIR):
+            if link_name(name) in present and name.startswith(layout.LOG_DIR):
                 files.unlink(link_name(name))  # in a copied directory, it has stopped growing
                 present.remove(link_name(name))
             if link_name(name) not in present:
                 files.link(name, link_name(name))
         files.sync_dir(SUBDIR)
         index = manifest.compaction.index
-        replace_file(files, _fault_name(index), encode_manifest(manifest), _TEMPORARY)
+        replace_file(files, _fault_name(index), encode_manifest(manifest), layout.NEW_RESCUE_FILE)
         self._for_faults[index] = manifest
 
     def _write(self, name: str, data: bytes) -> None:
         DiskSpace(self._config, self._files.free_bytes()).check_compaction(len(data))
-        replace_file(self._files, name, data, _TEMPORARY)
+        replace_file(self._files, name, data, layout.NEW_RESCUE_FILE)
 
     def _sweep(self, current: Manifest) -> None:
         """Remove the manifests and then the files that are no longer needed."""
@@ -189,7 +188,7 @@ class RescueFolder:
         points = {*map(_fault_name, self._for_faults), *map(self._past_name, self._for_past)}
         needed = past | points | self._fault_links()
         found = [one for one in names if _FOR_FAULT.fullmatch(one) or _FOR_PAST.fullmatch(one)]
-        unfinished = [one for one in names if link_name(one) == _TEMPORARY]
+        unfinished = [one for one in names if link_name(one) == layout.NEW_RESCUE_FILE]
         for group in found, [*own_names(files, SUBDIR), *unfinished]:
             unneeded = [name for name in map(link_name, group) if name not in needed]
             for name in unneeded:

@@ -21,6 +21,7 @@ from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState, LogPoint
 from folkmoot.core.protocol.snapshot_data import RecordKey
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.backup_file import Backup
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.hard_state import HardStateFile
@@ -28,7 +29,7 @@ from folkmoot.core.storage.manifest import Manifest, SegmentEntry, replace_manif
 from folkmoot.core.storage.recovery import start_segment
 from folkmoot.core.storage.segment import Segment
 from folkmoot.core.storage.snapshot_blocks import encode_block, encode_records
-from folkmoot.core.storage.snapshot_file import SUBDIR, SnapshotFileWriter, file_name
+from folkmoot.core.storage.snapshot_file import SnapshotFileWriter, file_name
 
 _SYNC_BYTES = 4 << 20
 
@@ -78,7 +79,7 @@ def write_directory(
                 written += size_bytes
                 yield written
         entries.append(entry)
-    files.sync_dir(SUBDIR)
+    files.sync_dir(layout.SNAPSHOT_DIR)
     state = HardStateFile.create(files, *owner)
     state.replace(HardState(content.batch.term))
     segment = _write_log(files, content, owner)

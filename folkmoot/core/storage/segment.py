@@ -52,14 +52,13 @@ from collections.abc import Iterator, Sequence
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.batch import Batch, decode_batch
 from folkmoot.core.protocol.log_write import LogPoint
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.cipher import PLAIN, STAMP_BYTES, Cipher
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.keyring import Keyring
 from folkmoot.core.storage.manifest import SegmentEntry
 
-SUBDIR = "log"
-RENEWED_NAME = f"{SUBDIR}/segment.new"
-"""The temporary name of an encrypted segment that is being written again."""
+SUBDIR = layout.LOG_DIR
 HEADER_BYTES = 512
 SHORT_BYTES = 1 << 20
 """The least that is allocated for a segment that will probably be sealed early."""

@@ -31,15 +31,14 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import HardState, LogPoint
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.files import Files, replace_file
 from folkmoot.core.storage.manifest import Manifest, SegmentEntry, replace_manifest
 from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.recovery import start_segment
 from folkmoot.core.storage.segment import (
     HEADER_BYTES,
-    RENEWED_NAME,
     SHORT_BYTES,
-    SUBDIR,
     Segment,
     read_batches,
     segment_name,
@@ -206,7 +205,7 @@ class SegmentedLog:
         new.flush(draft)
         if old.marked:
             new.mark(draft)
-        replace_file(files, new.name, draft.read(new.name), RENEWED_NAME, new.capacity)
+        replace_file(files, new.name, draft.read(new.name), layout.NEW_SEGMENT, new.capacity)
         self._use([*self.segments[:-1], new])
 
     def renew(self) -> None:
@@ -310,7 +309,7 @@ class SegmentedLog:
         for one in reversed(dropped):
             self._files.unlink(one.name)
         if dropped:
-            self._files.sync_dir(SUBDIR)
+            self._files.sync_dir(layout.LOG_DIR)
 
     def _shear(self, sealed: Segment) -> None:
         """Give the space behind a sealed segment's end back, and its handle."""
@@ -402,7 +401,7 @@ class NextSegment:
             self._allocate(name)
         except StorageFull:
             self.made_bytes, self.is_wanted = 0, False
-            if name.rpartition("/")[2] in self._files.list(SUBDIR):
+            if name.rpartition("/")[2] in self._files.list(layout.LOG_DIR):
                 self._files.unlink(name)
         else:
             self.is_wanted = not self.is_ready
@@ -410,7 +409,7 @@ class NextSegment:
     def _allocate(self, name: str) -> None:
         if not self.made_bytes:
             self._files.create(name)
-            self._files.sync_dir(SUBDIR)
+            self._files.sync_dir(layout.LOG_DIR)
         if not self.is_ready:
             size_bytes = min(self.made_bytes + _STEP_BYTES, self._target)
             self._files.extend(name, size_bytes)

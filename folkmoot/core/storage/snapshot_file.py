@@ -35,6 +35,7 @@ from collections.abc import Callable, Iterator
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.snapshot_files import FILE_HEADER_BYTES, FileKind, SnapshotFileEntry
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.cipher import PLAIN, STAMP_BYTES, Cipher
 from folkmoot.core.storage.files import Files
 from folkmoot.core.storage.segment import RECORD_BYTES, corrupt, decode_record, encode_record
@@ -49,7 +50,7 @@ from folkmoot.core.storage.snapshot_blocks import (
     decode_records,
 )
 
-SUBDIR = "prefix"
+SUBDIR = layout.SNAPSHOT_DIR
 HEADER_BYTES = FILE_HEADER_BYTES
 LIVENESS = 5
 """Kind of the records that are the storage's own."""

@@ -18,9 +18,10 @@ from collections.abc import Sequence
 
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.runtime import native
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.files import Files, own_names
 from folkmoot.core.storage.manifest import Manifest
-from folkmoot.core.storage.snapshot_file import SUBDIR, file_name, read_header
+from folkmoot.core.storage.snapshot_file import file_name, read_header
 from folkmoot.core.storage.stored_snapshot import ItemsFile, StoredSnapshot, file_names
 
 
@@ -134,7 +135,9 @@ class SnapshotStore:
             free = sorted(self._doomed - set(self._pins))
             self._doomed.difference_update(free)
         # A disk that is full may have refused to make a file that a compaction had begun.
-        present = {f"{SUBDIR}/{name}" for name in own_names(self._files, SUBDIR)}
+        present = {
+            f"{layout.SNAPSHOT_DIR}/{name}" for name in own_names(self._files, layout.SNAPSHOT_DIR)
+        }
         for name in free:
             if name in present:
                 self._files.unlink(name)
@@ -164,5 +167,5 @@ class SnapshotStore:
 def leftovers(files: Files, manifest: Manifest) -> tuple[list[str], list[str]]:
     """Return the files in `prefix/` that are not listed, and those listed that are missing."""
     listed = {file_name(entry.kind, entry.file_id) for entry in manifest.files}
-    present = {f"{SUBDIR}/{name}" for name in own_names(files, SUBDIR)}
+    present = {f"{layout.SNAPSHOT_DIR}/{name}" for name in own_names(files, layout.SNAPSHOT_DIR)}
     return sorted(present - listed), sorted(listed - present)

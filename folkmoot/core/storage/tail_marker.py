@@ -7,13 +7,13 @@ another skip.
 from __future__ import annotations
 
 from folkmoot.core.errors import StorageFull
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.files import Files
 
 TAIL_ENTRIES_MAX = 1024
 """The most entries that are acknowledged but not durable."""
 SKIPPED_INDEXES = 4096
 """More than the indexes and tokens of any tail. This is part of the storage format."""
-_PREFIX = "unsynced."
 
 
 class TailMarker:
@@ -26,14 +26,14 @@ class TailMarker:
 
     def exists(self, term: int) -> bool:
         """Whether the directory has a marker for this term."""
-        return f"{_PREFIX}{term}" in self._files.list()
+        return f"{layout.TAIL_MARKER_PREFIX}{term}" in self._files.list()
 
     def try_create(self, term: int) -> bool:
         """Make a marker durable. Return False if the disk is full."""
         if self.exists(term):
             return False  # its sync has failed, so a second one would prove nothing
         try:
-            self._files.create(name := f"{_PREFIX}{term}")
+            self._files.create(name := f"{layout.TAIL_MARKER_PREFIX}{term}")
             self._files.sync(name)
             self._files.release(name)
             self._files.sync_dir()
@@ -45,5 +45,8 @@ class TailMarker:
     def remove_all(self) -> None:
         """Remove the markers of all terms."""
         for name in self._files.list():
-            if name.startswith(_PREFIX) and name.removeprefix(_PREFIX).isdecimal():
+            if (
+                name.startswith(layout.TAIL_MARKER_PREFIX)
+                and name.removeprefix(layout.TAIL_MARKER_PREFIX).isdecimal()
+            ):
                 self._files.unlink(name)
