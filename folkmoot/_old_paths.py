@@ -29,8 +29,12 @@ _MOVES = {
     ),
     (".cli", ".cli.storage"): (
         "keyring log log_check log_entries log_quarantine offline past recover snapshot "
-        "snapshot_restore snapshot_save"
+        "snapshot_save"
     ),
+    (".cli", ".offline"): "snapshot_restore:restore",
+    (".cli.storage", ".offline"): "snapshot_restore:restore",
+    (".core.server", ".offline"): "trial",
+    (".shared", ".offline"): "hang_watch",
     (".cli", ".core.server"): ("garbage_collector"),
     (".core", ".core.diagnostics"): ("audit trace loggers printable reminder usage_hints"),
     (".core", ".core.protocol"): (

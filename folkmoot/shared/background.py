@@ -53,7 +53,7 @@ def load_machines(wanted: Mapping[str, tuple[str, int]]) -> list[type[Machine]]:
 
 def run_trial(layout: Layout, machines: Sequence[type[Machine]], keyring: str) -> None:
     """Raise unless these machines can replay a copy of the directory's data."""
-    from folkmoot.core.server.trial import try_machines  # would slow down every start
+    from folkmoot.offline.trial import try_machines  # would slow down every start
 
     gc.enable()
     collect_rarely()

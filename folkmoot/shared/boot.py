@@ -95,7 +95,7 @@ def _watch(
 ) -> AbstractContextManager[None]:
     """Exit if a machine hangs during the block, or if `launcher` stops listening."""
     from folkmoot.core.errors import StorageError
-    from folkmoot.shared.hang_watch import watching
+    from folkmoot.offline.hang_watch import watching
 
     def give_up(reason: str) -> None:
         report("failed", StorageError.code, _CANNOT_SERVE.format(request["root"], reason))

@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import Self
 
 import anyio
+import anyio.to_thread
 import attrs
 
 from folkmoot.api.url import DEFAULT_PORT
@@ -17,9 +18,10 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ConfigError, StorageError
 from folkmoot.core.raft import Configuration
 from folkmoot.core.server.server import Server
-from folkmoot.core.server.trial import try_machines
 from folkmoot.core.state.machine import Machine
+from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.node import Node
+from folkmoot.offline.trial_process import TrialProcess, TrialRequest
 from folkmoot.shared import directory
 from folkmoot.shared.control import ServerInfo, query
 from folkmoot.shared.host import TAKEOVER_TIMEOUT_S, Host, take_over
@@ -49,8 +51,18 @@ class StandaloneNode(Node):
 
     _server_type = _StandaloneServer
 
-    def __init__(self, config: NodeConfig, *, machines: Sequence[type[Machine]]) -> None:
+    def __init__(
+        self,
+        config: NodeConfig,
+        *,
+        machines: Sequence[type[Machine]],
+        machine_names: Sequence[str] = (),
+    ) -> None:
+        """`machine_names` are the "module:Class" names by which a trial imports `machines`."""
         super().__init__(with_default_addresses(config), machines=machines)
+        self._machine_names = machine_names or [
+            f"{kind.__module__}:{kind.__name__}" for kind in machines
+        ]
         self._layout = Layout(str(Path(config.data_dir or "").absolute()))
         self._info = attrs.evolve(ServerInfo.of(machines, config.storage.keyring), background=False)
 
@@ -86,8 +98,19 @@ class StandaloneNode(Node):
         with anyio.move_on_after(TAKEOVER_TIMEOUT_S):
             while self._layout.has_server() and (server := await query(self._layout)) is None:  # noqa: ASYNC110
                 await anyio.sleep(POLL_S)
-        if server is not None and server.background and server.machines:
-            try_machines(self.config, self._registry)
+        if server is None or not (server.background and server.machines):
+            return
+        with TrialProcess(TrialRequest(self.config, self._machine_names)) as trial:
+            result = await anyio.to_thread.run_sync(
+                trial.wait, loggers.server.warning, abandon_on_cancel=True
+            )
+        if result.error:
+            raise result.error
+        if result.fault:
+            raise MachineFault(
+                f"these machines cannot serve {self._layout.root}: {result.fault}. Run `folkmoot "
+                "log check` with the same --machine options to find the entry"
+            )
 
     def _prepare(self) -> bool:
         try:

@@ -207,3 +207,13 @@ def listening_ports(pid: int) -> set[int]:
                 if state == _TCP_LISTEN and f"socket:[{inode}]" in opened:
                     ports.add(int(address.rpartition(":")[2], 16))
     return ports
+
+
+def ending(status: int) -> str:
+    """Describe how a process ended, given its `Popen.returncode`."""
+    if status >= 0:
+        return f"exited with status {status}"
+    try:
+        return f"was ended by {signal.Signals(-status).name}"
+    except ValueError:
+        return f"was ended by signal {-status}"

@@ -5,10 +5,16 @@ For the commands that run servers, and for those that read what servers have wri
 
 from __future__ import annotations
 
+import os
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, redirect_stdout
+from typing import IO, TYPE_CHECKING
 
 import click
+
+from folkmoot.cli.common.options import Options
+from folkmoot.offline.machines import load_machine as load_machine
 
 if TYPE_CHECKING:
     from folkmoot.core.state.machine import Machine
@@ -22,38 +28,30 @@ machine_option = click.option(
 )
 
 
-def load_machine(text: str) -> type[Machine]:
-    """Find the class that "package.module:Class" names, in the current folder, too.
+def load_machines(options: Options, names: Sequence[str]) -> list[type[Machine]]:
+    """Import machines, and divert their output to standard error until the command ends.
 
-    Raises UsageError saying what is wrong.
+    Standard output then holds only the command's results, which scripts parse.
     """
-    from importlib import import_module
+    if names:
+        options.send_output_to(click.get_current_context().with_resource(_reserved_stdout()))
+    return [load_machine(name) for name in names]
 
-    from folkmoot.core.errors import UsageError
-    from folkmoot.core.state.machine import Machine
 
-    def wrong(why: str) -> UsageError:
-        return UsageError(f"--machine {text}: {why}")
-
-    module_name, _, class_name = text.partition(":")
-    if not module_name or not class_name:
-        raise wrong("write package.module:Class")
-    if "" not in sys.path:
-        sys.path.insert(0, "")  # the current folder, as `python -m` has it
-    try:
-        module = import_module(module_name)
-    except ModuleNotFoundError as error:
-        if error.name is None or not f"{module_name}.".startswith(f"{error.name}."):
-            raise wrong(f"{module_name} cannot be imported: {error}") from error
-        raise wrong(
-            f"there is no module {error.name!r} in the current directory or installed for "
-            f"{sys.executable}"
-        ) from error
-    except Exception as error:  # whatever its own code raises
-        raise wrong(f"{module_name} cannot be imported: {type(error).__name__}: {error}") from error
-    found = getattr(module, class_name, None)
-    if found is None:
-        raise wrong(f"{module_name} has no class {class_name!r}")
-    if not (isinstance(found, type) and issubclass(found, Machine)):
-        raise wrong(f"{found!r} is not a folkmoot.Machine subclass")
-    return found
+@contextmanager
+def _reserved_stdout() -> Iterator[IO[str]]:
+    """Yield the only stream that reaches standard output during the block."""
+    original = sys.stdout
+    with ExitStack() as stack:
+        reserved: IO[str] = original
+        # Extensions and subprocesses write to the descriptor.
+        if sys.__stdout__ is not None and original is sys.__stdout__:
+            original.flush()
+            reserved = stack.enter_context(
+                open(os.dup(1), "w", encoding=original.encoding, errors=original.errors)
+            )
+            os.dup2(2, 1)
+            stack.callback(os.dup2, reserved.fileno(), 1)
+            stack.callback(original.flush)
+        stack.enter_context(redirect_stdout(sys.stderr))
+        yield reserved

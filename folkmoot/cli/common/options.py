@@ -6,7 +6,8 @@ import io
 import os
 import sys
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from contextlib import closing
+from typing import IO, TYPE_CHECKING, Any
 
 import click
 
@@ -17,6 +18,7 @@ from folkmoot.cli.common.unused_options import unused_options
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster
     from folkmoot.cli.common.output import Output
+    from folkmoot.cli.common.progress_bar import ProgressLine
     from folkmoot.core.errors import Applied
     from folkmoot.settings.config_sources import Given, Loaded
 
@@ -47,6 +49,7 @@ class Options:
         """What the command has changed so far: "maybe" is a part. It says so after each write, for
         whatever fails later, be it only the output, must not be told as if nothing had happened."""
         self._output: Output | None = None
+        self._output_file: IO[str] | None = None
 
     @property
     def url(self) -> str:
@@ -98,8 +101,12 @@ class Options:
         if self._output is None:
             from folkmoot.cli.common.output import Output
 
-            self._output = Output(as_json=self.json)
+            self._output = Output(as_json=self.json, file=self._output_file)
         return self._output
+
+    def send_output_to(self, file: IO[str]) -> None:
+        """Write results to `file` from now on, instead of `sys.stdout`."""
+        self._output, self._output_file = None, file
 
     def notice(self, text: str) -> None:
         """Tell something that is no result and no error, on standard error; with --json nothing."""
@@ -107,6 +114,12 @@ class Options:
 
         if not self.json:
             sys.stderr.write(f"folkmoot: {without_secrets(typed(text))}\n")
+
+    def progress(self, what: str, total: int, unit: str = "bytes") -> closing[ProgressLine]:
+        """Show the progress of a block on standard error, unless --json was given."""
+        from folkmoot.cli.common.progress_bar import ProgressLine
+
+        return closing(ProgressLine(what, total, unit=unit, is_quiet=self.json))
 
     def load(self, flags: Mapping[str, Given] | None = None) -> Loaded:
         """Read the file of --config (if any) and the environment, and put `flags` above them.

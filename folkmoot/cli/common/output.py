@@ -16,7 +16,7 @@ import shutil
 import sys
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
-from typing import IO, TYPE_CHECKING
+from typing import IO, TYPE_CHECKING, TextIO, cast
 
 from folkmoot.core.diagnostics.printable import printable
 
@@ -106,6 +106,10 @@ class Output:
             text = _BEYOND_ASCII.sub(lambda found: json.dumps(found[0])[1:-1], text)
         self.file.write(text + "\n")
         self.file.flush()
+
+    def raw(self, data: bytes) -> None:
+        """Write bytes unchanged."""
+        cast("TextIO", self.file).buffer.write(data)
 
     def show(self, data: object, text: str | None = None) -> None:
         """One result: `data` as JSON, else `text`, which is empty for what needs no words in a

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Generator
+from contextlib import AbstractContextManager
 from typing import IO, Any, TypeVar
 
-from folkmoot.cli.common.options import Options
 from folkmoot.core.server import progress_report as core
+from folkmoot.offline.reporter import Reporter, Stage
 from folkmoot.views.units import size
 
 T = TypeVar("T")
@@ -97,16 +97,11 @@ class Bars:
             self._bar = None
 
 
-@contextmanager
 def progress(
-    options: Options, what: str, total: int, unit: str = "bytes"
-) -> Iterator[ProgressLine]:
-    """Tell how far the block is."""
-    found = ProgressLine(what, total, unit=unit, is_quiet=options.json)
-    try:
-        yield found
-    finally:
-        found.close()
+    options: Reporter, what: str, total: int, unit: str = "bytes"
+) -> AbstractContextManager[Stage]:
+    """Show the progress of a block."""
+    return options.progress(what, total, unit)
 
 
 def _bar(file: IO[str], unit: str) -> object:

@@ -5,7 +5,6 @@ The commands convert values (`values.py`) and leave the rest to the resource's a
 
 from __future__ import annotations
 
-import sys
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 
@@ -100,7 +99,7 @@ def get(
         if options.json:
             options.out.show({"key": key, **found._asdict()})
         elif raw and isinstance(found.value, bytes):
-            sys.stdout.buffer.write(found.value)
+            options.out.raw(found.value)
         else:
             options.out.value(found.value)
 

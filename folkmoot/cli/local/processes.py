@@ -40,6 +40,7 @@ from folkmoot.core.types import NodeId
 from folkmoot.settings import config_sources
 from folkmoot.system.error_text import error_text
 from folkmoot.system.processes import ask_to_stop, start_child
+from folkmoot.system.processes import ending as ending
 from folkmoot.system.socket_options import allow_rebinding
 from folkmoot.transport.address import parse_address
 
@@ -156,16 +157,6 @@ class LocalServer:
             lines = self.log_path.read_text("utf-8", errors="replace").splitlines()[-count:]
             return "\n".join([f"server {self.node_id} {how}; the end of {self.log_path}:", *lines])
         return f"server {self.node_id} {how}"
-
-
-def ending(status: int) -> str:
-    """Say how a process ended."""
-    if status >= 0:
-        return f"exited with status {status}"
-    try:
-        return f"was ended by {signal.Signals(-status).name}"
-    except ValueError:
-        return f"was ended by signal {-status}"
 
 
 @attrs.define(eq=False)

@@ -16,7 +16,7 @@ import click
 from folkmoot.cli.common.argument_types import Whole
 from folkmoot.cli.common.exits import CannotStart, ExitCode
 from folkmoot.cli.common.invocation import typed
-from folkmoot.cli.common.machines import load_machine, machine_option
+from folkmoot.cli.common.machines import load_machines, machine_option
 from folkmoot.cli.common.options import CliCommand, Options
 from folkmoot.cli.operate.gateway import (
     DEFAULT_MAX_TTL_S,
@@ -94,8 +94,7 @@ def up(
     from folkmoot.cli.common import running
     from folkmoot.cli.local.processes import local_cluster
 
-    for machine in machines:
-        load_machine(machine)  # what is wrong with it is told here, not by each server
+    load_machines(options, machines)  # report a wrong name once, instead of from each server
     if gateway:
         if add:
             raise click.UsageError("--add cannot be used with --gateway: run `folkmoot gateway`")

@@ -112,7 +112,7 @@ def debug(options: Options, /, file: Path | None, **given: Any) -> None:
 
 
 def _check_up(options: Options, given: dict[str, Any]) -> tuple[Checkup, NodeConfig | None]:
-    from folkmoot.cli.common.machines import load_machine
+    from folkmoot.cli.common.machines import load_machines
     from folkmoot.cli.operate.doctor_checkup import HERE, Checkup
     from folkmoot.views.diagnosis import Finding
     from folkmoot.views.problems import State
@@ -128,8 +128,7 @@ def _check_up(options: Options, given: dict[str, Any]) -> tuple[Checkup, NodeCon
         # The image sets FOLKMOOT_DATA_DIR in every container, including those that are clients.
         is_client = options.has_url and options.config is None
         if is_described or (node.data_dir and not is_client) or not node.is_embedded:
-            for machine in given.pop("machines"):
-                load_machine(machine)
+            load_machines(options, given.pop("machines"))
             options.tls_directory = "" if operator else None
             server = server_config(options, **given)
             options.tls_directory = operator or server.tls.directory

@@ -20,7 +20,7 @@ import click
 
 from folkmoot.cli.common.exits import CannotStart, ExitCode, failure_of, leaves
 from folkmoot.cli.common.invocation import typed
-from folkmoot.cli.common.machines import load_machine, machine_option
+from folkmoot.cli.common.machines import load_machine, load_machines, machine_option
 from folkmoot.cli.common.options import CliCommand, Options
 from folkmoot.core.budget.host import default_memory_reserve
 from folkmoot.core.server.garbage_collector import collect_rarely, keep_giving_back, set_aside
@@ -168,7 +168,7 @@ def server(
     if only_check:
         from folkmoot.cli.operate.server_check import check_server
 
-        check_server(options, config, [load_machine(text) for text in machines])
+        check_server(options, config, load_machines(options, machines))
         return ExitCode.OK
     if stop_with_stdin:
         os.environ.pop(systemd.VARIABLE, None)  # the unit belongs to the parent process
@@ -180,7 +180,7 @@ def server(
         errors.replace_bypasses()
         printed.replace_bypasses()
         start_logging(log_level)
-        arguments = config, kinds, options.config, (errors, printed)
+        arguments = config, kinds, options.config, (errors, printed), machines
         try:
             return anyio.run(
                 cancel_on_signal, serve, *arguments, backend_options={"use_uvloop": has_uvloop()}
@@ -337,6 +337,7 @@ async def serve(
     machines: Sequence[type[Machine]],
     config_file: str | None,
     outputs: Sequence[OutputThread],
+    machine_names: Sequence[str] = (),
 ) -> int:
     """Run the node until it is told to stop or has to. Raises what stopped it."""
     import anyio
@@ -348,7 +349,11 @@ async def serve(
 
     collect_rarely()
     systemd.notify(log, "recovering its data, or joining")
-    node = (StandaloneNode if config.is_embedded else Node)(config, machines=machines)
+    node = (
+        StandaloneNode(config, machines=machines, machine_names=machine_names)
+        if config.is_embedded
+        else Node(config, machines=machines)
+    )
     try:
         async with _shown(node), node, anyio.create_task_group() as tasks:
             set_aside()

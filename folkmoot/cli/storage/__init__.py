@@ -1,7 +1,7 @@
 """Commands for data directories and backups: `log`, `snapshot`, `recover` and `keyring`.
 
-`StoppedMember` (`offline.py`) opens a stopped member's directory as its server would, without
-changing it.
+These modules handle arguments, prompts, output and requests to running servers. The work of saving,
+restoring, recovering and checking a directory is in `folkmoot.offline`.
 
 May import the other CLI subpackages.
 """

@@ -16,17 +16,17 @@ import click
 
 from folkmoot.cli.common.argument_types import Whole, moment
 from folkmoot.cli.common.exits import ExitCode
-from folkmoot.cli.common.machines import load_machine, machine_option
+from folkmoot.cli.common.machines import load_machines, machine_option
 from folkmoot.cli.common.options import CliGroup, Options
 from folkmoot.core.storage import layout
 from folkmoot.system.processes import is_running
 from folkmoot.views.units import size
 
 if TYPE_CHECKING:
-    from folkmoot.cli.storage.log_check import Heard
     from folkmoot.core.storage.examination import Examination, ExaminedFile, Finding
     from folkmoot.core.storage.files import DirectoryFiles
     from folkmoot.core.storage.segment import Segment
+    from folkmoot.offline.trial_process import TrialResult
 
 SEGMENT_COLUMNS = {
     "segment": "segment",
@@ -164,22 +164,18 @@ def check(
     from folkmoot.cli.storage import log_check
 
     if singly_from is not None:
-        kinds = [load_machine(text) for text in machines]
+        kinds = load_machines(options, machines)
         return log_check.replay_aloud(options, directory, kinds, singly_from)
-    more = [part for text in machines for part in ("--machine", text)]
-    more += ["--config", options.config] if options.config else []
-    more += ["--json"] if options.json else []
-    heard = log_check.find_fault(options, directory, more)
-    if not heard.fault:
-        for name, why in heard.broken.items():
+    result = log_check.check_log(options, directory, machines)
+    if not result.fault:
+        for name, why in result.broken.items():
             options.notice(f"{name!r} is already broken: {why}")
-        if heard.code == ExitCode.OK:
-            options.out.show(
-                {"directory": str(directory), "fault": None, "broken": heard.broken},
-                f"{directory}: all of its log can be applied",
-            )
-        return heard.code
-    _show_fault(options, directory, heard)
+        options.out.show(
+            {"directory": str(directory), "fault": None, "broken": result.broken},
+            f"{directory}: all of its log can be applied",
+        )
+        return ExitCode.OK
+    _show_fault(options, directory, result)
     return ExitCode.INTERNAL
 
 
@@ -223,7 +219,7 @@ def replay(
         raise click.UsageError(
             f"{words[0]!r} cannot be used with `log replay`: use one of {', '.join(ASKING)}"
         )
-    kinds = [load_machine(text) for text in machines]
+    kinds = load_machines(options, machines)
     state = past_state(options, directory, kinds, until, with_events=words[0] == "explain")
     options.past = past_cluster(state)
     with program.make_context(program.name, words, obj=options) as context:
@@ -265,35 +261,37 @@ def quarantine(options: Options, directory: Path, index: int, resource: int, cal
     return ExitCode.OK
 
 
-def _show_fault(options: Options, directory: Path, heard: Heard) -> None:
+def _show_fault(options: Options, directory: Path, result: TrialResult) -> None:
     """Say what was found, and what to do."""
     from folkmoot.cli.common.invocation import typed
+    from folkmoot.cli.storage.log_entries import for_display
     from folkmoot.cli.storage.log_quarantine import command_line
 
-    found = {"directory": str(directory), **(heard.entry or {}), "fault": heard.fault}
-    line = command_line(str(directory), *heard.mark[:3]) if heard.mark else None
+    entry = for_display(result.entry) if result.entry else {}
+    found = {"directory": str(directory), **entry, "fault": result.fault}
+    line = command_line(str(directory), *result.mark[:3]) if result.mark else None
     found["next"] = line and typed(line)
     if options.json:
         options.out.show(found)
         return
     for label, value in found.items():
         options.out.field(label, value)
-    options.notice(_what_to_do(heard))
+    options.notice(_what_to_do(result))
 
 
-def _what_to_do(heard: Heard) -> str:
-    if heard.mark:
+def _what_to_do(result: TrialResult) -> str:
+    if result.mark:
         return (
             "if the machine has changed, correct it, and nothing is lost. Otherwise, to continue "
             "without this resource, stop all servers, run the `next` command on each member's "
             "directory, and restart them"
         )
-    if heard.entry:
+    if result.entry:
         return (
             "no single resource caused this; `folkmoot snapshot save FILE --data` saves the state "
             "before this entry, for a new cluster"
         )
-    if heard.batch:
+    if result.batch:
         return "the log was applied, but its state could not be saved and restored"
     return (
         "the replay failed before it reached the log: the state may need more memory than this "

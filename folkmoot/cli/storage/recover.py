@@ -2,28 +2,26 @@
 
 from __future__ import annotations
 
-import itertools
 import math
 import os
 import shlex
 import sys
-from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import attrs
 import click
 
 from folkmoot.cli.common.argument_types import Whole
 from folkmoot.cli.common.exits import ExitCode
-from folkmoot.cli.common.machines import load_machine, machine_option
+from folkmoot.cli.common.machines import load_machines, machine_option
 from folkmoot.cli.common.options import CliCommand, Options
-from folkmoot.system import disk
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from folkmoot.core.config import NodeConfig
+    from folkmoot.core.raft import Configuration
     from folkmoot.core.state.multiplexer import Multiplexer
 
 ASK_S = 2.0
@@ -109,40 +107,37 @@ def recover(
         if not sys.stdin.isatty():
             raise click.UsageError("cannot prompt for confirmation here: pass --yes")
         click.confirm("Create a new cluster?", abort=True)
-    from folkmoot.cli.storage.offline import keep_owner
-    from folkmoot.cli.storage.snapshot_restore import restore
-    from folkmoot.cli.storage.snapshot_save import saved_offline
     from folkmoot.core.snapshot.new_cluster import RECOVERY_BUMP
+    from folkmoot.offline.recover import recover_member
+    from folkmoot.settings.config_sources import parse_addresses
 
-    old, kinds = directory.resolve(), [load_machine(one) for one in machines]
+    old, kinds = directory.resolve(), load_machines(options, machines)
     if to is None and os.path.ismount(old):
         raise click.UsageError(
             f"{directory} is a mount point: pass --to with a directory inside it"
         )
-    made = (to or old.with_name(f"{old.name}.recovering.partial")).absolute()
-    config, before = _new_member(options, old, made, address)
-    backup = made.with_name(f"{made.name}.backup.partial")
-    try:
-        # Locked up to the exchange: a server that started meanwhile would have its writes lost.
-        with ExitStack() as locked:
-            saving = saved_offline(options, backup, old, kinds, force=True, before=None)
-            saved = locked.enter_context(saving)
-            _check_lost(options, backup, config, before, lost)
-            if to is None:
-                _move_leftover_aside(options, made, old)
-            restored = restore(options, backup, config, kinds, bump or RECOVERY_BUMP, before)
-            keep_owner([*made.rglob("*"), made], old)  # itself last: until then nobody gets in
-            options.applied = "maybe"
-            if not disk.CAN_MOVE_OPEN_FILES:  # a server that starts now makes the exchange fail
-                locked.close()
-            kept = _take_its_place(made, old) if to is None else old
-    finally:
-        backup.unlink(missing_ok=True)
+
+    def on_built() -> None:
+        options.applied = "maybe"
+
+    addresses = parse_addresses(address)
+    result = recover_member(
+        options,
+        options.load().node,
+        old,
+        kinds,
+        addresses=addresses,
+        to=to,
+        bump=bump or RECOVERY_BUMP,
+        check_lost=partial(_check_lost, options, lost),
+        on_built=on_built,
+    )
     options.applied = "yes"
-    held_s = max((one.timeout_ms / 1000 for one in restored.state.sessions), default=0.0)
-    _tell(options, to or directory, kept, saved.left_out, held_s)
-    _warn_of_leases(options, restored.state)
-    options.notice(f"start it: {_start_command(to or directory, address, config, machines)}")
+    held_s = max((one.timeout_ms / 1000 for one in result.state.sessions), default=0.0)
+    _show_result(options, to or directory, result.old_data, result.left_out, held_s)
+    _warn_of_leases(options, result.state)
+    command = _start_command(to or directory, address, result.config, machines)
+    options.notice(f"start it: {command}")
     return ExitCode.OK
 
 
@@ -162,7 +157,7 @@ def _start_command(
     return shlex.join(words)
 
 
-def _tell(
+def _show_result(
     options: Options, directory: Path, kept: Path, left_out: Sequence[str], held_s: float
 ) -> None:
     data = {"directory": str(directory), "before": str(kept), "left_out": list(left_out)}
@@ -193,65 +188,18 @@ def _warn_of_leases(options: Options, state: Multiplexer) -> None:
         )
 
 
-def _move_leftover_aside(options: Options, made: Path, old: Path) -> None:
-    """Keep what an earlier try has left: cut short behind the exchange, that is the original."""
-    if made.exists():
-        aside = made.rename(_free_name(old, "interrupted"))
-        options.notice(f"files from an earlier attempt were moved to {aside}")
-
-
-def _take_its_place(made: Path, old: Path) -> Path:
-    """Put the new directory in the place of the old one; return where that is kept."""
-    from folkmoot.core.storage.files import DirectoryFiles
-
-    kept = _free_name(old, "before")
-    exchange(made, old)
-    made.rename(kept)
-    DirectoryFiles(old.parent).sync_dir()
-    return kept
-
-
-def _new_member(
-    options: Options, old: Path, made: Path, address: str
-) -> tuple[NodeConfig, list[bytes]]:
-    """Return the new cluster's member, and the ids of the clusters that it comes after."""
-    from folkmoot.core.protocol.identity import NO_CLUSTER
-    from folkmoot.core.snapshot.bootstrap import Bootstrap
-    from folkmoot.core.storage.files import DirectoryFiles
-    from folkmoot.core.storage.manifest import load_manifest
-    from folkmoot.core.types import NodeId
-    from folkmoot.settings.config_sources import parse_addresses
-
-    peer, client = parse_addresses(address)
-    found = load_manifest(DirectoryFiles(old))
-    begun, given = Bootstrap.decode(found.bootstrap), options.load().node
-    config = attrs.evolve(
-        given,
-        node_id=NodeId(found.node_id),
-        cluster=begun.cluster or given.cluster,
-        limits=attrs.evolve(given.limits, **begun.limits),
-        data_dir=str(made),
-        members=(),
-        peer_address=peer,
-        client_address=client,
-    )
-    return config, [one for one in (found.cluster_id, *begun.succeeds) if one != NO_CLUSTER]
-
-
 def _check_lost(
-    options: Options, backup: Path, config: NodeConfig, before: list[bytes], lost: Sequence[int]
+    options: Options,
+    lost: Sequence[int],
+    config: NodeConfig,
+    old: Configuration,
+    before: list[bytes],
 ) -> None:
-    """Refuse to begin a new cluster where the old one lives, or another member was recovered."""
+    """Raise if the old cluster may still be running, or another member has been recovered."""
     import anyio
 
-    from folkmoot.cli.storage.snapshot_restore import open_backup
     from folkmoot.core.errors import UsageError
-    from folkmoot.core.protocol.snapshot_data import RecordKind
-    from folkmoot.core.snapshot.compaction_policy import decode_members
 
-    saved = open_backup(backup, config.storage.keyring)
-    records = itertools.chain.from_iterable(saved.state_records())
-    old = decode_members(next(one for kind, _, one in records if kind == RecordKind.CONFIGURATION))
     others = {i: one for i, one in old.members.items() if i not in (config.node_id, *lost)}
     if not config.tls.directory and any(one.certificate for one in others.values()):
         raise click.UsageError(
@@ -260,9 +208,7 @@ def _check_lost(
         )
     ids = {one.hex() for one in before}
     timeout_s = options.at_least(ASK_S)  # a shorter wait could mistake a live member for lost
-    signs = {
-        i: anyio.run(_sign_of_life, one.client_address, ids, timeout_s) for i, one in others.items()
-    }
+    signs = {i: anyio.run(_probe, one.client_address, ids, timeout_s) for i, one in others.items()}
     living = {i: sign for i, sign in signs.items() if sign and i in old.voters}
     if living and 2 * len(old.voters & {config.node_id, *living}) > len(old.voters):
         raise UsageError(
@@ -272,8 +218,11 @@ def _check_lost(
         )
 
 
-async def _sign_of_life(address: str, cluster_ids: set[str], timeout_s: float) -> str:
-    """Say why a member may live; empty where it does not. Raises where the cluster surely does."""
+async def _probe(address: str, cluster_ids: set[str], timeout_s: float) -> str:
+    """Return the evidence that an old member may be running, or an empty string.
+
+    Raises UsageError if the old cluster has a leader, or has been recovered already.
+    """
     import anyio
 
     from folkmoot.cli.common.members import ask
@@ -304,18 +253,7 @@ async def _sign_of_life(address: str, cluster_ids: set[str], timeout_s: float) -
 
 
 def exchange(one: Path, other: Path) -> None:
-    """Let two directories change their names in one step: at no moment is there none, on which a
-    server would begin an empty cluster.
-    """
-    if not disk.try_exchange(one, other):
-        beside = other.with_name(f"{other.name}.old")
-        disk.rename_directory(other, beside)
-        disk.rename_directory(one, other)
-        disk.rename_directory(beside, one)
+    """Call `offline.recover.exchange`, which earlier releases defined here."""
+    from folkmoot.offline import recover
 
-
-def _free_name(directory: Path, word: str) -> Path:
-    number = 1
-    while (found := directory.with_name(f"{directory.name}.{word}-{number}")).exists():
-        number += 1
-    return found
+    recover.exchange(one, other)

@@ -10,7 +10,7 @@ import click
 
 from folkmoot.cli.common.argument_types import Whole
 from folkmoot.cli.common.exits import ExitCode
-from folkmoot.cli.common.machines import load_machine, machine_option
+from folkmoot.cli.common.machines import load_machines, machine_option
 from folkmoot.cli.common.options import CliGroup, Options
 from folkmoot.cli.operate.server import check, server_config, server_options
 from folkmoot.views.units import size
@@ -119,7 +119,7 @@ def save(
     from folkmoot.cli.storage.snapshot_save import save_online, saved_offline
 
     if directory is not None:
-        kinds = [load_machine(text) for text in machines]
+        kinds = load_machines(options, machines)
         with saved_offline(
             options,
             file,
@@ -175,8 +175,8 @@ def inspect(options: Options, file: Path, decrypt_with: str) -> int:
     entries, bytes).
     """
     from folkmoot.cli.common.progress_bar import progress
-    from folkmoot.cli.storage.snapshot_restore import open_backup
     from folkmoot.core.snapshot.contents import survey
+    from folkmoot.offline.restore import open_backup
 
     backup = open_backup(file, decrypt_with or options.load().node.storage.keyring)
     with progress(options, "verifying", backup.size_bytes) as bar:
@@ -276,9 +276,9 @@ def restore(
     epoch, index.
     """
     from folkmoot.api.url import shared_path
-    from folkmoot.cli.storage.snapshot_restore import restore as restore_member
     from folkmoot.core.errors import ConfigError
     from folkmoot.core.snapshot.new_cluster import BUMP
+    from folkmoot.offline.restore import restore as restore_member
 
     try:
         config = server_config(options, embedded=embedded, standalone=True, **given)
@@ -302,7 +302,7 @@ def restore(
             "separate cluster. Pass the same --member options to all of them, or restore one "
             "without join.addresses and let the others join with empty directories"
         )
-    kinds = [load_machine(text) for text in machines]
+    kinds = load_machines(options, machines)
     made = restore_member(options, file, config, kinds, bump or BUMP, decrypt_with=decrypt_with)
     data = made.as_data() | {"leases_ended": len(made.state.sessions.leases)}
     text = "\t".join(str(data[key]) for key in ("directory", "epoch", "index"))

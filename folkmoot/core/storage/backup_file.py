@@ -1,7 +1,7 @@
 """A backup: a snapshot in one file, with a description and hashes.
 
 What it is: the format, a writer and a reader. What it is not: it fetches nothing from a server
-(`folkmoot/cli/storage/snapshot_save.py`), knows nothing of what records mean
+(`folkmoot/offline/backup.py`), knows nothing of what records mean
 (`core/snapshot/contents.py` does), and makes no data directory (`restored_directory`).
 
     0      magic 8 | version u32 | table_bytes u32 | crc32 u32 of the 16 bytes before it

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import json
 import os
+import runpy
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+import folkmoot.sync
 from folkmoot.cli.common.exits import ExitCode
+from folkmoot.core.config import JoinConfig, Member, NodeConfig, StorageConfig
+from folkmoot.offline.trial_process import TrialRequest
 from tests import ROOT
 from tests.support.cli.directories import contents, small_cluster, write_directory
 
@@ -107,3 +111,83 @@ def test_a_resource_that_breaks_with_these_machines_is_named(tmp_path: Path) -> 
     found = check(directory, "tests.support.cli.failing_shelf:BreakingShelf")
     assert found.returncode == 70
     assert "shelf 'shelf' (resource" in found.stdout
+
+
+NOISY = """
+import os, time
+from folkmoot import Machine, command
+print("imported")
+
+class Noisy(Machine):
+    type_name = "test.noisy"
+
+    @command
+    def add(self, context):
+        context.accept()
+        print("printed")
+        os.write(1, b"written")
+        exec(os.environ.get("IN_COMMAND", ""))
+
+    def snapshot(self):
+        return 0
+
+    def restore(self, data):
+        pass
+"""
+
+
+@pytest.fixture
+def noisy(tmp_path):
+    """Return a function that runs a command on the data of a machine that prints."""
+    (tmp_path / "noisy.py").write_text(NOISY)
+    machine = runpy.run_path(str(tmp_path / "noisy.py"))["Noisy"]
+    with folkmoot.sync.open(str(tmp_path / "data"), machines=[machine]) as cluster:
+        cluster.resource(machine, "noisy").command("add")
+
+    def run(line, in_command=""):
+        command = [sys.executable, "-m", "folkmoot", *line.split(), "--machine", "noisy:Noisy"]
+        environment = {**os.environ, "IN_COMMAND": in_command}
+        return subprocess.run(
+            command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=50
+        )
+
+    return run
+
+
+def test_output_of_a_machine_stays_out_of_the_results(noisy):
+    for line in (
+        "log check data",
+        "log replay data",
+        "snapshot save backup --data data",
+        "snapshot restore backup --embedded --data-dir restored",
+        "recover data --force-new-cluster --yes --address 127.0.0.1:1,127.0.0.1:2",
+    ):
+        done = noisy(f"--json {line}")
+        assert done.returncode == 0, done.stderr
+        assert json.loads(done.stdout)
+        assert "imported" in done.stderr
+
+
+def test_a_slow_machine_passes_with_one_warning(noisy):
+    done = noisy(
+        "log check data",
+        "import folkmoot.offline.hang_watch as w; w.CALL_MAX_S = 0; time.sleep(1.5)",
+    )
+    assert (done.returncode, done.stderr.count("Noisy.add has not returned")) == (0, 1)
+
+
+def test_a_machine_that_exits_with_status_zero_does_not_pass(noisy):
+    done = noisy("--json log check data", "os._exit(0)")
+    assert (done.returncode, json.loads(done.stdout)["operation"]) == (70, "add")
+
+
+def test_a_trial_receives_every_kind_of_setting(tmp_path):
+    config = NodeConfig(
+        node_id=1,
+        data_dir="data",
+        members=(Member(node_id=1, peer_address="a:1", client_address="a:2"),),
+        storage=StorageConfig(keyring="keys"),
+        join=JoinConfig(addresses="b:1"),
+    )
+    request = TrialRequest(config, ["module:Class"], tmp_path, 7)
+    assert TrialRequest.decode(request.encode()) == request

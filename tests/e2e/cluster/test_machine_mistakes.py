@@ -407,7 +407,7 @@ async def test_an_endless_loop_is_reported_and_blocks_nobody(deployed, stop):
         site.install(2)
         module = anyio.Path(sys.path[0], "tally.py")
         source = (await module.read_text()).replace("# command", "while True: pass")
-        await module.write_text(source + "import folkmoot.shared.hang_watch as w; w.CALL_MAX_S = 1")
+        await module.write_text(source + "import folkmoot.offline.hang_watch as w; w.CALL_MAX_S=1")
         with pytest.raises(folkmoot.StorageError, match=r"(?s)add has not returned.*while True"):
             await site.deploy()
         site.install(1)

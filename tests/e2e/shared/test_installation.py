@@ -40,7 +40,7 @@ print(*(wanted | sys.modules.keys()) - loaded.keys() - sys.stdlib_module_names)
 
 
 def test_every_late_import_of_a_server_is_loaded_in_advance(shared):
-    never_while_serving = {"folkmoot.core.server.trial", "folkmoot.settings.client_environment"}
+    never_while_serving = {"folkmoot.offline.trial", "folkmoot.settings.client_environment"}
     assert set(shared.start("-c", LATE_IMPORTS).stdout.read().split()) == never_while_serving
 
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 import folkmoot.sync
-from folkmoot.cli.storage import recover
 from folkmoot.core.errors import DirectoryLocked
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.offline import recover
 from folkmoot.primitives.maps.map_machine import MapMachine
 from tests.support.cli.in_process import plant
 from tests.support.cli.runner import cli

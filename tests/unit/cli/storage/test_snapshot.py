@@ -13,7 +13,6 @@ import pytest
 import folkmoot
 from folkmoot.cli import app
 from folkmoot.cli.common.exits import ExitCode
-from folkmoot.cli.storage import snapshot_restore, snapshot_save
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.batch import Group, Kind, encode_batch
 from folkmoot.core.protocol.client_frames import encode_commands
@@ -21,6 +20,7 @@ from folkmoot.core.raft import Write
 from folkmoot.core.storage.backup_file import BackupWriter
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.log_store import LogStore
+from folkmoot.offline.backup import _on_its_disk
 from tests.support.cli.directories import contents, small_cluster, write_directory
 from tests.support.cli.runner import cli
 from tests.support.core.members import STORAGE, Members
@@ -343,7 +343,7 @@ def test_a_restore_that_fails_leaves_nothing_and_what_a_crash_left_is_cleared(
         raise StorageFull("no space left on device")
 
     with monkeypatch.context() as patch:
-        patch.setattr(snapshot_restore, "write_directory", full)
+        patch.setattr("folkmoot.offline.restore.write_directory", full)
         assert restore(saved, directory, *MACHINES) == ExitCode.STORAGE
     assert f"{directory} cannot be created" in capsys.readouterr().err
     assert sorted(one.name for one in saved.parent.iterdir()) == ["backup", "node-1"]
@@ -433,7 +433,7 @@ def test_what_is_plain_stays_on_a_disk_of_its_own(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("os.path.ismount", lambda path: path == directory)
-    assert snapshot_save._on_its_disk(directory) == directory
+    assert _on_its_disk(directory) == directory
 
 
 def test_a_directory_is_recovered_where_it_is_and_stays_its_owners(directory: Path) -> None:

@@ -1,8 +1,8 @@
-"""From a backup to the data directory of one member of a new cluster.
+"""Builds the data directory of one member of a new cluster from a backup.
 
-The backup is verified, all of it, and its state restored, before anything is written. The
-directory is built beside its place, as `DIR.restoring`, and renamed when it is complete and
-durable: so DIR is a whole one or none, and what a crash leaves behind the next try clears away.
+Nothing is written until the whole backup has been verified and its state loaded. The directory is
+built as `DIR.restoring`, and renamed once it is complete and durable, so DIR never holds a partial
+restore. The next attempt removes any files that a crash has left.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 
 import attrs
 
-from folkmoot.cli.common.progress_bar import progress
 from folkmoot.core.budget.host import fits
 from folkmoot.core.errors import StorageFull, UsageError
 from folkmoot.core.protocol.identity import Identity
@@ -29,32 +28,33 @@ from folkmoot.core.storage.encrypted_backup import decrypting
 from folkmoot.core.storage.files import DirectoryFiles
 from folkmoot.core.storage.keyring import KeyMissing, Keyring
 from folkmoot.core.storage.restored_directory import FirstContent, write_directory
+from folkmoot.offline.reporter import Reporter
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.system import disk
+from folkmoot.system.ownership import keep_owner
 
 if TYPE_CHECKING:
-    from folkmoot.cli.common.options import Options
     from folkmoot.core.config import NodeConfig
 
 SUFFIX = ".restoring"
 
 
 class NoRoomToRestore(StorageFull):
-    """The disk that the directory is to be on has no room for it."""
+    """The destination disk has too little space for the restored directory."""
 
     hint = "free some space there, or choose another directory"
 
 
 @attrs.frozen
 class Restored:
-    """A directory that was made."""
+    """A restored directory, and the state that was loaded from the backup."""
 
     directory: Path
     content: FirstContent
     state: Multiplexer
 
     def as_data(self) -> dict[str, object]:
-        """The stable shape in JSON."""
+        """Return the JSON form, whose fields are stable across releases."""
         content, identity = self.content, self.content.identity
         return {
             "directory": str(self.directory),
@@ -67,7 +67,7 @@ class Restored:
 
 
 def restore(
-    options: Options,
+    reporter: Reporter,
     path: Path,
     config: NodeConfig,
     machines: Sequence[type[Machine]],
@@ -75,21 +75,26 @@ def restore(
     succeeds: Sequence[bytes] = (),
     decrypt_with: str = "",
 ) -> Restored:
-    """Do all of it (see `beginning`). `decrypt_with` is the backup's keyring, if it is another."""
+    """Restore the backup at `path` into `config.data_dir`, which must be missing or empty.
+
+    `bump` is added to the log index, so that new tokens exceed the old cluster's. `succeeds` lists
+    the IDs of the clusters that the new one replaces. `decrypt_with` is the path of the backup's
+    keyring, if that differs from the member's.
+    """
     assert config.data_dir is not None, "no directory to restore into"
     directory = Path(config.data_dir)
     _refuse_existing(directory)
     keyring = Keyring.load(config.storage.keyring)
     backup = open_backup(path, decrypt_with or config.storage.keyring)
     if decrypt_with and not keyring.keys:
-        options.notice(f"{directory} will not be encrypted: storage.keyring is not set")
-    state = verified(options, backup, config, Registry.of([*BUILTIN_MACHINES, *machines]))
+        reporter.notice(f"{directory} will not be encrypted: storage.keyring is not set")
+    state = verified(reporter, backup, config, Registry.of([*BUILTIN_MACHINES, *machines]))
     members = config.members or (config.member(),)
     begun = beginning(backup.table, backup.id, state, members, config.cluster, bump, succeeds)
     content = first_content(config, begun)
     try:
-        _check_room(directory, backup)
-        _build(options, directory, backup, content, keyring)
+        _check_space(directory, backup)
+        _build(reporter, directory, backup, content, keyring)
     except StorageFull as error:
         raise NoRoomToRestore(
             f"{directory} cannot be created: {Exception.__str__(error)}"
@@ -98,7 +103,7 @@ def restore(
 
 
 def open_backup(path: Path, keyring: str) -> Backup:
-    """Open a backup. Raises UsageError where there is no file, StorageCorrupt where it is none."""
+    """Open a backup. Raises UsageError if it is missing, or StorageCorrupt if it is invalid."""
     if not path.is_file():
         raise UsageError(f"{path} does not exist or is not a file")
     files = DirectoryFiles(path.absolute().parent, Keyring.load(keyring))
@@ -111,21 +116,21 @@ def open_backup(path: Path, keyring: str) -> Backup:
 
 
 def verified(
-    options: Options, backup: Backup, config: NodeConfig, registry: Registry
+    reporter: Reporter, backup: Backup, config: NodeConfig, registry: Registry
 ) -> Multiplexer:
-    """Verify every byte, and make the state of it, as a server that starts does.
+    """Verify every byte of a backup, and load its state as a starting server would.
 
-    Raises StorageCorrupt naming the offset, UsageError for a resource that no machine serves.
+    Raises StorageCorrupt with the offset, or UsageError if a resource's machine is missing.
     """
-    with progress(options, "verifying", backup.size_bytes) as bar:
+    with reporter.progress("verifying", backup.size_bytes) as bar:
         bar.finish(backup.verify())
     entries = backup.description().entries
-    with progress(options, "restoring the state", entries, "entries") as bar:
+    with reporter.progress("restoring the state", entries, "entries") as bar:
         return bar.finish(Multiplexer.restoring(registry, config.limits, backup.source()))
 
 
 def first_content(config: NodeConfig, begun: Beginning) -> FirstContent:
-    """Say what this member's directory holds beside the files of the backup."""
+    """Return the data that the new directory needs in addition to the backup's files."""
     directory_id, owner = os.urandom(16), config.node_id
     return FirstContent(
         identity=Identity(directory_id, owner, begun.bootstrap, restore_id=begun.restore_id),
@@ -138,7 +143,7 @@ def first_content(config: NodeConfig, begun: Beginning) -> FirstContent:
 
 
 def _refuse_existing(directory: Path) -> None:
-    """Refuse a place where something is already."""
+    """Raise UsageError unless the directory is missing or empty."""
     if layout.is_data_directory(directory):
         raise UsageError(
             f"{directory} holds a member's data already; move it or choose another directory"
@@ -151,7 +156,7 @@ def _refuse_existing(directory: Path) -> None:
         )
 
 
-def _check_room(directory: Path, backup: Backup) -> None:
+def _check_space(directory: Path, backup: Backup) -> None:
     parent = directory.absolute().parent
     parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     free = shutil.disk_usage(parent).free
@@ -162,38 +167,36 @@ def _check_room(directory: Path, backup: Backup) -> None:
 
 
 def _build(
-    options: Options, directory: Path, backup: Backup, content: FirstContent, keyring: Keyring
+    reporter: Reporter, directory: Path, backup: Backup, content: FirstContent, keyring: Keyring
 ) -> None:
-    from folkmoot.cli.storage.offline import keep_owner
-
-    beside = directory.absolute().with_name(directory.absolute().name + SUFFIX)
-    with _built_beside(beside, keyring) as files:
-        with progress(options, "writing", backup.table.size_bytes) as bar:
+    staging = directory.absolute().with_name(directory.absolute().name + SUFFIX)
+    with _staging_directory(staging, keyring) as files:
+        with reporter.progress("writing", backup.table.size_bytes) as bar:
             bar.finish(write_directory(files, backup, content))
         _refuse_existing(directory)
         if directory.is_dir():  # prepared for a service, and about to be replaced
-            keep_owner([*beside.rglob("*"), beside], directory)
+            keep_owner([*staging.rglob("*"), staging], directory)
         if not disk.CAN_MOVE_OPEN_FILES:
             files.close()
         try:
-            disk.rename_directory(beside, directory.absolute())
+            disk.rename_directory(staging, directory.absolute())
         except OSError as error:
             raise UsageError(
-                f"{beside} cannot be renamed to {directory}: {error.strerror}; if that is a mount "
+                f"{staging} cannot be renamed to {directory}: {error.strerror}; if that is a mount "
                 "point, use a directory inside it"
             ) from error
         DirectoryFiles(directory.absolute().parent).sync_dir()
 
 
 @contextmanager
-def _built_beside(path: Path, keyring: Keyring) -> Iterator[DirectoryFiles]:
-    """Hold an empty directory in the block; what is left of it behind the block is removed."""
+def _staging_directory(path: Path, keyring: Keyring) -> Iterator[DirectoryFiles]:
+    """Lock an empty directory for the block, and then remove it unless it has been renamed."""
     files = DirectoryFiles(path, keyring)
     try:
         files.lock()
-        strange = sorted({*os.listdir(path)} - {*layout.WRITTEN_BY_RESTORE})
-        if strange:
-            raise UsageError(f"{path} is in the way: it holds {strange[0]}; move it away")
+        foreign = sorted({*os.listdir(path)} - {*layout.WRITTEN_BY_RESTORE})
+        if foreign:
+            raise UsageError(f"{path} is in the way: it holds {foreign[0]}; move it away")
         try:
             _clear(path)
             yield files
@@ -207,7 +210,7 @@ def _built_beside(path: Path, keyring: Keyring) -> Iterator[DirectoryFiles]:
 
 
 def _clear(path: Path) -> None:
-    """Remove what an earlier try has left."""
+    """Remove the files of an earlier attempt."""
     for one in path.iterdir():
         if one.is_dir():
             shutil.rmtree(one)

@@ -1,6 +1,7 @@
-"""Ends a starting server, or a trial, whose custom machine never returns.
+"""Detects a call into a custom state machine that does not return.
 
-Such a server would hold the directory's locks forever, even after its code was corrected.
+A background server that hung while starting would hold the directory's locks forever, even after
+its code was corrected, so it exits. A trial that an operator has started only warns.
 """
 
 from __future__ import annotations

@@ -1,14 +1,17 @@
 """Tries state machine code on a copy of a member's data, before that code serves.
 
-`folkmoot log check` runs a trial, and so does a process before it replaces the server of a shared
-directory.
+The code may crash, hang or print, so a trial always runs in a separate process. `folkmoot log
+check` and `folkmoot server` start a `TrialProcess`. A `shared://` client instead launches
+`shared/boot.py`, which calls `try_machines`, because that request must work across releases.
 """
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
 
 from folkmoot.core.config import NodeConfig
+from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.server.replay import EntryFault, Replay
 from folkmoot.core.state.machine import Registry, is_built_in
 from folkmoot.core.state.machine_faults import MachineFault
@@ -21,11 +24,26 @@ from folkmoot.core.storage.live_copy import open_copy
 class Trial(Replay):
     """A replay that raises for every failure that is not on record, wherever it is in the log."""
 
+    @property
+    def last_index(self) -> int:
+        """The index of the last entry in the log."""
+        return self._store.last_index
+
     def _expect(self, reports: Reports) -> None:
         store = self._store
         earlier = [*store.applied.faults, *reports.reported(store.identity.node_id)]
         # One more, for the entry with which `compact` examines a machine that cannot be saved.
         self.state.expect(store.last_index + 1, earlier)
+
+    def steps(self, singly_from: int | None = None) -> Iterator[Batch | None]:
+        """Run the whole trial. Yield each batch before applying it, and None after the last.
+
+        `singly_from` is passed to `apply`. Raises EntryFault, MachineFault or MachineMissing.
+        """
+        deque(self.restore(), maxlen=0)
+        yield from self.apply(singly_from)
+        yield None
+        self.save_and_restore()
 
     def save_and_restore(self) -> None:
         """Check that custom machines can save their state and load it. Call this after `apply`."""
@@ -40,15 +58,17 @@ class Trial(Replay):
             raise
 
 
-def try_machines(config: NodeConfig, registry: Registry) -> None:
-    """Run a trial on a directory that may be in use. Raises MachineFault or MachineMissing."""
+def trial_on_copy(config: NodeConfig, registry: Registry) -> Trial:
+    """Prepare a trial on a copy of `config.data_dir` in memory, without locking the directory."""
     assert config.data_dir is not None, "a trial needs a data directory"
     files = DirectoryFiles(config.data_dir, Keyring.load(config.storage.keyring))
-    trial = Trial(open_copy(files, config.storage), config, registry)
-    deque(trial.restore(), maxlen=0)
+    return Trial(open_copy(files, config.storage), config, registry)
+
+
+def try_machines(config: NodeConfig, registry: Registry) -> None:
+    """Run a trial on a copy, in this process. Raises MachineFault or MachineMissing."""
     try:
-        deque(trial.apply(), maxlen=0)
+        deque(trial_on_copy(config, registry).steps(), maxlen=0)
     except EntryFault as fault:
         error = fault.__cause__ or fault
         raise error from error.__cause__
-    trial.save_and_restore()
