@@ -56,6 +56,7 @@ _MOVES = {
     ),
     (".core.runtime", ".system"): ("process_proof"),
     (".core.server", ".system"): ("boot_id free_memory"),
+    (".core.storage", ".core.storage"): "downtime_files:opening",
     (".core.storage", ".system"): ("ownership"),
     (".shared", ".system"): ("sockets:unix_sockets"),
     (".transport", ".system"): ("descriptors socket_options"),

@@ -315,7 +315,7 @@ class Cluster:
     async def _reach_server(self, stack: AsyncExitStack, way: AbstractAsyncContextManager[R]) -> R:
         """Enter a transport or an embedded node, and apply `count_downtime` to its directory."""
         if (root := self._shared_dir or self._data_dir) is not None:
-            from folkmoot.core.storage.downtime_files import opened
+            from folkmoot.core.storage.opening import opened
 
             way = opened(root, way, count_downtime=self._client.config.count_downtime)
         return await stack.enter_async_context(way)

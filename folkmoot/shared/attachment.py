@@ -12,7 +12,7 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import FolkmootError, StorageError
 from folkmoot.core.runtime import real_time
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.storage.directory_lock import warn_if_doubtful
+from folkmoot.core.storage.opening import warn_if_doubtful
 from folkmoot.shared import directory
 from folkmoot.shared.boot import Mode
 from folkmoot.shared.control import ServerInfo, check_compatible, query, restart_obstacle

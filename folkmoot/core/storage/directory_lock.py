@@ -19,12 +19,11 @@ import os
 import socket
 import threading
 import time
-from functools import lru_cache
 from pathlib import Path
 
-from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import DirectoryLocked, StorageError
 from folkmoot.core.storage import layout
+from folkmoot.core.storage.opening import warn_if_doubtful as warn_if_doubtful
 from folkmoot.system import disk, locks, volumes
 from folkmoot.system.ownership import open_inheriting
 
@@ -111,17 +110,4 @@ class DirectoryLock:
             "`folkmoot server`, you can connect to its folkmoot:// address instead. Unless it "
             "belongs to a cluster of several servers, programs can share the directory if all of "
             f"them, including that one, open shared://{self._root}"
-        )
-
-
-@lru_cache(maxsize=64)
-def warn_if_doubtful(root: str) -> None:
-    """Warn, once in each process, if a data directory's locks or syncs may not work."""
-    if (kind := volumes.file_system(root)) in volumes.DOUBTFUL:
-        loggers.general.warning(
-            "%s is on a %s file system, where locks may not exclude other hosts or containers and "
-            "syncs may not reach the disk: use a local disk or a named volume",
-            root,
-            kind,
-            extra={"folkmoot_event": "file_system"},
         )

@@ -36,8 +36,9 @@ from weakref import WeakSet
 
 from folkmoot.core.errors import StorageError, StorageFull
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.directory_lock import DirectoryLock, warn_if_doubtful
+from folkmoot.core.storage.directory_lock import DirectoryLock
 from folkmoot.core.storage.keyring import NO_KEYS, Keyring
+from folkmoot.core.storage.opening import warn_if_doubtful
 from folkmoot.system import disk
 from folkmoot.system.ownership import (
     inherit_owner,

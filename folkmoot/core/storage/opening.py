@@ -1,7 +1,9 @@
-"""The files with which a data directory counts its downtime. Releases up to 0.5.0 ignore them.
+"""The steps of opening a data directory that clients take too, without loading the storage code.
 
-They hold no data: without them, durations pause while no server runs. They are not in the log,
-because a server needs them to begin its term, before it has applied the log.
+A process warns of an unreliable file system, and maintains the files that control whether downtime
+counts. Those files hold no data: without them, durations pause while no server runs. Releases up to
+0.5.0 ignore them. They are not in the log, because a server needs them to begin its term, before it
+has applied the log.
 """
 
 from __future__ import annotations
@@ -9,13 +11,14 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import lru_cache
 from pathlib import Path
 from typing import TypeVar
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import StorageError
 from folkmoot.core.storage import layout
-from folkmoot.system import disk
+from folkmoot.system import disk, volumes
 from folkmoot.system.ownership import open_inheriting
 
 T = TypeVar("T")
@@ -25,7 +28,7 @@ T = TypeVar("T")
 async def opened(
     root: str, server: AbstractAsyncContextManager[T], *, count_downtime: bool
 ) -> AsyncIterator[T]:
-    """Enter what starts a directory's server, and do a client's part in counting downtime."""
+    """Enter `server`. Turn on `count_downtime` if requested, or else warn of delayed durations."""
     if count_downtime:
         _enable_counting(root)  # so that the downtime that ends now counts too
     async with server as entered:
@@ -68,3 +71,16 @@ def _report_delay(root: str) -> None:
         root,
         extra={"folkmoot_event": "downtime"},
     )
+
+
+@lru_cache(maxsize=64)
+def warn_if_doubtful(root: str) -> None:
+    """Warn, once in each process, if a data directory's locks or syncs may not work."""
+    if (kind := volumes.file_system(root)) in volumes.DOUBTFUL:
+        loggers.general.warning(
+            "%s is on a %s file system, where locks may not exclude other hosts or containers and "
+            "syncs may not reach the disk: use a local disk or a named volume",
+            root,
+            kind,
+            extra={"folkmoot_event": "file_system"},
+        )
