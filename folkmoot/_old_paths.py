@@ -57,6 +57,16 @@ _MOVES = {
     (".core.runtime", ".system"): ("process_proof"),
     (".core.server", ".system"): ("boot_id free_memory"),
     (".core.storage", ".core.storage"): "downtime_files:opening",
+    (".core.storage", ".core.storage.backups"): (
+        "backup_file encrypted_backup live_copy rescue_folder restored_directory"
+    ),
+    (".core.storage", ".core.storage.disk"): ("directory_lock files memory scratch_copy"),
+    (".core.storage", ".core.storage.log"): ("past_log segment segmented_log tail_marker"),
+    (".core.storage", ".core.storage.metadata"): ("applied_file hard_state known_faults manifest"),
+    (".core.storage", ".core.storage.snapshots"): (
+        "archive compaction compaction_plan incoming_snapshot snapshot_blocks snapshot_file "
+        "snapshot_output snapshot_store stored_snapshot"
+    ),
     (".core.storage", ".system"): ("ownership"),
     (".shared", ".system"): ("sockets:unix_sockets"),
     (".transport", ".system"): ("descriptors socket_options"),

@@ -25,9 +25,9 @@ from folkmoot.core.errors import ConfigError, UsageError
 from folkmoot.core.server.progress_report import Progress
 from folkmoot.core.server.server import Server, boot_clock
 from folkmoot.core.state.machine import Machine, Registry
-from folkmoot.core.storage.files import DirectoryFiles, Files
+from folkmoot.core.storage.disk.files import DirectoryFiles, Files
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.keyring import Keyring
-from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.backend import running_task
 from folkmoot.transport.credentials import Credentials, credentials_in

@@ -30,11 +30,11 @@ from folkmoot.core.errors import (
 from folkmoot.core.server.replay import restart_after
 from folkmoot.core.snapshot.contents import Survey, survey
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.storage.archive import Archive
-from folkmoot.core.storage.backup_file import BackupResource, BackupWriter
-from folkmoot.core.storage.encrypted_backup import encrypting
-from folkmoot.core.storage.files import DirectoryFiles, Files
+from folkmoot.core.storage.backups.backup_file import BackupResource, BackupWriter
+from folkmoot.core.storage.backups.encrypted_backup import encrypting
+from folkmoot.core.storage.disk.files import DirectoryFiles, Files
 from folkmoot.core.storage.keyring import PublicKey
+from folkmoot.core.storage.snapshots.archive import Archive
 from folkmoot.core.version import __version__
 from folkmoot.offline.member import any_member, replayed, stopped_member
 from folkmoot.offline.reporter import Reporter

@@ -19,14 +19,20 @@ from folkmoot.core.errors import DirectoryLocked, UsageError
 from folkmoot.core.server.replay import EntryFault, Replay, cut_before
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
-from folkmoot.core.storage import layout, manifest
-from folkmoot.core.storage.files import DirectoryFiles, Files
+from folkmoot.core.storage import layout
+from folkmoot.core.storage.backups.live_copy import (
+    current_manifest,
+    open_copy,
+    open_from,
+    restore_points,
+)
+from folkmoot.core.storage.backups.rescue_folder import replay_manifest
+from folkmoot.core.storage.disk.files import DirectoryFiles, Files
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.disk.scratch_copy import OverlayFiles
 from folkmoot.core.storage.keyring import Keyring
-from folkmoot.core.storage.live_copy import current_manifest, open_copy, open_from, restore_points
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.rescue_folder import replay_manifest
-from folkmoot.core.storage.scratch_copy import OverlayFiles
+from folkmoot.core.storage.metadata import manifest
 from folkmoot.offline.reporter import Reporter
 from folkmoot.primitives import BUILTIN_MACHINES
 

@@ -22,8 +22,8 @@ from folkmoot.core.snapshot.bootstrap import Bootstrap
 from folkmoot.core.snapshot.compaction_policy import decode_members
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.storage.files import DirectoryFiles
-from folkmoot.core.storage.manifest import load_manifest
+from folkmoot.core.storage.disk.files import DirectoryFiles
+from folkmoot.core.storage.metadata.manifest import load_manifest
 from folkmoot.core.types import NodeId
 from folkmoot.offline.backup import saved_offline
 from folkmoot.offline.reporter import Reporter

@@ -23,11 +23,11 @@ from folkmoot.core.snapshot.new_cluster import Beginning, beginning
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.backup_file import Backup
-from folkmoot.core.storage.encrypted_backup import decrypting
-from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.backups.backup_file import Backup
+from folkmoot.core.storage.backups.encrypted_backup import decrypting
+from folkmoot.core.storage.backups.restored_directory import FirstContent, write_directory
+from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.core.storage.keyring import KeyMissing, Keyring
-from folkmoot.core.storage.restored_directory import FirstContent, write_directory
 from folkmoot.offline.reporter import Reporter
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.system import disk

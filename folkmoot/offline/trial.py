@@ -16,9 +16,9 @@ from folkmoot.core.server.replay import EntryFault, Replay
 from folkmoot.core.state.machine import Registry, is_built_in
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.machine_faults.votes import Reports
-from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.backups.live_copy import open_copy
+from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.core.storage.keyring import Keyring
-from folkmoot.core.storage.live_copy import open_copy
 
 
 class Trial(Replay):

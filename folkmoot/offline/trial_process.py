@@ -34,7 +34,7 @@ from folkmoot.core.replica.admin.status import BROKEN_MAX
 from folkmoot.core.server.replay import EntryFault
 from folkmoot.core.state.machine import Machine, Registry
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.offline.entries import describe_entry
 from folkmoot.offline.hang_watch import watching
 from folkmoot.offline.machines import load_machine

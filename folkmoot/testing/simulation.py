@@ -46,7 +46,7 @@ from folkmoot.core.errors import (
     UsageError,
 )
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.types import NodeId
 from folkmoot.node import Node
 from folkmoot.testing.virtual_time import ENDS_WITHIN_S, Host, VirtualLoop

@@ -22,7 +22,7 @@ PLANTED = {
     "clients": ("folkmoot/primitives/maps/map.py", "folkmoot.core.raft.log"),
     "client-state": ("folkmoot/core/client/client.py", "folkmoot.core.state.sessions"),
     "server": ("folkmoot/core/server/server.py", "folkmoot.core.session.retry"),
-    "storage": ("folkmoot/core/storage/files.py", "folkmoot.core.raft.log"),
+    "storage": ("folkmoot/core/storage/disk/files.py", "folkmoot.core.raft.log"),
     "budget": ("folkmoot/core/budget/disk.py", "folkmoot.transport.codec"),
     "views": ("folkmoot/views/units.py", "folkmoot.core.protocol.batch"),
     "core-init": ("folkmoot/core/__init__.py", "folkmoot.core.client.client"),

@@ -19,10 +19,10 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import MachineFault, MachineMissing
 from folkmoot.core.state.sessions import encode_open
 from folkmoot.core.state.sessions.events import KEPT, PendingEvents
-from folkmoot.core.storage import manifest
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.keyring import NO_KEYS, Key, Keyring
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.metadata import manifest
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.releases.archives import ARCHIVES, extract
 from tests.releases.old_data import Tally

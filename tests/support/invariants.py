@@ -63,12 +63,12 @@ from folkmoot.core.state.sessions.events import KEPT, PendingEvents
 from folkmoot.core.state.sessions.provisional import ProvisionalClaims
 from folkmoot.core.state.sessions.session_limit import _ALL, Places
 from folkmoot.core.state.snapshot_freeze import Freeze
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.log.segment import Segment
+from folkmoot.core.storage.log.segmented_log import SegmentedLog
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.segment import Segment
-from folkmoot.core.storage.segmented_log import SegmentedLog
-from folkmoot.core.storage.snapshot_store import SnapshotStore
-from folkmoot.core.storage.stored_snapshot import ItemsFile
+from folkmoot.core.storage.snapshots.snapshot_store import SnapshotStore
+from folkmoot.core.storage.snapshots.stored_snapshot import ItemsFile
 from folkmoot.core.util.sorted_keys import _BUCKET, SortedKeys
 from folkmoot.primitives.base import grant_machine as _held_machine
 from folkmoot.primitives.base.grant_machine import HeldMachine

@@ -17,8 +17,8 @@ from folkmoot.core.client.client import Client
 from folkmoot.core.config import ClientConfig, JoinConfig, NodeConfig, RaftConfig
 from folkmoot.core.errors import FolkmootError, NotAMember
 from folkmoot.core.replica.membership import changes
-from folkmoot.core.storage.files import Files
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.files import Files
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.node import Node
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 from tests.support.polling import until

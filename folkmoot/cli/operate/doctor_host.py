@@ -25,13 +25,14 @@ from folkmoot.core.errors import FolkmootError, StorageError
 from folkmoot.core.replica.membership.founding import check_founder, required_node_id
 from folkmoot.core.server.self_report import host_facts, settings_of
 from folkmoot.core.snapshot.bootstrap import Bootstrap
-from folkmoot.core.storage import layout, rescue_folder
-from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage import layout
+from folkmoot.core.storage.backups import rescue_folder
+from folkmoot.core.storage.backups.live_copy import current_manifest
+from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.core.storage.keyring import KeyMissing, Keyring
-from folkmoot.core.storage.live_copy import current_manifest
-from folkmoot.core.storage.segment import Segment
-from folkmoot.core.storage.snapshot_file import read_header
-from folkmoot.core.storage.stored_snapshot import file_names
+from folkmoot.core.storage.log.segment import Segment
+from folkmoot.core.storage.snapshots.snapshot_file import read_header
+from folkmoot.core.storage.snapshots.stored_snapshot import file_names
 from folkmoot.node import check_plain_text
 from folkmoot.system import clocks, disk, ownership, processes, volumes
 from folkmoot.system.descriptors import raise_limit, room_for_links

@@ -180,7 +180,7 @@ def _alone_with(file: Path) -> Iterator[None]:
 
 def _add_key(options: Options, file: Path, before: bytes) -> None:
     """Replace the file, durably and in one step, by `before` and a new key."""
-    from folkmoot.core.storage.files import DirectoryFiles
+    from folkmoot.core.storage.disk.files import DirectoryFiles
     from folkmoot.core.storage.keyring import Key
 
     key, path = Key.generate(), file.resolve()

@@ -23,9 +23,9 @@ from folkmoot.system.processes import is_running
 from folkmoot.views.units import size
 
 if TYPE_CHECKING:
+    from folkmoot.core.storage.disk.files import DirectoryFiles
     from folkmoot.core.storage.examination import Examination, ExaminedFile, Finding
-    from folkmoot.core.storage.files import DirectoryFiles
-    from folkmoot.core.storage.segment import Segment
+    from folkmoot.core.storage.log.segment import Segment
     from folkmoot.offline.trial_process import TrialResult
 
 SEGMENT_COLUMNS = {
@@ -307,8 +307,8 @@ def _examined(options: Options, directory: Path) -> tuple[Examination, Directory
     """Read all of it. Raises UsageError for what is no data directory."""
     from folkmoot.cli.common.progress_bar import progress
     from folkmoot.core.errors import UsageError
+    from folkmoot.core.storage.disk.files import DirectoryFiles
     from folkmoot.core.storage.examination import examine, size_bytes_of
-    from folkmoot.core.storage.files import DirectoryFiles
     from folkmoot.core.storage.keyring import Keyring
 
     if not any((directory / name).exists() for name in layout.ESSENTIAL):
@@ -403,7 +403,7 @@ def _end(segment: Segment) -> int:
 
 
 def _segment_rows(found: Examination) -> list[dict[str, object]]:
-    from folkmoot.core.storage.segment import segment_name
+    from folkmoot.core.storage.log.segment import segment_name
 
     return [
         {
@@ -421,7 +421,7 @@ def _segment_rows(found: Examination) -> list[dict[str, object]]:
 
 
 def _file_rows(found: Examination) -> list[dict[str, object]]:
-    from folkmoot.core.storage.snapshot_file import file_name
+    from folkmoot.core.storage.snapshots.snapshot_file import file_name
 
     return [
         {

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 from folkmoot.cli.common.output import plain
 from folkmoot.core.errors import StorageError
 from folkmoot.core.protocol.batch import Batch
-from folkmoot.core.storage.live_copy import compacted_batches
-from folkmoot.core.storage.segment import Segment, read_records
+from folkmoot.core.storage.backups.live_copy import compacted_batches
+from folkmoot.core.storage.log.segment import Segment, read_records
 from folkmoot.offline.entries import describe_entry
 from folkmoot.offline.entries import entry_in as entry_in
 from folkmoot.offline.entries import group_rows as group_rows
@@ -20,8 +20,8 @@ from folkmoot.offline.entries import group_rows as group_rows
 if TYPE_CHECKING:
     from folkmoot.cli.common.options import Options
     from folkmoot.core.state.multiplexer import Multiplexer
+    from folkmoot.core.storage.disk.files import DirectoryFiles
     from folkmoot.core.storage.examination import Examination
-    from folkmoot.core.storage.files import DirectoryFiles
 
 ARGUMENTS_MAX = 300
 """Characters of an entry's arguments that are shown."""

@@ -18,10 +18,10 @@ from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.resources.directory import TOGETHER
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.disk.files import DirectoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.keyring import Keyring
-from folkmoot.core.storage.known_faults import write_known_faults
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.metadata.known_faults import write_known_faults
 
 if TYPE_CHECKING:
     from folkmoot.cli.common.options import Options

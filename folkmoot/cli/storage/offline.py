@@ -8,7 +8,7 @@ from pathlib import Path
 
 from folkmoot.cli.common.options import Options
 from folkmoot.core.state.machine import Machine
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.disk.files import Files
 from folkmoot.offline import member
 from folkmoot.offline.member import StoppedMember as StoppedMember
 from folkmoot.offline.member import replayed as replayed

@@ -18,7 +18,7 @@ from folkmoot.views.units import size
 if TYPE_CHECKING:
     from folkmoot.cli.storage.snapshot_save import Saved
     from folkmoot.core.snapshot.contents import Survey
-    from folkmoot.core.storage.backup_file import Backup, Description
+    from folkmoot.core.storage.backups.backup_file import Backup, Description
 
 RESOURCE_COLUMNS = {
     "name": "name",

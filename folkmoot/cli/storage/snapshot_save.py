@@ -23,7 +23,7 @@ from folkmoot.core.errors import (
     RemoteProtocolError,
 )
 from folkmoot.core.snapshot.backups import READ_BYTES_MAX, SILENCE_S
-from folkmoot.core.storage.backup_file import BackupWriter
+from folkmoot.core.storage.backups.backup_file import BackupWriter
 from folkmoot.offline import backup
 from folkmoot.offline.backup import NoRoomToSave as NoRoomToSave
 from folkmoot.offline.backup import Saved as Saved

@@ -3,7 +3,7 @@
 Pure: no I/O, no clock, no randomness. It is the boundary between the replicated state, which knows
 what records and entries mean (core/state/snapshot_freeze.py makes a `Frozen`,
 core/state/multiplexer.py restores from a `SnapshotSource`), and the storage, which keeps both and
-knows neither (core/storage/compaction.py).
+knows neither (core/storage/snapshots/compaction.py).
 
 The snapshot up to a COMPACTION INDEX S holds two kinds of things, and is a snapshot:
 

@@ -1,8 +1,8 @@
 """The parts of a snapshot: points, files, and the table that describes them to others.
 
-Pure: no I/O, no clock, no randomness. MANIFEST lists these files (core/storage/manifest.py); an
-archive of them (core/storage/archive.py) is told to a follower, and stands in a backup, by its
-table.
+Pure: no I/O, no clock, no randomness. MANIFEST lists these files
+(core/storage/metadata/manifest.py); an archive of them (core/storage/snapshots/archive.py) is told
+to a follower, and stands in a backup, by its table.
 
 The id of an archive is a hash of its table, which names every file by who made it, its number
 there, its size and its chain. So equal ids mean equal bytes, and a file with the same line in two
@@ -24,7 +24,7 @@ from folkmoot.core.protocol.log_write import LogPoint
 from folkmoot.transport.codec import pack, unpack
 
 FILE_HEADER_BYTES = 128
-"""No snapshot file is shorter (core/storage/snapshot_file.py)."""
+"""No snapshot file is shorter (core/storage/snapshots/snapshot_file.py)."""
 FILES_MAX = 1 << 16
 """More files than this in one table are refused when it is decoded."""
 _NUMBER_MAX = (1 << 64) - 1

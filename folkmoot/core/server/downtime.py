@@ -20,7 +20,7 @@ from folkmoot.core.errors import StorageError
 from folkmoot.core.raft.state import TimeOrigin
 from folkmoot.core.replica.replica import Replica
 from folkmoot.core.runtime import real_time
-from folkmoot.core.storage.files import DirectoryFiles, Files
+from folkmoot.core.storage.disk.files import DirectoryFiles, Files
 from folkmoot.core.storage.layout import (
     CLOCK,
     COUNT_DOWNTIME,

@@ -13,8 +13,8 @@ from folkmoot.core.errors import StorageError, StorageFull
 from folkmoot.core.protocol.snapshot_data import Frozen
 from folkmoot.core.replica.maintenance.rescue import PastUnavailable
 from folkmoot.core.snapshot.jobs import Job
-from folkmoot.core.storage.compaction import Compaction, merged
 from folkmoot.core.storage.log_store import LogStore
+from folkmoot.core.storage.snapshots.compaction import Compaction, merged
 
 Then = Callable[[Any], None]
 Task = Job | Frozen | None

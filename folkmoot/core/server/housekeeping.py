@@ -19,8 +19,8 @@ from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.snapshot_data import Frozen
 from folkmoot.core.runtime import native
 from folkmoot.core.server.housekeeper import Housekeeper, Task, Then
-from folkmoot.core.storage.compaction import Compaction
 from folkmoot.core.storage.log_store import LogStore
+from folkmoot.core.storage.snapshots.compaction import Compaction
 from folkmoot.core.storage.writer_thread import StorageWriter
 
 log = loggers.server

@@ -72,10 +72,11 @@ from folkmoot.core.snapshot.bootstrap import Bootstrap, differing
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import KnownFault, Outvoted
 from folkmoot.core.state.resources.directory import shapes_of
-from folkmoot.core.storage import layout, manifest
-from folkmoot.core.storage.files import DirectoryFiles, Files
+from folkmoot.core.storage import layout
+from folkmoot.core.storage.disk.files import DirectoryFiles, Files
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.metadata import manifest
 from folkmoot.core.storage.recovery import discard_log, has_no_log, is_unused
 from folkmoot.core.types import NodeId
 from folkmoot.core.util import disposal

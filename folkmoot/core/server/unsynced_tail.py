@@ -20,8 +20,8 @@ from folkmoot.core.state.apply_results import Applied
 from folkmoot.core.state.machine import is_built_in
 from folkmoot.core.state.resources.directory import TOGETHER
 from folkmoot.core.state.resources.resource import Resource
+from folkmoot.core.storage.log.tail_marker import TAIL_ENTRIES_MAX
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.tail_marker import TAIL_ENTRIES_MAX
 from folkmoot.system.receipts import REMEDY
 
 TAIL_LEVEL = 6

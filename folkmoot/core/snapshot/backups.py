@@ -2,7 +2,7 @@
 
 Pure: no I/O, no clock, no randomness. `core/replica/serving/clients.py` hands in what clients ask,
 `core/snapshot/snapshots.py` its turns; files are read beside the loop. What a backup looks like in
-a file is `storage/backup_file.py`'s, and writing it the command line's.
+a file is `storage/backups/backup_file.py`'s, and writing it the command line's.
 
     snapshot_begin index      again and again, until it says "ready" and brings the table
     snapshot_read  n, at, k   k bytes of file n from `at`; answered when they have been read

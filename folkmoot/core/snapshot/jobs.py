@@ -2,7 +2,7 @@
 
 Pure: no I/O, no clock, no randomness of its own: a job says what to call of the storage. These are
 the small things that the server's loop wants done elsewhere than in a turn, as each waits for the
-disk. A compaction is none: it takes many steps (core/storage/compaction.py).
+disk. A compaction is none: it takes many steps (core/storage/snapshots/compaction.py).
 
 The server's loop posts them; `core/server/housekeeper.py` runs them.
 """
@@ -22,7 +22,7 @@ from folkmoot.core.protocol.snapshot_files import ArchiveTable
 
 
 class ArchivePort(Protocol):
-    """A snapshot that is open for reading (core/storage/archive.py)."""
+    """A snapshot that is open for reading (core/storage/snapshots/archive.py)."""
 
     table: ArchiveTable
     encoded: bytes
@@ -46,7 +46,7 @@ class ArchivePort(Protocol):
 
 
 class IncomingPort(Protocol):
-    """A snapshot that is being received (core/storage/incoming_snapshot.py)."""
+    """A snapshot that is being received (core/storage/snapshots/incoming_snapshot.py)."""
 
     have: list[int]
 

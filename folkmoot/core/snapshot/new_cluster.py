@@ -1,7 +1,7 @@
 """A new cluster made from a backup: what it takes over, and what is new.
 
-Pure: no I/O, no clock, no randomness. `storage/restored_directory.py` writes it down, for one
-member at a time; everything here is the same for all of them.
+Pure: no I/O, no clock, no randomness. `storage/backups/restored_directory.py` writes it down, for
+one member at a time; everything here is the same for all of them.
 
     cluster id    new, so that no member of the old cluster is ever taken for one of the new, nor
                   the other way round (bugs K7): the members agree on it when they start for the

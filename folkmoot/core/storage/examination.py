@@ -20,20 +20,26 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
-from folkmoot.core.storage import hard_state, known_faults, layout
-from folkmoot.core.storage.files import Files, own_names
-from folkmoot.core.storage.hard_state import Slot
+from folkmoot.core.storage import layout
+from folkmoot.core.storage.disk.files import Files, own_names
 from folkmoot.core.storage.keyring import KeyMissing
-from folkmoot.core.storage.manifest import Manifest, SegmentEntry, decode_manifest
-from folkmoot.core.storage.recovery import NEWER, damage_in_tail, newer_segments, walk
-from folkmoot.core.storage.segment import (
+from folkmoot.core.storage.log.segment import (
     HEADER_BYTES,
     Segment,
     first_index_of,
     segment_name,
 )
-from folkmoot.core.storage.snapshot_file import file_name, read_items, read_records, verified_bytes
-from folkmoot.core.storage.stored_snapshot import StoredSnapshot
+from folkmoot.core.storage.metadata import hard_state, known_faults
+from folkmoot.core.storage.metadata.hard_state import Slot
+from folkmoot.core.storage.metadata.manifest import Manifest, SegmentEntry, decode_manifest
+from folkmoot.core.storage.recovery import NEWER, damage_in_tail, newer_segments, walk
+from folkmoot.core.storage.snapshots.snapshot_file import (
+    file_name,
+    read_items,
+    read_records,
+    verified_bytes,
+)
+from folkmoot.core.storage.snapshots.stored_snapshot import StoredSnapshot
 
 
 @lazy_attrs.frozen

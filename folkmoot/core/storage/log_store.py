@@ -44,25 +44,25 @@ from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState, LogPoint, Write
 from folkmoot.core.protocol.snapshot_data import Frozen
-from folkmoot.core.storage.applied_file import AppliedFile
-from folkmoot.core.storage.archive import Archive
-from folkmoot.core.storage.compaction import Compaction, merged
-from folkmoot.core.storage.compaction_plan import to_rewrite
-from folkmoot.core.storage.files import Files, without_sync
-from folkmoot.core.storage.incoming_snapshot import Incoming
-from folkmoot.core.storage.known_faults import (
+from folkmoot.core.storage.backups.rescue_folder import RescueFolder
+from folkmoot.core.storage.disk.files import Files, without_sync
+from folkmoot.core.storage.log.segment import Segment, read_batches
+from folkmoot.core.storage.log.segmented_log import Counters, SegmentedLog
+from folkmoot.core.storage.log.tail_marker import SKIPPED_INDEXES, TailMarker
+from folkmoot.core.storage.metadata.applied_file import AppliedFile
+from folkmoot.core.storage.metadata.known_faults import (
     read_known_faults,
     renew_known_faults,
     write_known_faults,
 )
-from folkmoot.core.storage.manifest import is_outdated
+from folkmoot.core.storage.metadata.manifest import is_outdated
 from folkmoot.core.storage.recovery import Recovered, open_directory
-from folkmoot.core.storage.rescue_folder import RescueFolder
-from folkmoot.core.storage.segment import Segment, read_batches
-from folkmoot.core.storage.segmented_log import Counters, SegmentedLog
-from folkmoot.core.storage.snapshot_file import SpaceCheck
-from folkmoot.core.storage.snapshot_store import SnapshotStore
-from folkmoot.core.storage.tail_marker import SKIPPED_INDEXES, TailMarker
+from folkmoot.core.storage.snapshots.archive import Archive
+from folkmoot.core.storage.snapshots.compaction import Compaction, merged
+from folkmoot.core.storage.snapshots.compaction_plan import to_rewrite
+from folkmoot.core.storage.snapshots.incoming_snapshot import Incoming
+from folkmoot.core.storage.snapshots.snapshot_file import SpaceCheck
+from folkmoot.core.storage.snapshots.snapshot_store import SnapshotStore
 
 __all__ = ["HardState", "LogStore", "Recovered", "Write"]
 

@@ -42,14 +42,16 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.identity import NO_CLUSTER, Identity
 from folkmoot.core.protocol.log_write import BEGINNING
-from folkmoot.core.storage import hard_state, layout, manifest, segment
+from folkmoot.core.storage import layout
 from folkmoot.core.storage.cipher import FORGED
-from folkmoot.core.storage.files import Files, own_names
-from folkmoot.core.storage.hard_state import HardStateFile
-from folkmoot.core.storage.incoming_snapshot import take_back
-from folkmoot.core.storage.manifest import Manifest, SegmentEntry
-from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, Segment, corrupt
-from folkmoot.core.storage.snapshot_store import leftovers
+from folkmoot.core.storage.disk.files import Files, own_names
+from folkmoot.core.storage.log import segment
+from folkmoot.core.storage.log.segment import HEADER_BYTES, RECORD_BYTES, Segment, corrupt
+from folkmoot.core.storage.metadata import hard_state, manifest
+from folkmoot.core.storage.metadata.hard_state import HardStateFile
+from folkmoot.core.storage.metadata.manifest import Manifest, SegmentEntry
+from folkmoot.core.storage.snapshots.incoming_snapshot import take_back
+from folkmoot.core.storage.snapshots.snapshot_store import leftovers
 
 NEWER = "it has records and a higher id than any that MANIFEST lists: that is an old one"
 CHEAP_LOG_BYTES = 256 << 10

@@ -13,8 +13,8 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.replay_cost import replay_limit_us
 from folkmoot.core.server.member_loop import MemberLoop
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
-from folkmoot.core.storage.files import DirectoryFiles
-from folkmoot.core.storage.live_copy import current_manifest
+from folkmoot.core.storage.backups.live_copy import current_manifest
+from folkmoot.core.storage.disk.files import DirectoryFiles
 from tests.support.cli.runner import cli
 from tests.support.core.shelf import Shelf
 from tests.support.polling import wait_until

@@ -14,8 +14,8 @@ from folkmoot.core.protocol.client_frames import FrameType
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.server import joining
-from folkmoot.core.storage.hard_state import HardStateFile
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.metadata.hard_state import HardStateFile
 from folkmoot.core.types import NodeId
 from folkmoot.node import Node
 from folkmoot.primitives.data.counter import Counter

@@ -5,7 +5,7 @@ import pytest
 
 from folkmoot.core.config import Member, NodeConfig
 from folkmoot.core.replica.membership import lifecycle
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from tests.support.nodes import QUICK, has_settled, machines, remove
 from tests.support.polling import until
 

@@ -9,8 +9,8 @@ from folkmoot.core.config import JoinConfig, StorageConfig
 from folkmoot.core.errors import NotAMember
 from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.replica.membership import changes
-from folkmoot.core.storage.hard_state import HardStateFile
 from folkmoot.core.storage.log_store import LogStore
+from folkmoot.core.storage.metadata.hard_state import HardStateFile
 from folkmoot.node import Node
 from folkmoot.primitives.data.counter import Counter
 from folkmoot.transport.memory import MemoryTransport

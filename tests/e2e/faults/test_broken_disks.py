@@ -27,7 +27,7 @@ from folkmoot.core.config import NodeConfig, StorageConfig
 from folkmoot.core.errors import DirectoryLocked, StorageCorrupt, StorageError, StorageFull
 from folkmoot.core.state.machine import Context, Machine, command
 from folkmoot.core.state.machine_faults import MachineFault
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.node import Node
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.wire import members

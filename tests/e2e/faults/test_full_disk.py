@@ -25,7 +25,7 @@ from folkmoot.core.config import ClientConfig, NodeConfig, StorageConfig
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.space_shortage import CLEAR_FACTOR
 from folkmoot.core.snapshot import compaction_policy as compacting
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.node import Node
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.polling import until

@@ -12,7 +12,7 @@ import pytest
 import folkmoot
 from folkmoot.cli import app
 from folkmoot.core.state.machine_faults import MachineMissing, Outvoted
-from folkmoot.core.storage.known_faults import NAME
+from folkmoot.core.storage.metadata.known_faults import NAME
 from folkmoot.node import Node
 from tests.support.core.sample_machines import Novelty
 from tests.support.nodes import Nodes

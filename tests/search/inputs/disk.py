@@ -14,16 +14,16 @@ from folkmoot.core.snapshot.compaction_policy import decode_members
 from folkmoot.core.snapshot.contents import survey
 from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.storage.backup_file import Backup, BackupResource, BackupWriter
-from folkmoot.core.storage.encrypted_backup import decrypting, encrypting
+from folkmoot.core.storage.backups.backup_file import Backup, BackupResource, BackupWriter
+from folkmoot.core.storage.backups.encrypted_backup import decrypting, encrypting
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.examination import examine
-from folkmoot.core.storage.hard_state import HardStateFile
 from folkmoot.core.storage.keyring import Key, Keyring
-from folkmoot.core.storage.known_faults import read_known_faults, write_known_faults
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.manifest import decode_manifest, encode_manifest
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.snapshot_blocks import Record
+from folkmoot.core.storage.metadata.hard_state import HardStateFile
+from folkmoot.core.storage.metadata.known_faults import read_known_faults, write_known_faults
+from folkmoot.core.storage.metadata.manifest import decode_manifest, encode_manifest
+from folkmoot.core.storage.snapshots.snapshot_blocks import Record
 from folkmoot.transport.codec import pack
 from tests.search.inputs.samples import FAULT, recording
 from tests.search.inputs.target import Unusable, rows, target

@@ -27,7 +27,7 @@ from folkmoot.core.state.journal import BY_CLIENTS, LossReport
 from folkmoot.core.state.machine import Machine
 from folkmoot.core.state.machine_faults.votes import encode_findings
 from folkmoot.core.state.resources.directory import Directory
-from folkmoot.core.storage.archive import Archive
+from folkmoot.core.storage.snapshots.archive import Archive
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack
 from folkmoot.transport.frame import FrameReader

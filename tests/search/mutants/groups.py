@@ -53,7 +53,10 @@ _GROUPS = (
     ),
     Group(
         "log",
-        _files("folkmoot/core/storage/", "hard_state manifest recovery segment segmented_log"),
+        _files(
+            "folkmoot/core/storage/",
+            "metadata/hard_state metadata/manifest recovery log/segment log/segmented_log",
+        ),
         _files(
             "tests/unit/core/storage/test_",
             "bugs* *contract compaction corruption *crash* directory encryption format hard_state "

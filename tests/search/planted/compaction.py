@@ -25,13 +25,10 @@ from folkmoot.core.state.restore import ItemContext, encode_core
 from folkmoot.core.state.sessions import Session
 from folkmoot.core.state.sessions.events import PendingEvents
 from folkmoot.core.state.snapshot_freeze import Changes, Freeze
-from folkmoot.core.storage import (
-    compaction_plan,
-    incoming_snapshot,
-)
+from folkmoot.core.storage.log.segmented_log import SegmentedLog
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.segmented_log import SegmentedLog
-from folkmoot.core.storage.snapshot_store import SnapshotStore
+from folkmoot.core.storage.snapshots import compaction_plan, incoming_snapshot
+from folkmoot.core.storage.snapshots.snapshot_store import SnapshotStore
 from tests.search.planted.registry import Hidden, plants
 
 # -- freezing ----------------------------------------------------------------------------------

@@ -10,17 +10,15 @@ import attrs
 
 from folkmoot.core.errors import StorageError
 from folkmoot.core.raft import Write
-from folkmoot.core.storage import (
-    manifest,
-    recovery,
-    segmented_log,
-)
-from folkmoot.core.storage.directory_lock import DirectoryLock
-from folkmoot.core.storage.files import DirectoryFiles, Files
-from folkmoot.core.storage.hard_state import HardStateFile
+from folkmoot.core.storage import recovery
+from folkmoot.core.storage.disk.directory_lock import DirectoryLock
+from folkmoot.core.storage.disk.files import DirectoryFiles, Files
+from folkmoot.core.storage.log import segmented_log
+from folkmoot.core.storage.log.segment import SUBDIR, Segment
+from folkmoot.core.storage.log.segmented_log import SegmentedLog
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.segment import SUBDIR, Segment
-from folkmoot.core.storage.segmented_log import SegmentedLog
+from folkmoot.core.storage.metadata import manifest
+from folkmoot.core.storage.metadata.hard_state import HardStateFile
 from tests.search.planted.registry import Hidden, plants
 
 

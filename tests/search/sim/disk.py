@@ -18,9 +18,9 @@ from folkmoot.core.errors import StorageCorrupt, StorageError, StorageFull
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.raft import Write
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.keyring import Key, Keyring
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
 from tests.search.sim.checks import Violation
 from tests.search.sim.housekeeping import SimHousekeeping
 

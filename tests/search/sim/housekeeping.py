@@ -14,9 +14,9 @@ from folkmoot.core.errors import StorageError, StorageFull
 from folkmoot.core.protocol.snapshot_data import Frozen
 from folkmoot.core.server.housekeeper import Housekeeper, Task, Then
 from folkmoot.core.snapshot.jobs import BeginReceiving, Job, ReadArchive, Receive, Sweep, Trim
-from folkmoot.core.storage.compaction import Compaction
-from folkmoot.core.storage.incoming_snapshot import SUBDIR
-from folkmoot.core.storage.memory import PowerCut
+from folkmoot.core.storage.disk.memory import PowerCut
+from folkmoot.core.storage.snapshots.compaction import Compaction
+from folkmoot.core.storage.snapshots.incoming_snapshot import SUBDIR
 
 if TYPE_CHECKING:
     from tests.search.sim.disk import SimDisk

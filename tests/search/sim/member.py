@@ -31,7 +31,7 @@ from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import KnownFault, MachineFault, NotSaved, ResourceFailed
 from folkmoot.core.state.machine_faults.votes import Reports
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.storage.memory import PowerCut
+from folkmoot.core.storage.disk.memory import PowerCut
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import Frame, FrameReader
 from tests.search.sim.checks import Checks, Violation

@@ -18,7 +18,7 @@ from folkmoot.core.replica.membership.founding import founded_alone, new_identit
 from folkmoot.core.server import unsynced_tail
 from folkmoot.core.state.sessions import hash_secret
 from folkmoot.core.storage import log_store
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
 from tests.search.sim.application import Application, Claim
 from tests.search.sim.checks import Checks
 from tests.search.sim.checks.one_host import CHECKERS, NothingSeenIsLost

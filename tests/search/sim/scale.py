@@ -21,7 +21,7 @@ from folkmoot.core.snapshot import receiver as snapshot_receiver
 from folkmoot.core.snapshot import sender as snapshot_sender
 from folkmoot.core.state import work_budget
 from folkmoot.core.state.applying import entry_frame
-from folkmoot.core.storage import compaction, snapshot_output
+from folkmoot.core.storage.snapshots import compaction, snapshot_output
 from tests.search.sim.options import Options
 from tests.support.low_bounds import LIMITS, PORTIONS, lowered
 

@@ -9,8 +9,8 @@ import pytest
 
 from folkmoot.core.storage import keyring
 from folkmoot.core.storage.cipher import AesCipher
-from folkmoot.core.storage.segmented_log import SegmentedLog
-from folkmoot.core.storage.snapshot_store import SnapshotStore
+from folkmoot.core.storage.log.segmented_log import SegmentedLog
+from folkmoot.core.storage.snapshots.snapshot_store import SnapshotStore
 from tests.search.sim.options import Options
 from tests.search.sim.simulation import Failure, simulate
 

@@ -13,8 +13,8 @@ from folkmoot.core.errors import StorageFull
 from folkmoot.core.server.applied_log import AppliedLog
 from folkmoot.core.server.unsynced_tail import UnsyncedTail, recover_tail
 from folkmoot.core.storage import recovery
+from folkmoot.core.storage.log.tail_marker import TailMarker
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.tail_marker import TailMarker
 from tests.search.sim.one_host import COUNTED
 from tests.search.sim.options import Options
 from tests.search.sim.simulation import fails_by, simulate

@@ -9,7 +9,7 @@ from folkmoot.core.server.applied_log import AppliedLog
 from folkmoot.core.server.startup import Environment, build_replica
 from folkmoot.core.state.machine import Context, Registry, command
 from folkmoot.core.state.machine_faults import MachineFault
-from folkmoot.core.storage.live_copy import open_copy
+from folkmoot.core.storage.backups.live_copy import open_copy
 from tests.search.sim.checks import Violation
 from tests.search.sim.fragile import Fragile
 from tests.support.core.members import Desk, finish

@@ -36,9 +36,9 @@ from folkmoot.core.server.startup import Environment, build_replica
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions import encode_open
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.stored_snapshot import StoredSnapshot
+from folkmoot.core.storage.snapshots.stored_snapshot import StoredSnapshot
 from folkmoot.core.types import NodeId
 from folkmoot.primitives import BUILTIN_MACHINES
 from folkmoot.transport.frame import FrameReader

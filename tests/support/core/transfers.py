@@ -13,7 +13,7 @@ import pytest
 from folkmoot.core.snapshot import frames as snapshot_frames
 from folkmoot.core.snapshot import receiver as snapshot_receiver
 from folkmoot.core.snapshot.frames import Ask, Chunk, decode_snapshot, encode_snapshot, is_snapshot
-from folkmoot.core.storage.stored_snapshot import file_names
+from folkmoot.core.storage.snapshots.stored_snapshot import file_names
 from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import STORAGE, Members, OneMember, Wired
 

@@ -8,7 +8,7 @@ import attrs
 
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import HardState
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.types import NodeId
 from tests.support.storage.harness import Log, batches
 

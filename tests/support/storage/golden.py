@@ -9,8 +9,8 @@ import attrs
 
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Group, Kind, encode_batch
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, Parts, RecordKey
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.transport.codec import pack
 from tests.support.storage.harness import SMALL, Log, batch, batches
 from tests.support.storage.history import trim

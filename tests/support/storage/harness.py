@@ -9,10 +9,10 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.batch import Batch, Group, Kind, encode_batch
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState, Write
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.disk.files import Files
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.log.segment import SUBDIR
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.segment import SUBDIR
 from folkmoot.core.types import NodeId
 
 Disk = Callable[[], Files]

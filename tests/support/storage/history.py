@@ -18,9 +18,9 @@ import attrs
 from folkmoot.core.protocol.batch import COMMANDS_HEADER, Batch, Group, Kind, encode_batch
 from folkmoot.core.protocol.log_write import Write
 from folkmoot.core.protocol.snapshot_data import Frozen, Items, Ledger, SnapshotSource
-from folkmoot.core.storage import compaction, incoming_snapshot, snapshot_output
-from folkmoot.core.storage import snapshot_file as snapshot_file
 from folkmoot.core.storage.log_store import LogStore
+from folkmoot.core.storage.snapshots import compaction, incoming_snapshot, snapshot_output
+from folkmoot.core.storage.snapshots import snapshot_file as snapshot_file
 from folkmoot.transport.codec import pack
 
 Contents = tuple[list[tuple[int, int, bytes]], list["Entry"]]

@@ -10,11 +10,11 @@ import attrs
 
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.log_write import HardState, Write
-from folkmoot.core.storage.archive import Archive
-from folkmoot.core.storage.files import Files
-from folkmoot.core.storage.incoming_snapshot import Incoming
+from folkmoot.core.storage.disk.files import Files
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.snapshots.archive import Archive
+from folkmoot.core.storage.snapshots.incoming_snapshot import Incoming
 from tests.support.storage.harness import SMALL, open_log
 from tests.support.storage.history import Compactor, Contents, contents, equal, small_steps
 

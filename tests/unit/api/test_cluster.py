@@ -15,7 +15,7 @@ import trio
 import folkmoot
 from folkmoot.api.cluster import Cluster
 from folkmoot.core.state.machine import Context, Machine, QueryContext, command, query
-from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.core.types import ConnectionState
 from tests.support.core.clients import in_virtual_time, world
 from tests.support.core.lone_node import over_tcp

@@ -11,7 +11,7 @@ from contextlib import closing, nullcontext
 import pytest
 
 import folkmoot
-from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.integrations import files as fenced
 from folkmoot.shared import directory
 from folkmoot.system import disk, file_proof, locks, processes, volumes

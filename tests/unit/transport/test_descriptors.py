@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from folkmoot.core.errors import StorageError
-from folkmoot.core.storage.files import SPARES, DirectoryFiles
+from folkmoot.core.storage.disk.files import SPARES, DirectoryFiles
 from folkmoot.system.descriptors import KEPT, is_one_of_the_last, raise_limit, room_for_links
 
 

@@ -1,4 +1,4 @@
-"""Decides what the rescue folder preserves (core/storage/rescue_folder.py).
+"""Decides what the rescue folder preserves (core/storage/backups/rescue_folder.py).
 
 Pure: no I/O, no clock, no randomness.
 """

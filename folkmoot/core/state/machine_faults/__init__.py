@@ -42,8 +42,9 @@ class MachineFault(Exception):
     """A machine failed in a way in which it may not have failed elsewhere: this server stops.
 
     The message names the index, the resource, its type and the operation; `__cause__` is what the
-    machine raised. `fault` is what to give to `known_faults` (core/storage/known_faults.py), on all
-    members alike, to have the resource broken there instead.
+    machine raised. `fault` is what to give to `known_faults`
+    (core/storage/metadata/known_faults.py), on all members alike, to have the resource broken there
+    instead.
     """
 
     def __init__(self, message: str, fault: Fault | None = None) -> None:

@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING
 import attrs
 
 from folkmoot.core.protocol.batch import Batch
-from folkmoot.core.storage import incoming_snapshot, live_copy, segment
-from folkmoot.core.storage import snapshot_file as snapshot_file
+from folkmoot.core.storage.backups import live_copy
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.keyring import Keyring
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.log import segment
+from folkmoot.core.storage.snapshots import incoming_snapshot
+from folkmoot.core.storage.snapshots import snapshot_file as snapshot_file
 from tests.search.sim.checks import Checker
 
 if TYPE_CHECKING:

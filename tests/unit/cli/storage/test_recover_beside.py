@@ -11,7 +11,7 @@ import pytest
 import folkmoot.sync
 from folkmoot.core.errors import DirectoryLocked
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.offline import recover
 from folkmoot.primitives.maps.map_machine import MapMachine
 from tests.support.cli.in_process import plant

@@ -17,8 +17,8 @@ from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.batch import Group, Kind, encode_batch
 from folkmoot.core.protocol.client_frames import encode_commands
 from folkmoot.core.raft import Write
-from folkmoot.core.storage.backup_file import BackupWriter
-from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.backups.backup_file import BackupWriter
+from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.offline.backup import _on_its_disk
 from tests.support.cli.directories import contents, small_cluster, write_directory

@@ -22,7 +22,7 @@ from anyio.from_thread import BlockingPortal, start_blocking_portal
 
 import folkmoot
 from folkmoot import ConnectionState, UsageError
-from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.disk.files import DirectoryFiles
 
 HANGS_AFTER_S = 10
 

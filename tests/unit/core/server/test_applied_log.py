@@ -13,11 +13,11 @@ from folkmoot.core.replica.maintenance.rescue import RescueUnavailable
 from folkmoot.core.server.applied_log import AppliedLog
 from folkmoot.core.server.replay import Replay, cut_before
 from folkmoot.core.state.machine_faults import MachineFault
-from folkmoot.core.storage.applied_file import AppliedFile
-from folkmoot.core.storage.known_faults import write_known_faults
-from folkmoot.core.storage.live_copy import open_copy
+from folkmoot.core.storage.backups.live_copy import open_copy
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.metadata.applied_file import AppliedFile
+from folkmoot.core.storage.metadata.known_faults import write_known_faults
 from folkmoot.shared import start_failures
 from tests.support.core.members import finish
 from tests.support.state.fault_votes import BAD, NEW, OLD, broken, cluster, restart, settle

@@ -8,7 +8,7 @@ import pytest
 
 from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.server.disk_watchdog import DiskWatchdog, RunningClock
-from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.disk.files import DirectoryFiles
 from folkmoot.core.storage.log_store import LogStore
 from folkmoot.core.storage.writer_thread import StorageWriter
 from folkmoot.core.types import STALL_S

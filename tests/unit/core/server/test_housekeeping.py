@@ -21,7 +21,7 @@ from folkmoot.core.protocol.snapshot_data import Ledger
 from folkmoot.core.server import housekeeping
 from folkmoot.core.server.housekeeping import Housekeeping, Pace
 from folkmoot.core.snapshot.jobs import Roll, StorePort, Sweep
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.writer_thread import StorageWriter
 from tests.support.storage.harness import open_log
 from tests.support.storage.history import Compactor, contents, equal

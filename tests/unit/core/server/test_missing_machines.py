@@ -9,7 +9,7 @@ import pytest
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.state.machine import Registry
 from folkmoot.core.state.machine_faults import MachineMissing
-from folkmoot.core.storage.known_faults import write_known_faults
+from folkmoot.core.storage.metadata.known_faults import write_known_faults
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.members import REGISTRY, Members
 from tests.support.core.scratch import Scratch

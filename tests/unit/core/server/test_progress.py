@@ -10,8 +10,8 @@ import pytest
 from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.server.progress_report import SAY_S, Progress, Reporter, of_snapshot
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.stored_snapshot import file_names
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.snapshots.stored_snapshot import file_names
 from folkmoot.node import Node
 from tests.support.core.members import STORAGE, Members, OneMember
 

@@ -11,9 +11,9 @@ from folkmoot.core.protocol.batch import Group, Kind, decode_batch
 from folkmoot.core.server.replay import Replay, single_entries
 from folkmoot.core.state.machine import Context, Registry, command
 from folkmoot.core.state.multiplexer import Multiplexer
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.disk.scratch_copy import OverlayFiles
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.scratch_copy import OverlayFiles
 from folkmoot.primitives import BUILTIN_MACHINES
 from tests.support.core.members import REGISTRY, STORAGE, Members, finish
 from tests.support.core.scratch import Log

@@ -14,7 +14,7 @@ from folkmoot.core.runtime.wakeup import Waiter
 from folkmoot.core.server.server import Server
 from folkmoot.core.snapshot.jobs import Sweep
 from folkmoot.core.state.machine import Registry
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.transport.memory import MemoryNetwork, MemoryTransport
 
 NOW = 100.0

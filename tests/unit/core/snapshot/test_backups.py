@@ -26,8 +26,8 @@ from folkmoot.core.snapshot.backups import (
     STILL_S,
 )
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.storage.backup_file import Backup, BackupWriter
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.backups.backup_file import Backup, BackupWriter
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import REGISTRY, STORAGE, Members, OneMember, finish
 

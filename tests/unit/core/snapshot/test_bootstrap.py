@@ -13,9 +13,9 @@ from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.protocol.identity import NO_CLUSTER
 from folkmoot.core.server.replay import Replay
 from folkmoot.core.snapshot.bootstrap import Bootstrap, check_peer_limits
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.disk.scratch_copy import OverlayFiles
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.scratch_copy import OverlayFiles
 from folkmoot.core.types import NodeId
 from tests.support.core.members import REGISTRY, STORAGE, Members, finish
 from website.tables import settings_page

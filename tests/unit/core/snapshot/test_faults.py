@@ -38,7 +38,7 @@ from folkmoot.core.snapshot.trace import (
     SnapshotTaken,
     SnapshotTooLarge,
 )
-from folkmoot.core.storage.stored_snapshot import file_names
+from folkmoot.core.storage.snapshots.stored_snapshot import file_names
 from folkmoot.transport.codec import unpack
 from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import STORAGE, Members, OneMember, Wired

@@ -19,7 +19,7 @@ from folkmoot.core.snapshot.trace import (
     SnapshotBegun,
     SnapshotTaken,
 )
-from folkmoot.core.storage import incoming_snapshot
+from folkmoot.core.storage.snapshots import incoming_snapshot
 from folkmoot.core.types import NodeId
 from tests.support.core.members import STORAGE, Members, Wired
 from tests.support.core.transfers import (

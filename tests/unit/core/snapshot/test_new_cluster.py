@@ -20,10 +20,10 @@ from folkmoot.core.replica.membership.lifecycle import WaitingForMembers
 from folkmoot.core.snapshot.new_cluster import BUMP, beginning
 from folkmoot.core.snapshot.trace import SnapshotTaken
 from folkmoot.core.state.multiplexer import Multiplexer
-from folkmoot.core.storage.backup_file import Backup, BackupWriter
+from folkmoot.core.storage.backups.backup_file import Backup, BackupWriter
+from folkmoot.core.storage.backups.restored_directory import FirstContent, write_directory
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
-from folkmoot.core.storage.restored_directory import FirstContent, write_directory
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import CLUSTER_ID, REGISTRY, STORAGE, Members, finish

@@ -14,8 +14,8 @@ import pytest
 from folkmoot.core.snapshot import frames as snapshot_frames
 from folkmoot.core.snapshot.frames import Ask, Chunk, is_snapshot
 from folkmoot.core.snapshot.trace import SnapshotDiscarded, SnapshotTaken
-from folkmoot.core.storage import incoming_snapshot
-from folkmoot.core.storage.memory import PowerCut
+from folkmoot.core.storage.disk.memory import PowerCut
+from folkmoot.core.storage.snapshots import incoming_snapshot
 from tests.support.core.members import STORAGE, Members, Wired
 from tests.support.core.transfers import (
     Recorder,

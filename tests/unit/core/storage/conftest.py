@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from folkmoot.core.storage.files import DirectoryFiles
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.scratch_copy import OverlayFiles
+from folkmoot.core.storage.disk.files import DirectoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.disk.scratch_copy import OverlayFiles
 from tests.support.storage.harness import Disk
 
 

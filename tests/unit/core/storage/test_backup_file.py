@@ -11,9 +11,14 @@ import pytest
 
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, StorageError, StorageFull
 from folkmoot.core.protocol.log_write import HardState, Write
-from folkmoot.core.storage.archive import Archive
-from folkmoot.core.storage.backup_file import Backup, BackupResource, BackupWriter, Description
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.backups.backup_file import (
+    Backup,
+    BackupResource,
+    BackupWriter,
+    Description,
+)
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.snapshots.archive import Archive
 from folkmoot.transport.codec import pack
 from tests import ROOT
 from tests.support.storage.golden import as_text

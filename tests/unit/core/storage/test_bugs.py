@@ -12,10 +12,10 @@ import pytest
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError, StorageFull
 from folkmoot.core.protocol.log_write import HardState, Write
-from folkmoot.core.storage import hard_state
-from folkmoot.core.storage.files import DirectoryFiles
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
-from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES
+from folkmoot.core.storage.disk.files import DirectoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.log.segment import HEADER_BYTES, RECORD_BYTES
+from folkmoot.core.storage.metadata import hard_state
 from folkmoot.core.types import NodeId
 from tests.support.storage.harness import SMALL, Log, WatchedFiles, batch, batches, open_log
 

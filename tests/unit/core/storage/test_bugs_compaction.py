@@ -15,9 +15,9 @@ import pytest
 from folkmoot.core.errors import StorageCorrupt, StorageError, StorageFull
 from folkmoot.core.protocol.batch import Group, Kind, encode_batch
 from folkmoot.core.protocol.log_write import LogPoint, Write
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.log.segmented_log import SMALL_SEGMENTS_MAX
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.segmented_log import SMALL_SEGMENTS_MAX
 from tests.support.storage.harness import SMALL, WatchedFiles, open_log
 from tests.support.storage.history import Compactor, contents, equal
 from tests.support.storage.transfers import Source, begun, install, receive

@@ -12,8 +12,8 @@ from typing import Any
 import attrs
 import pytest
 
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
 from tests.support.sampling import scaled
 from tests.support.storage.harness import open_log
 from tests.support.storage.history import Compactor, contents, equal, small_steps

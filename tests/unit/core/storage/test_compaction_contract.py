@@ -10,7 +10,7 @@ import pytest
 
 from folkmoot.core.errors import StorageError
 from folkmoot.core.protocol.snapshot_data import Frozen
-from folkmoot.core.storage.stored_snapshot import file_names
+from folkmoot.core.storage.snapshots.stored_snapshot import file_names
 from tests.support.storage.harness import Disk, open_log
 from tests.support.storage.history import Compactor, contents, equal
 from tests.support.storage.transfers import Source, begun, install, receive, snapshot_of

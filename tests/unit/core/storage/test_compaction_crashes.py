@@ -18,9 +18,9 @@ from folkmoot.core.errors import StorageError, StorageFull
 from folkmoot.core.protocol.batch import Group, Kind, encode_batch
 from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger
-from folkmoot.core.storage import compaction
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.snapshots import compaction
 from tests.support.storage.harness import open_log
 from tests.support.storage.history import contents, equal, small_steps, trim
 from tests.support.storage.transfers import (

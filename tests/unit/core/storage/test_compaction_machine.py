@@ -21,10 +21,10 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import HardState, Write
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger
-from folkmoot.core.storage.archive import Archive
-from folkmoot.core.storage.compaction import Compaction
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
-from folkmoot.core.storage.stored_snapshot import ItemsFile, file_names
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.snapshots.archive import Archive
+from folkmoot.core.storage.snapshots.compaction import Compaction
+from folkmoot.core.storage.snapshots.stored_snapshot import ItemsFile, file_names
 from tests.support.sampling import scaled
 from tests.support.storage.harness import open_log
 from tests.support.storage.history import Contents, History, contents, equal, small_steps, trim

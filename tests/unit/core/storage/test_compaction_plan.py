@@ -12,9 +12,9 @@ import pytest
 from folkmoot.core.budget.disk import DiskSpace
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.space_shortage import CLEAR_FACTOR
-from folkmoot.core.storage.compaction_plan import LEAST_DEAD_SHARE, to_rewrite
-from folkmoot.core.storage.snapshot_blocks import ENTRY_BYTES, ItemsBlock
-from folkmoot.core.storage.stored_snapshot import ItemsFile
+from folkmoot.core.storage.snapshots.compaction_plan import LEAST_DEAD_SHARE, to_rewrite
+from folkmoot.core.storage.snapshots.snapshot_blocks import ENTRY_BYTES, ItemsBlock
+from folkmoot.core.storage.snapshots.stored_snapshot import ItemsFile
 
 CONFIG = StorageConfig()
 FILE_BYTES = CONFIG.segment_bytes

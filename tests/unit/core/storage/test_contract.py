@@ -8,8 +8,8 @@ import pytest
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageError
 from folkmoot.core.protocol.log_write import HardState, Write
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
 from tests.support.storage.harness import OWNER, SMALL, Disk, Log, batch, batches, open_log
 

@@ -9,10 +9,10 @@ import pytest
 
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.log_write import HardState
-from folkmoot.core.storage import hard_state, manifest
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.examination import examine
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.segment import HEADER_BYTES
+from folkmoot.core.storage.log.segment import HEADER_BYTES
+from folkmoot.core.storage.metadata import hard_state, manifest
 from folkmoot.core.types import NodeId
 from tests.support.storage.harness import Log, batches
 

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from folkmoot.core.protocol.log_write import HardState
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
 from tests.support.storage.crash_points import (
     FIRST,
     SCENARIOS,

@@ -14,12 +14,12 @@ import pytest
 
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import DirectoryLocked, StorageError, StorageFull
-from folkmoot.core.storage.files import SPARES, DirectoryFiles
+from folkmoot.core.storage.disk.files import SPARES, DirectoryFiles
 from tests.support.storage.harness import OWNER, Log, batches, open_log
 
 HOLDER = """
 import sys
-from folkmoot.core.storage.files import SPARES, DirectoryFiles
+from folkmoot.core.storage.disk.files import SPARES, DirectoryFiles
 DirectoryFiles(sys.argv[1]).lock()
 print("locked", flush=True)
 sys.stdin.read()

@@ -13,16 +13,16 @@ import pytest
 
 from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.protocol.fault_record import Fault
-from folkmoot.core.storage import encrypted_backup
-from folkmoot.core.storage.backup_file import Backup, BackupWriter
+from folkmoot.core.storage.backups import encrypted_backup
+from folkmoot.core.storage.backups.backup_file import Backup, BackupWriter
+from folkmoot.core.storage.backups.encrypted_backup import decrypting, encrypting
 from folkmoot.core.storage.cipher import FORGED
-from folkmoot.core.storage.encrypted_backup import decrypting, encrypting
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.examination import examine
 from folkmoot.core.storage.keyring import NO_KEYS, Key, KeyMissing, Keyring
-from folkmoot.core.storage.known_faults import write_known_faults
+from folkmoot.core.storage.log.segment import HEADER_BYTES, RECORD_BYTES, encode_record
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
-from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, encode_record
+from folkmoot.core.storage.metadata.known_faults import write_known_faults
 from tests import ROOT
 from tests.support.storage.crash_points import FIRST, SCENARIOS, A, Step, check
 from tests.support.storage.harness import Log, batch, batches, open_log

@@ -10,9 +10,9 @@ import pytest
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState, Write
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.examination import Examination, examine, size_bytes_of
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
 from tests.support.storage.harness import OWNER, SMALL, batches, open_log
 from tests.support.storage.history import Compactor, small_steps

@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.log_write import HardState, LogPoint
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
-from folkmoot.core.storage import hard_state, manifest
-from folkmoot.core.storage.manifest import Manifest, SegmentEntry
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.log.segment import decode_record, encode_record, read_batch, segment_name
+from folkmoot.core.storage.metadata import hard_state, manifest
+from folkmoot.core.storage.metadata.manifest import Manifest, SegmentEntry
 from folkmoot.core.storage.recovery import highest_claim
-from folkmoot.core.storage.segment import decode_record, encode_record, read_batch, segment_name
 from tests import ROOT
 from tests.support.storage.golden import (
     COMPACTED,

@@ -6,8 +6,8 @@ import pytest
 
 from folkmoot.core.errors import StorageError
 from folkmoot.core.protocol.log_write import HardState
-from folkmoot.core.storage.hard_state import NAME, SLOT_BYTES, HardStateFile
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.metadata.hard_state import NAME, SLOT_BYTES, HardStateFile
 from tests.support.storage.harness import OWNER, lose_power
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.protocol.fault_record import Fault
-from folkmoot.core.storage.known_faults import NAME, read_known_faults, write_known_faults
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.metadata.known_faults import NAME, read_known_faults, write_known_faults
 
 FAULTS = [Fault(7, 3, "'set'", "raised MemoryError"), Fault(9, 0, "'open'", "raised KeyError")]
 

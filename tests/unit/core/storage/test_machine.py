@@ -16,7 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from folkmoot.core.protocol.batch import Batch, Group, Kind, encode_batch
 from folkmoot.core.protocol.log_write import HardState
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
 from folkmoot.core.types import NodeId
 from tests.support.sampling import scaled
 from tests.support.storage.harness import Log

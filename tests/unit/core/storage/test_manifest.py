@@ -9,9 +9,14 @@ import attrs
 import pytest
 
 from folkmoot.core.errors import StorageCorrupt
-from folkmoot.core.storage import manifest
-from folkmoot.core.storage.manifest import Manifest, SegmentEntry, decode_manifest, encode_manifest
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.metadata import manifest
+from folkmoot.core.storage.metadata.manifest import (
+    Manifest,
+    SegmentEntry,
+    decode_manifest,
+    encode_manifest,
+)
 from tests.support.storage.harness import OWNER, lose_power
 
 EMPTY = Manifest(OWNER.directory_id, OWNER.node_id, b"", (SegmentEntry(1, 1),))

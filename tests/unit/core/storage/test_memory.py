@@ -7,7 +7,7 @@ import random
 import pytest
 
 from folkmoot.core.errors import DirectoryLocked, StorageError, StorageFull
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
 
 
 def durable_disk() -> MemoryFiles:

@@ -9,7 +9,7 @@ import folkmoot.sync
 from folkmoot.core.config import AuditConfig
 from folkmoot.core.errors import StorageError
 from folkmoot.core.server.audit_trail import AuditTrail
-from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.disk.files import DirectoryFiles
 
 OWNER = 54321, 54322
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")

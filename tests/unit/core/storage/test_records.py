@@ -9,10 +9,10 @@ import pytest
 
 from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.protocol.batch import Batch
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.keyring import NO_KEYS
-from folkmoot.core.storage.manifest import SegmentEntry
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.segment import Segment, encode_record, goes_beyond, read_batch
+from folkmoot.core.storage.log.segment import Segment, encode_record, goes_beyond, read_batch
+from folkmoot.core.storage.metadata.manifest import SegmentEntry
 from tests.support.storage.harness import OWNER, Log, batch, batches
 
 SEGMENT = "log/0000000001.seg"

@@ -14,12 +14,18 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.log_write import HardState, LogPoint, Write
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
-from folkmoot.core.storage import hard_state, manifest, recovery
-from folkmoot.core.storage.hard_state import HardStateFile
-from folkmoot.core.storage.manifest import SegmentEntry
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage import recovery
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
+from folkmoot.core.storage.log.segment import (
+    HEADER_BYTES,
+    RECORD_BYTES,
+    encode_record,
+    segment_name,
+)
+from folkmoot.core.storage.metadata import hard_state, manifest
+from folkmoot.core.storage.metadata.hard_state import HardStateFile
+from folkmoot.core.storage.metadata.manifest import SegmentEntry
 from folkmoot.core.storage.recovery import discard_log, highest_claim, is_unused
-from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, encode_record, segment_name
 from folkmoot.core.types import NodeId
 from tests.support.storage.harness import (
     OWNER,

@@ -10,10 +10,10 @@ from folkmoot.core.config import NodeConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError, UsageError
 from folkmoot.core.replica.maintenance.rescue import PastUnavailable
 from folkmoot.core.server.replay import Replay, cut_before
+from folkmoot.core.storage.backups.live_copy import open_copy, restore_points
+from folkmoot.core.storage.backups.rescue_folder import SMALL_PARTS_MAX
+from folkmoot.core.storage.disk.memory import MemoryFiles, PowerCut
 from folkmoot.core.storage.keyring import Key, Keyring
-from folkmoot.core.storage.live_copy import open_copy, restore_points
-from folkmoot.core.storage.memory import MemoryFiles, PowerCut
-from folkmoot.core.storage.rescue_folder import SMALL_PARTS_MAX
 from tests.support.core.members import REGISTRY, STORAGE, Members, finish
 
 CONFIG = attrs.evolve(STORAGE, segment_bytes=16 << 10, compaction_log_bytes=12 << 10)

@@ -28,8 +28,8 @@ from folkmoot.core.errors import StorageError
 from folkmoot.core.protocol.batch import Group, Kind, encode_batch
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.protocol.log_write import HardState, Write
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.types import NodeId
 from tests import ROOT
 

@@ -5,9 +5,14 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.errors import StorageCorrupt
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.log.segment import (
+    HEADER_BYTES,
+    RECORD_BYTES,
+    first_index_of,
+    segment_name,
+)
 from folkmoot.core.storage.recovery import open_directory
-from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, first_index_of, segment_name
 from tests.support.storage.harness import OWNER, SMALL, Log, Watched, batch, batches, open_log
 
 FIRST = segment_name(1)

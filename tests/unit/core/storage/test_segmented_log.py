@@ -7,11 +7,11 @@ import pytest
 
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.protocol.log_write import HardState, Write
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.keyring import Key, Keyring
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.log.segment import HEADER_BYTES, RECORD_BYTES, SUBDIR, segment_name
+from folkmoot.core.storage.log.segmented_log import Counters, NextSegment, SegmentedLog
 from folkmoot.core.storage.recovery import open_directory
-from folkmoot.core.storage.segment import HEADER_BYTES, RECORD_BYTES, SUBDIR, segment_name
-from folkmoot.core.storage.segmented_log import Counters, NextSegment, SegmentedLog
 from tests.support.storage.harness import (
     OWNER,
     SMALL,

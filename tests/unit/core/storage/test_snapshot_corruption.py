@@ -16,10 +16,10 @@ from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, StorageErr
 from folkmoot.core.protocol.log_write import LogPoint
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger
 from folkmoot.core.protocol.snapshot_files import ArchiveTable, FileKind, SnapshotFileEntry
-from folkmoot.core.storage import manifest
-from folkmoot.core.storage.compaction import Compaction
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.snapshot_blocks import (
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.metadata import manifest
+from folkmoot.core.storage.snapshots.compaction import Compaction
+from folkmoot.core.storage.snapshots.snapshot_blocks import (
     CRC_FROM,
     ItemsBlock,
     decode_block,
@@ -28,8 +28,12 @@ from folkmoot.core.storage.snapshot_blocks import (
     encode_items,
     encode_records,
 )
-from folkmoot.core.storage.snapshot_file import HEADER_BYTES, SnapshotFileWriter, file_name
-from folkmoot.core.storage.stored_snapshot import ItemsFile, StoredSnapshot
+from folkmoot.core.storage.snapshots.snapshot_file import (
+    HEADER_BYTES,
+    SnapshotFileWriter,
+    file_name,
+)
+from folkmoot.core.storage.snapshots.stored_snapshot import ItemsFile, StoredSnapshot
 from folkmoot.transport.codec import pack
 from tests.support.storage.golden import COMPACTED, golden_compacted_disk
 from tests.support.storage.harness import OWNER, open_log

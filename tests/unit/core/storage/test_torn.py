@@ -7,8 +7,8 @@ import pytest
 from folkmoot.core.errors import StorageCorrupt
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import HardState
-from folkmoot.core.storage import hard_state, manifest
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.metadata import hard_state, manifest
 from folkmoot.core.types import NodeId
 from tests.support.storage.harness import SMALL, Log, batches
 

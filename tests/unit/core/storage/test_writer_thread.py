@@ -12,9 +12,9 @@ import pytest
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageError
 from folkmoot.core.protocol.log_write import HardState, Write
-from folkmoot.core.storage.files import DirectoryFiles
+from folkmoot.core.storage.disk.files import DirectoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
 from folkmoot.core.storage.writer_thread import StorageWriter
 from tests.support.storage.harness import OWNER, SMALL, batch, batches, open_log
 

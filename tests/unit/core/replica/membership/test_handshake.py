@@ -10,7 +10,7 @@ from folkmoot.core.config import LimitsConfig
 from folkmoot.core.errors import FolkmootError, NotAMember, RemoteProtocolError
 from folkmoot.core.protocol.client_frames import FrameType, decode
 from folkmoot.core.protocol.identity import NO_CLUSTER
-from folkmoot.core.storage.memory import MemoryFiles
+from folkmoot.core.storage.disk.memory import MemoryFiles
 from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack
 from folkmoot.transport.frame import FrameReader

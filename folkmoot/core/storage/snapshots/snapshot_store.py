@@ -19,10 +19,10 @@ from collections.abc import Sequence
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.runtime import native
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.files import Files, own_names
-from folkmoot.core.storage.manifest import Manifest
-from folkmoot.core.storage.snapshot_file import file_name, read_header
-from folkmoot.core.storage.stored_snapshot import ItemsFile, StoredSnapshot, file_names
+from folkmoot.core.storage.disk.files import Files, own_names
+from folkmoot.core.storage.metadata.manifest import Manifest
+from folkmoot.core.storage.snapshots.snapshot_file import file_name, read_header
+from folkmoot.core.storage.snapshots.stored_snapshot import ItemsFile, StoredSnapshot, file_names
 
 
 class SnapshotStore:

@@ -44,7 +44,7 @@ from folkmoot.core.protocol.identity import NEVER_RESTORED, NO_CLUSTER, Identity
 from folkmoot.core.protocol.log_write import BEGINNING, LogPoint
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry, check_files
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.files import Files, write_and_rename
+from folkmoot.core.storage.disk.files import Files, write_and_rename
 from folkmoot.core.types import NodeId
 
 NAME = layout.MANIFEST

@@ -14,7 +14,7 @@ import zlib
 from folkmoot.core.protocol.applied_record import AppliedRecord
 from folkmoot.core.protocol.identity import Identity
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.disk.files import Files
 
 NAME = layout.APPLIED
 _HEAD = struct.Struct("<QQI")

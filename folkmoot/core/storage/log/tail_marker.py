@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from folkmoot.core.errors import StorageFull
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.disk.files import Files
 
 TAIL_ENTRIES_MAX = 1024
 """The most entries that are acknowledged but not durable."""

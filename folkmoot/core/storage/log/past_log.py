@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.files import Files
-from folkmoot.core.storage.segment import HEADER_BYTES, Segment, corrupt, read_records
+from folkmoot.core.storage.disk.files import Files
+from folkmoot.core.storage.log.segment import HEADER_BYTES, Segment, corrupt, read_records
 
 _NAME = re.compile(layout.PAST_LOG_PATTERN)
 

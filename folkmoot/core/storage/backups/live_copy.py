@@ -11,18 +11,16 @@ from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageError, UsageError
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import Write
-from folkmoot.core.storage import (
-    layout,
-    manifest,
-    rescue_folder,
-)
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage import layout
+from folkmoot.core.storage.backups import rescue_folder
+from folkmoot.core.storage.disk.files import Files
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.log.past_log import Part, batches_in
+from folkmoot.core.storage.log.segment import Segment
 from folkmoot.core.storage.log_store import LogStore
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.past_log import Part, batches_in
+from folkmoot.core.storage.metadata import manifest
 from folkmoot.core.storage.recovery import start_segment
-from folkmoot.core.storage.segment import Segment
-from folkmoot.core.storage.stored_snapshot import file_names
+from folkmoot.core.storage.snapshots.stored_snapshot import file_names
 
 _WRITE_BATCHES = 1024
 _ATTEMPTS = 10

@@ -32,11 +32,11 @@ from folkmoot.core.protocol.snapshot_files import (
     archive_id,
 )
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.files import Files, own_names, remove_if_present, write_and_rename
+from folkmoot.core.storage.disk.files import Files, own_names, remove_if_present, write_and_rename
 from folkmoot.core.storage.keyring import KeyMissing
-from folkmoot.core.storage.snapshot_file import file_name, read_header, verified_bytes
-from folkmoot.core.storage.snapshot_store import SnapshotStore
-from folkmoot.core.storage.stored_snapshot import StoredSnapshot
+from folkmoot.core.storage.snapshots.snapshot_file import file_name, read_header, verified_bytes
+from folkmoot.core.storage.snapshots.snapshot_store import SnapshotStore
+from folkmoot.core.storage.snapshots.stored_snapshot import StoredSnapshot
 
 SUBDIR = layout.INCOMING_DIR
 _SYNC_BYTES = 4 << 20

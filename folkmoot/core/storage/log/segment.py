@@ -54,9 +54,9 @@ from folkmoot.core.protocol.batch import Batch, decode_batch
 from folkmoot.core.protocol.log_write import LogPoint
 from folkmoot.core.storage import layout
 from folkmoot.core.storage.cipher import PLAIN, STAMP_BYTES, Cipher
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.disk.files import Files
 from folkmoot.core.storage.keyring import Keyring
-from folkmoot.core.storage.manifest import SegmentEntry
+from folkmoot.core.storage.metadata.manifest import SegmentEntry
 
 SUBDIR = layout.LOG_DIR
 HEADER_BYTES = 512

@@ -37,9 +37,9 @@ from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.snapshot_files import FILE_HEADER_BYTES, FileKind, SnapshotFileEntry
 from folkmoot.core.storage import layout
 from folkmoot.core.storage.cipher import PLAIN, STAMP_BYTES, Cipher
-from folkmoot.core.storage.files import Files
-from folkmoot.core.storage.segment import RECORD_BYTES, corrupt, decode_record, encode_record
-from folkmoot.core.storage.snapshot_blocks import (
+from folkmoot.core.storage.disk.files import Files
+from folkmoot.core.storage.log.segment import RECORD_BYTES, corrupt, decode_record, encode_record
+from folkmoot.core.storage.snapshots.snapshot_blocks import (
     CRC_FROM,
     ITEMS_BLOCK,
     RECORDS_BLOCK,

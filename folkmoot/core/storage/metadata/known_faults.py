@@ -23,7 +23,7 @@ from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.protocol.fault_record import Fault
 from folkmoot.core.storage import layout
 from folkmoot.core.storage.cipher import PLAIN, STAMP_BYTES
-from folkmoot.core.storage.files import Files, replace_file
+from folkmoot.core.storage.disk.files import Files, replace_file
 from folkmoot.transport.codec import pack, unpack
 
 NAME = layout.KNOWN_FAULTS

@@ -11,7 +11,7 @@ is the one of the directory beneath, so no server starts in it meanwhile. One th
 
 from __future__ import annotations
 
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.disk.files import Files
 
 
 class OverlayFiles:

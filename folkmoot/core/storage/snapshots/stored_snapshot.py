@@ -26,9 +26,14 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.protocol.snapshot_data import ONE, Items, RecordKind
 from folkmoot.core.protocol.snapshot_files import SnapshotFileEntry
-from folkmoot.core.storage.files import Files
-from folkmoot.core.storage.snapshot_blocks import ENTRY_BYTES, ItemsBlock, Record, decode_parts
-from folkmoot.core.storage.snapshot_file import (
+from folkmoot.core.storage.disk.files import Files
+from folkmoot.core.storage.snapshots.snapshot_blocks import (
+    ENTRY_BYTES,
+    ItemsBlock,
+    Record,
+    decode_parts,
+)
+from folkmoot.core.storage.snapshots.snapshot_file import (
     HEADER_BYTES,
     LIVENESS,
     file_name,

@@ -33,9 +33,9 @@ import attrs
 from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt, StorageError
 from folkmoot.core.protocol.snapshot_files import ArchiveTable, archive_id
-from folkmoot.core.storage.files import Files
-from folkmoot.core.storage.snapshot_file import read_blocks, read_records, verified_bytes
-from folkmoot.core.storage.stored_snapshot import StoredSnapshot
+from folkmoot.core.storage.disk.files import Files
+from folkmoot.core.storage.snapshots.snapshot_file import read_blocks, read_records, verified_bytes
+from folkmoot.core.storage.snapshots.stored_snapshot import StoredSnapshot
 from folkmoot.transport.codec import pack, unpack
 
 READ_BYTES = 1 << 20

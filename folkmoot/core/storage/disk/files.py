@@ -36,7 +36,7 @@ from weakref import WeakSet
 
 from folkmoot.core.errors import StorageError, StorageFull
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.directory_lock import DirectoryLock
+from folkmoot.core.storage.disk.directory_lock import DirectoryLock
 from folkmoot.core.storage.keyring import NO_KEYS, Keyring
 from folkmoot.core.storage.opening import warn_if_doubtful
 from folkmoot.system import disk

@@ -22,14 +22,14 @@ from folkmoot.core.protocol.log_write import HardState, LogPoint
 from folkmoot.core.protocol.snapshot_data import RecordKey
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.backup_file import Backup
-from folkmoot.core.storage.files import Files
-from folkmoot.core.storage.hard_state import HardStateFile
-from folkmoot.core.storage.manifest import Manifest, SegmentEntry, replace_manifest
+from folkmoot.core.storage.backups.backup_file import Backup
+from folkmoot.core.storage.disk.files import Files
+from folkmoot.core.storage.log.segment import Segment
+from folkmoot.core.storage.metadata.hard_state import HardStateFile
+from folkmoot.core.storage.metadata.manifest import Manifest, SegmentEntry, replace_manifest
 from folkmoot.core.storage.recovery import start_segment
-from folkmoot.core.storage.segment import Segment
-from folkmoot.core.storage.snapshot_blocks import encode_block, encode_records
-from folkmoot.core.storage.snapshot_file import SnapshotFileWriter, file_name
+from folkmoot.core.storage.snapshots.snapshot_blocks import encode_block, encode_records
+from folkmoot.core.storage.snapshots.snapshot_file import SnapshotFileWriter, file_name
 
 _SYNC_BYTES = 4 << 20
 

@@ -22,7 +22,7 @@ from typing import cast
 
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.storage.cipher import STAMP_BYTES, Cipher
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.disk.files import Files
 from folkmoot.core.storage.keyring import KEY_BYTES, Keyring, PublicKey
 
 CHUNK_BYTES = 64 << 10

@@ -17,11 +17,11 @@ from __future__ import annotations
 import attrs
 
 from folkmoot.core.protocol.snapshot_files import ArchiveFile, ArchiveTable, archive_id
-from folkmoot.core.storage.files import Files
-from folkmoot.core.storage.manifest import Manifest
-from folkmoot.core.storage.segment import corrupt
-from folkmoot.core.storage.snapshot_file import file_name, read_blocks, read_header
-from folkmoot.core.storage.snapshot_store import SnapshotStore
+from folkmoot.core.storage.disk.files import Files
+from folkmoot.core.storage.log.segment import corrupt
+from folkmoot.core.storage.metadata.manifest import Manifest
+from folkmoot.core.storage.snapshots.snapshot_file import file_name, read_blocks, read_header
+from folkmoot.core.storage.snapshots.snapshot_store import SnapshotStore
 
 
 class Archive:

@@ -13,8 +13,8 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from folkmoot.core.protocol.snapshot_data import Frozen, RecordKey
 from folkmoot.core.protocol.snapshot_files import FileKind, SnapshotFileEntry
-from folkmoot.core.storage.files import Files
-from folkmoot.core.storage.snapshot_blocks import (
+from folkmoot.core.storage.disk.files import Files
+from folkmoot.core.storage.snapshots.snapshot_blocks import (
     BLOCK_BYTES,
     ENTRY_BYTES,
     RECORD_HEAD_BYTES,
@@ -24,15 +24,15 @@ from folkmoot.core.storage.snapshot_blocks import (
     encode_records,
     fits_behind,
 )
-from folkmoot.core.storage.snapshot_file import (
+from folkmoot.core.storage.snapshots.snapshot_file import (
     LIVENESS,
     SnapshotFileWriter,
     SpaceCheck,
     file_name,
     read_records,
 )
-from folkmoot.core.storage.snapshot_store import SnapshotStore
-from folkmoot.core.storage.stored_snapshot import ItemsFile
+from folkmoot.core.storage.snapshots.snapshot_store import SnapshotStore
+from folkmoot.core.storage.snapshots.stored_snapshot import ItemsFile
 
 _SYNC_BYTES = 1 << 20
 """So much is synced at once: the log's own syncs wait behind no more than that."""

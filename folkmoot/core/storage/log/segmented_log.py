@@ -32,17 +32,17 @@ from folkmoot.core.errors import StorageFull
 from folkmoot.core.protocol.batch import Batch
 from folkmoot.core.protocol.log_write import HardState, LogPoint
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.files import Files, replace_file
-from folkmoot.core.storage.manifest import Manifest, SegmentEntry, replace_manifest
-from folkmoot.core.storage.memory import MemoryFiles
-from folkmoot.core.storage.recovery import start_segment
-from folkmoot.core.storage.segment import (
+from folkmoot.core.storage.disk.files import Files, replace_file
+from folkmoot.core.storage.disk.memory import MemoryFiles
+from folkmoot.core.storage.log.segment import (
     HEADER_BYTES,
     SHORT_BYTES,
     Segment,
     read_batches,
     segment_name,
 )
+from folkmoot.core.storage.metadata.manifest import Manifest, SegmentEntry, replace_manifest
+from folkmoot.core.storage.recovery import start_segment
 
 SMALL_SEGMENTS_MAX = 256
 """So many segments are enough log to keep, however small they are."""

@@ -23,11 +23,16 @@ from folkmoot.core.budget.disk import DiskSpace
 from folkmoot.core.config import StorageConfig
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.files import Files, own_names, replace_file
-from folkmoot.core.storage.manifest import Manifest, SegmentEntry, decode_manifest, encode_manifest
-from folkmoot.core.storage.past_log import Part, key_label, parts_up_to
-from folkmoot.core.storage.segment import segment_name
-from folkmoot.core.storage.stored_snapshot import file_names
+from folkmoot.core.storage.disk.files import Files, own_names, replace_file
+from folkmoot.core.storage.log.past_log import Part, key_label, parts_up_to
+from folkmoot.core.storage.log.segment import segment_name
+from folkmoot.core.storage.metadata.manifest import (
+    Manifest,
+    SegmentEntry,
+    decode_manifest,
+    encode_manifest,
+)
+from folkmoot.core.storage.snapshots.stored_snapshot import file_names
 
 SUBDIR = layout.RESCUE_DIR
 SMALL_PARTS_MAX = 8

@@ -11,7 +11,7 @@ they were applied (core/protocol/snapshot_data.py).
 
     mark    each superseded item is looked up in the file of its owner; its entry may die with it
     plan    files with enough dead weight, and runs of small neighbours, are rewritten, as far as
-            the disk has room for it (core/storage/compaction_plan.py)
+            the disk has room for it (core/storage/snapshots/compaction_plan.py)
     copy    what lives of those, and of the log up to the compaction index, goes into new files
     state   records that changed are written, the others carried over; and what lives, per file
 
@@ -42,14 +42,14 @@ from folkmoot.core.protocol.lease_scope import SCOPE_FIELDS, LeaseScope
 from folkmoot.core.protocol.snapshot_data import Frozen, Ledger, Parts, RecordKey
 from folkmoot.core.protocol.snapshot_files import SnapshotFileEntry
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.compaction_plan import to_rewrite
-from folkmoot.core.storage.files import Files
-from folkmoot.core.storage.segment import Segment, read_records
-from folkmoot.core.storage.snapshot_blocks import ItemsBlock
-from folkmoot.core.storage.snapshot_file import SpaceCheck, read_items
-from folkmoot.core.storage.snapshot_output import ItemsOutput, write_state
-from folkmoot.core.storage.snapshot_store import SnapshotStore
-from folkmoot.core.storage.stored_snapshot import ItemsFile
+from folkmoot.core.storage.disk.files import Files
+from folkmoot.core.storage.log.segment import Segment, read_records
+from folkmoot.core.storage.snapshots.compaction_plan import to_rewrite
+from folkmoot.core.storage.snapshots.snapshot_blocks import ItemsBlock
+from folkmoot.core.storage.snapshots.snapshot_file import SpaceCheck, read_items
+from folkmoot.core.storage.snapshots.snapshot_output import ItemsOutput, write_state
+from folkmoot.core.storage.snapshots.snapshot_store import SnapshotStore
+from folkmoot.core.storage.snapshots.stored_snapshot import ItemsFile
 from folkmoot.transport.codec import pack, unpack
 
 STEP_COUNT = 1024

@@ -37,7 +37,7 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import StorageCorrupt, StorageError
 from folkmoot.core.protocol.log_write import HardState
 from folkmoot.core.storage import layout
-from folkmoot.core.storage.files import Files
+from folkmoot.core.storage.disk.files import Files
 
 NAME = layout.HARD_STATE
 SLOT_BYTES = 4096

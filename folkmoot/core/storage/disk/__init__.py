@@ -1,0 +1,10 @@
+"""The file operations on which storage is built.
+
+Storage code reaches the disk through the `Files` protocol, so the same code runs in production and
+under simulated faults. Start with `files.py`, which states what survives a crash and provides
+`replace_file`. There are three implementations:
+
+- `DirectoryFiles` (`files.py`) uses a real directory, which `directory_lock.py` locks.
+- `MemoryFiles` (`memory.py`) keeps files in memory, and can inject errors and power cuts.
+- `OverlayFiles` (`scratch_copy.py`) reads one directory and sends all writes to another.
+"""

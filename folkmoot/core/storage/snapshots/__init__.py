@@ -1,0 +1,17 @@
+"""Snapshots on disk: their format, compaction and transfer.
+
+Compaction works by log cleaning (Raft dissertation, §5.3). A snapshot consists of items files,
+which hold log entries that the state still depends on, and one state file, which holds the rest of
+the state and marks which of those entries are live. Finished files never change, so successive
+snapshots can share them. `core/snapshot` decides when to compact or transfer.
+
+Read the modules in this order:
+
+1. `snapshot_blocks.py` and `snapshot_file.py` define the format.
+2. `stored_snapshot.py` reads a snapshot. `SnapshotStore` (`snapshot_store.py`) tracks the current
+   files, and deletes old ones once no reader needs them.
+3. `Compaction` (`compaction.py`) builds the next snapshot from the last one and the log.
+   `compaction_plan.py` chooses the files to rewrite, and `snapshot_output.py` writes the new ones.
+4. `Archive` (`archive.py`) reads the files for a follower or a backup, and `Incoming`
+   (`incoming_snapshot.py`) stores them on the follower.
+"""
