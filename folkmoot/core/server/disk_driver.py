@@ -100,7 +100,7 @@ class DiskDriver:
 
     def sync_tail(self) -> None:
         """Make everything that is written durable before returning."""
-        with self._writer.standing_still():
+        with self._writer.paused():
             self.store.sync()
 
     def read(self, first_index: int, bytes_max: int) -> list[Batch]:

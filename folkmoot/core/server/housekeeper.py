@@ -128,7 +128,7 @@ class Housekeeper(ABC):
     def abandon(self, _cause: StorageFull | None = None, /) -> None:
         """End the compaction, if there is one, and keep its frozen state for the next."""
         if self.compaction is not None:
-            self.compaction.give_up()
+            self.compaction.abandon()
             self.finish(None)
 
     def finish(self, state_bytes: int | None) -> None:

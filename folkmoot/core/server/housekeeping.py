@@ -64,7 +64,7 @@ class Housekeeping(Housekeeper):
 
         With `in_memory`, jobs run inline until the first compaction starts the thread.
         """
-        super().__init__(store, wake, writer.standing_still)
+        super().__init__(store, wake, writer.paused)
         self._config, self._on_error = config, on_error
         self._jobs: native.SimpleQueue[tuple[Task, Then] | None] = native.SimpleQueue()
         self._pace = Pace(config, 0)
@@ -122,11 +122,11 @@ class Housekeeping(Housekeeper):
         """Also warn about machines that misuse retained items."""
         super().install(compaction)
         self._has_lacked_room = False
-        if compaction.unfounded:
+        if compaction.already_dead:
             log.warning(
                 "machines have superseded %d items that were not live: a custom machine supersedes "
                 "an item twice, or one that it never retained",
-                compaction.unfounded,
+                compaction.already_dead,
             )
 
     def abandon(self, cause: StorageFull | None = None, /) -> None:

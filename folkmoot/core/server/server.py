@@ -543,7 +543,7 @@ class Server:
         try:
             yield
         except Outvoted as error:
-            self.disk.store.unmark(error.fault)
+            self.disk.store.remove_known_fault(error.fault)
             raise
 
     def _receive(self, now: float) -> None:

@@ -48,7 +48,7 @@ class ArchivePort(Protocol):
 class IncomingPort(Protocol):
     """A snapshot that is being received (core/storage/snapshots/incoming_snapshot.py)."""
 
-    have: list[int]
+    received: list[int]
 
     @property
     def missing_bytes(self) -> int:
@@ -300,7 +300,7 @@ class BeginReceiving:
             incoming.begin(self.table)
         except StorageFull as error:
             return error
-        return _lack_of_room(store, incoming.missing_bytes) or list(incoming.have)
+        return _lack_of_room(store, incoming.missing_bytes) or list(incoming.received)
 
 
 def _lack_of_room(store: StorePort, size_bytes: int) -> StorageFull | None:
@@ -331,7 +331,7 @@ class Receive:
         except StorageFull as error:
             store.incoming.drop(self.file_number)
             return error
-        return store.incoming.have[self.file_number]
+        return store.incoming.received[self.file_number]
 
 
 @lazy_attrs.frozen

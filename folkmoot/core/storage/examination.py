@@ -32,7 +32,7 @@ from folkmoot.core.storage.log.segment import (
 from folkmoot.core.storage.metadata import hard_state, known_faults
 from folkmoot.core.storage.metadata.hard_state import Slot
 from folkmoot.core.storage.metadata.manifest import Manifest, SegmentEntry, decode_manifest
-from folkmoot.core.storage.recovery import NEWER, damage_in_tail, newer_segments, walk
+from folkmoot.core.storage.recovery import STALE_MANIFEST, damage_in_tail, newer_segments, walk
 from folkmoot.core.storage.snapshots.snapshot_file import (
     file_name,
     read_items,
@@ -108,7 +108,7 @@ class Examination:
         index = 0 if self.manifest is None else self.manifest.compaction.index
         return [one for one in self.segments if one.is_sealed and one.entry.last_index <= index]
 
-    def found(self, file: str, offset: int, what: str, *, is_damage: bool = True) -> None:
+    def add_finding(self, file: str, offset: int, what: str, *, is_damage: bool = True) -> None:
         """Note a finding."""
         self.findings.append(Finding(file, offset, what, is_damage))
 
@@ -150,7 +150,7 @@ def _examine_manifest(files: Files, seen: Examination) -> None:
     try:
         seen.manifest = decode_manifest(files.read(layout.MANIFEST), layout.MANIFEST)
     except StorageError as error:
-        seen.found(layout.MANIFEST, 0, str(error))
+        seen.add_finding(layout.MANIFEST, 0, str(error))
 
 
 def _examine_hard_state(files: Files, seen: Examination) -> None:
@@ -162,16 +162,16 @@ def _examine_hard_state(files: Files, seen: Examination) -> None:
             for at in (0, hard_state.SLOT_BYTES)
         ]
     except StorageError as error:
-        seen.found(name, 0, str(error))
+        seen.add_finding(name, 0, str(error))
         return
     good = [one for one in slots if one is not None]
     if not good:
-        seen.found(name, 0, "neither slot verifies: term and vote are unknown")
+        seen.add_finding(name, 0, "neither slot verifies: term and vote are unknown")
         return
     for number, one in enumerate(slots):
         if one is None:
             why = f"slot {number} does not verify; the other one is used"
-            seen.found(name, number * hard_state.SLOT_BYTES, why, is_damage=False)
+            seen.add_finding(name, number * hard_state.SLOT_BYTES, why, is_damage=False)
     _choose_slot(seen, good)
 
 
@@ -183,12 +183,12 @@ def _choose_slot(seen: Examination, good: list[Slot]) -> None:
         same = first.sequence == last.sequence
         why = f"the slots hold {first.state} and {last.state}, sequences {first.sequence} and "
         what = f"{why}{last.sequence}" + ("" if same else ": a change was cut short")
-        seen.found(layout.HARD_STATE, hard_state.SLOT_BYTES, what, is_damage=same)
+        seen.add_finding(layout.HARD_STATE, hard_state.SLOT_BYTES, what, is_damage=same)
     found = seen.manifest
     if found and (newest.directory_id, newest.node_id) != (found.directory_id, found.node_id):
         mine = f"node {newest.node_id}, directory {newest.directory_id.hex()}"
         theirs = f"node {found.node_id}, directory {found.directory_id.hex()}"
-        seen.found(layout.HARD_STATE, 0, f"it is of {mine}, MANIFEST of {theirs}")
+        seen.add_finding(layout.HARD_STATE, 0, f"it is of {mine}, MANIFEST of {theirs}")
 
 
 # -- the log ---------------------------------------------------------------------------------------
@@ -216,7 +216,7 @@ def _examine_segment(files: Files, seen: Examination, entry: SegmentEntry) -> No
     except KeyMissing:
         raise
     except StorageError as error:
-        seen.found(name, 0, str(error))
+        seen.add_finding(name, 0, str(error))
         return
     seen.read_bytes += len(data)
     why = walk(segment, data[: entry.end] if one.is_sealed else data)
@@ -224,29 +224,29 @@ def _examine_segment(files: Files, seen: Examination, entry: SegmentEntry) -> No
     one.entries = segment.last_index - segment.first_index + 1
     if found is not None and segment.owner != (found.directory_id, found.node_id):
         owner = f"node {segment.owner[1]}, directory {segment.owner[0].hex()}"
-        seen.found(name, 0, f"it is of {owner}, MANIFEST of another")
+        seen.add_finding(name, 0, f"it is of {owner}, MANIFEST of another")
     if one.is_sealed:
         ends = segment.end, segment.chain, segment.last_index
         if why or ends != (entry.end, entry.chain, entry.last_index):
             ended = f"it ends with index {segment.last_index}, MANIFEST says {entry}"
-            seen.found(name, segment.end, why or ended)
+            seen.add_finding(name, segment.end, why or ended)
     elif why and (damage := damage_in_tail(segment, data, why)):
-        seen.found(name, segment.end, damage)
+        seen.add_finding(name, segment.end, damage)
     elif why:
         used = len(data[segment.end :].rstrip(b"\0"))
         what = f"a torn tail of {used} bytes, never acknowledged: {why}"
-        seen.found(name, segment.end, what, is_damage=False)
+        seen.add_finding(name, segment.end, what, is_damage=False)
 
 
 def _examine_rest(files: Files, seen: Examination, found: Manifest) -> None:
     """Look at what MANIFEST does not list, and a start refuses all the same."""
     with suppress(StorageError):  # a running server has removed one
         for name in newer_segments(files, found):
-            seen.found(name, HEADER_BYTES, NEWER)
+            seen.add_finding(name, HEADER_BYTES, STALE_MANIFEST)
     try:
         known_faults.read_known_faults(files)
     except StorageCorrupt as error:
-        seen.found(layout.KNOWN_FAULTS, 0, str(error))
+        seen.add_finding(layout.KNOWN_FAULTS, 0, str(error))
 
 
 def _check_links(seen: Examination, found: Manifest) -> None:
@@ -259,17 +259,19 @@ def _check_links(seen: Examination, found: Manifest) -> None:
         if segment.link != link:
             said = f"segment {segment.link[0]} (chain {segment.link[1]:08x})"
             why = f"it was started behind {said}, and is behind {link[0]} ({link[1]:08x})"
-            seen.found(segment.name, 0, why)
+            seen.add_finding(segment.name, 0, why)
     first = seen.segments[0].segment
     if first is not None and not found.start.index and first.link != (0, 0):
-        seen.found(first.name, 0, f"it was started behind segment {first.link[0]}, which is gone")
+        seen.add_finding(
+            first.name, 0, f"it was started behind segment {first.link[0]}, which is gone"
+        )
 
 
 def _check_term(seen: Examination) -> None:
     terms = [one.segment.last_term for one in seen.segments if one.segment is not None]
     if seen.hard_state is not None and max(terms, default=0) > seen.hard_state.term:
         why = f"term {seen.hard_state.term}, and the log has an entry of term {max(terms)}"
-        seen.found(layout.HARD_STATE, 0, why)
+        seen.add_finding(layout.HARD_STATE, 0, why)
 
 
 # -- the snapshot ----------------------------------------------------------------------------------
@@ -295,7 +297,7 @@ def _examine_snapshot(files: Files, seen: Examination) -> Iterator[Examination]:
     except StorageError as error:
         yield from _examine_files(files, seen)
         if len(seen.findings) == before:  # each file verifies, and they do not fit together
-            seen.found(file_name(state.entry.kind, state.entry.file_id), 0, str(error))
+            seen.add_finding(file_name(state.entry.kind, state.entry.file_id), 0, str(error))
         return
     for one, known in zip(items, source.items_files, strict=True):
         seen.read_bytes += one.entry.end
@@ -314,7 +316,7 @@ def _examine_files(files: Files, seen: Examination) -> Iterator[Examination]:
                 one.entries = sum(len(block) for block in read_items(files, name, entry))
         except StorageError as error:
             one.records = one.entries = None
-            seen.found(name, _good_bytes(files, name, entry), str(error))
+            seen.add_finding(name, _good_bytes(files, name, entry), str(error))
         seen.read_bytes += entry.end
         yield seen
 
@@ -334,7 +336,7 @@ def _drop_replaced(files: Files, seen: Examination) -> None:
         return
     if now == seen.manifest:
         return
-    seen.findings = [one for one in seen.findings if one.what != NEWER]
+    seen.findings = [one for one in seen.findings if one.what != STALE_MANIFEST]
     listed = {segment_name(one.segment_id) for one in now.segments}
     listed |= {file_name(one.kind, one.file_id) for one in now.files}
     listed |= {layout.MANIFEST, layout.HARD_STATE, layout.KNOWN_FAULTS}

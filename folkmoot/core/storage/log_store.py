@@ -117,7 +117,7 @@ class LogStore:
 
     def _renew_if_it_fits(self, *, may_rewrite: bool = False) -> None:
         """On a full disk, renewal waits for the first append, so that the server can start."""
-        if self._needs_renewal and self.space().can_seal(self._log.next.made_bytes):
+        if self._needs_renewal and self.space().can_seal(self._log.next.allocated_bytes):
             self._renew_encryption(may_rewrite=may_rewrite)
 
     def _renew_encryption(self, *, may_rewrite: bool = False) -> None:
@@ -144,7 +144,7 @@ class LogStore:
                 files.close()
             raise
 
-    def unmark(self, fault: Fault) -> None:
+    def remove_known_fault(self, fault: Fault) -> None:
         """Remove what an operator has marked as broken, durably, if it is that."""
         left = [one for one in self.known_faults if one != fault]
         if left != self.known_faults:
@@ -379,7 +379,7 @@ class LogStore:
     def usage(self) -> DiskUsage:
         """Measure the directory and its disk. Safe in any thread."""
         snapshot, log, index = self.snapshot, self._log, self.compaction.index
-        next_bytes, temporary_bytes = log.next.made_bytes, snapshot.temporary_bytes
+        next_bytes, temporary_bytes = log.next.allocated_bytes, snapshot.temporary_bytes
         active_bytes = 0 if self._needs_renewal else log.active.capacity - log.active.end
         free_bytes, segments = self.free_bytes(), log.segments
         space = DiskSpace(self._config, free_bytes)

@@ -53,7 +53,7 @@ from folkmoot.core.storage.metadata.manifest import Manifest, SegmentEntry
 from folkmoot.core.storage.snapshots.incoming_snapshot import take_back
 from folkmoot.core.storage.snapshots.snapshot_store import leftovers
 
-NEWER = "it has records and a higher id than any that MANIFEST lists: that is an old one"
+STALE_MANIFEST = "it has records and a higher id than any that MANIFEST lists: that is an old one"
 CHEAP_LOG_BYTES = 256 << 10
 """This much retained log does not slow a start noticeably."""
 
@@ -306,7 +306,7 @@ def _remove_leftovers(files: Files, found: Manifest) -> list[str]:
     for name in [*sorted(live - set(present)), *missing]:
         raise corrupt(files.describe(name), 0, "the file is missing, and MANIFEST lists it")
     for name in newer_segments(files, found):
-        raise corrupt(files.describe(name), HEADER_BYTES, NEWER)
+        raise corrupt(files.describe(name), HEADER_BYTES, STALE_MANIFEST)
     leftover = sorted((name for name in present if name not in live), reverse=True)
     if layout.NEW_SEGMENT.rpartition("/")[2] in files.list(layout.LOG_DIR):
         leftover.append(layout.NEW_SEGMENT)
@@ -406,7 +406,7 @@ def damage_in_tail(one: Segment, data: bytes, why: str) -> str:
 
 def _write_again(files: Files, one: Segment, data: bytes) -> None:
     """Let the next sync really write what it is to cover."""
-    start = one.offset_from(one.vouched_index + 1)
+    start = one.offset_from(one.known_durable_index + 1)
     if start < one.end:
         files.write(one.name, start, data[start : one.end])
 
@@ -437,7 +437,7 @@ def walk(one: Segment, data: bytes) -> str:
         if isinstance(record, str):
             return "" if not any_but_zero(data, offset) else record
         size_bytes, previous, durable, check = record
-        one.vouched_index = max(one.vouched_index, durable)
+        one.known_durable_index = max(one.known_durable_index, durable)
         if previous != one.chain:
             return f"chained to {previous:08x}, the record before is {one.chain:08x}"
         if size_bytes == 0:

@@ -155,7 +155,7 @@ class StorageWriter:
         return number
 
     @contextlib.contextmanager
-    def standing_still(self) -> Iterator[None]:
+    def paused(self) -> Iterator[None]:
         """Keep other threads from writing, so that the caller's thread may change the store."""
         with self._lock:
             yield

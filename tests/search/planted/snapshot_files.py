@@ -190,7 +190,7 @@ def installed_before_its_names_are_durable(self: Compaction) -> Iterator[int]:
 
 @plants(
     Compaction,
-    "give_up",
+    "abandon",
     test="test_bug_e13_a_compaction_given_up_anywhere_leaves_nothing_and_the_next_one_is_right",
 )
 def interrupted_compaction_leaves_its_files(self: Compaction) -> None:
@@ -220,7 +220,7 @@ _write = Incoming.write
 def chunks_appended_whatever_their_offset(
     self: Incoming, number: int, offset: int, data: bytes
 ) -> bool:
-    return _write(self, number, self.have[number], data)
+    return _write(self, number, self.received[number], data)
 
 
 _restart = SegmentedLog.restart

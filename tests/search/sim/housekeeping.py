@@ -168,7 +168,9 @@ class SimHousekeeping(Housekeeper):
         self._disk.member.checks.swept(self._disk.member)
 
     def install(self, compaction: Compaction) -> None:
-        assert not compaction.unfounded, f"{compaction.unfounded} items died that did not live"
+        assert not compaction.already_dead, (
+            f"{compaction.already_dead} items died that did not live"
+        )
         super().install(compaction)
         self._trace("compacted", compaction.index)
         count = self._disk.member.world.trace.count

@@ -110,7 +110,7 @@ class Desk(Housekeeper):
         assert compaction is not None
         while self.compaction is not None:
             self.step(should_pause=lambda: False)
-        assert not compaction.unfounded, "an item died that did not live"
+        assert not compaction.already_dead, "an item died that did not live"
 
 
 class OneMember:

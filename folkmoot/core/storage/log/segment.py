@@ -176,7 +176,7 @@ class Segment:
         """Log time of the last batch; not known while the segment is empty."""
         self.marked = False
         """Whether a mark stands at `end`, or there is no room for one."""
-        self.vouched_index = 0
+        self.known_durable_index = 0
         """The highest index that a record read by recovery says was durable."""
         self._parts: list[bytes] = []
         self._staged_firsts: list[int] = []

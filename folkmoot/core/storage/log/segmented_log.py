@@ -180,7 +180,7 @@ class SegmentedLog:
         `segment_bytes`, because writing zeros would be most of the cost of a small compaction.
         """
         if self.active.firsts:
-            short_bytes = max(3 * self.active.end, SHORT_BYTES, self.next.made_bytes)
+            short_bytes = max(3 * self.active.end, SHORT_BYTES, self.next.allocated_bytes)
             self._seal(min(short_bytes, self._config.segment_bytes) if is_routine else 0)
 
     @property
@@ -286,7 +286,7 @@ class SegmentedLog:
         previous = keep[-1] if keep else None
         before = previous.point if previous else manifest.start
         entry = SegmentEntry(self.next.segment_id, before.index + 1)
-        allocated = bool(self.next.made_bytes)
+        allocated = bool(self.next.allocated_bytes)
         new = Segment(
             entry,
             previous.segment_id if previous else 0,
@@ -301,7 +301,7 @@ class SegmentedLog:
         sealed = tuple(one.entry(sealed=True) for one in keep)
         self.replace_manifest(attrs.evolve(manifest, segments=(*sealed, entry)))
         self._use([*keep, new])
-        self.next.taken()
+        self.next.advance()
         self._counters.segments_started += 1
 
     def _remove(self, dropped: Sequence[Segment]) -> None:
@@ -376,23 +376,23 @@ class NextSegment:
     So sealing need not wait for zeros to be written. MANIFEST does not list it yet, and a crash
     leaves a file that recovery removes.
 
-    - `made_bytes` zeros of it are allocated and durable; at 0 there is no file yet.
+    - `allocated_bytes` zeros of it are allocated and durable; at 0 there is no file yet.
     """
 
-    __slots__ = ("_files", "_target", "is_wanted", "made_bytes", "segment_id")
+    __slots__ = ("_files", "_target", "allocated_bytes", "is_wanted", "segment_id")
 
     def __init__(self, files: Files, segment_id: int, size_bytes: int) -> None:
         self._files = files
         self._target = size_bytes
         self.segment_id = segment_id
-        self.made_bytes = 0
+        self.allocated_bytes = 0
         self.is_wanted = True
         """Whether `step` has work. Once the disk was full, the rest is left to the seal."""
 
     @property
     def is_ready(self) -> bool:
         """Say whether all of it is allocated."""
-        return self.made_bytes >= self._target
+        return self.allocated_bytes >= self._target
 
     def step(self) -> None:
         """Allocate some more, up to the size of a segment. A full disk removes the file again."""
@@ -400,23 +400,23 @@ class NextSegment:
         try:
             self._allocate(name)
         except StorageFull:
-            self.made_bytes, self.is_wanted = 0, False
+            self.allocated_bytes, self.is_wanted = 0, False
             if name.rpartition("/")[2] in self._files.list(layout.LOG_DIR):
                 self._files.unlink(name)
         else:
             self.is_wanted = not self.is_ready
 
     def _allocate(self, name: str) -> None:
-        if not self.made_bytes:
+        if not self.allocated_bytes:
             self._files.create(name)
             self._files.sync_dir(layout.LOG_DIR)
         if not self.is_ready:
-            size_bytes = min(self.made_bytes + _STEP_BYTES, self._target)
+            size_bytes = min(self.allocated_bytes + _STEP_BYTES, self._target)
             self._files.extend(name, size_bytes)
             self._files.sync(name)
-            self.made_bytes = size_bytes
+            self.allocated_bytes = size_bytes
 
-    def taken(self) -> None:
+    def advance(self) -> None:
         """It has become a segment: go on to the one behind it."""
         self.segment_id += 1
-        self.made_bytes, self.is_wanted = 0, True
+        self.allocated_bytes, self.is_wanted = 0, True

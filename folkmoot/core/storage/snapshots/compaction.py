@@ -106,7 +106,7 @@ class Compaction:
         self.after = after
         self.log_bytes = sum(one.end for one in segments)
         """About how much log there is to go through."""
-        self.unfounded = 0
+        self.already_dead = 0
         """Items that machines have superseded and that did not live: passed over."""
         self._files = files
         self._store = store
@@ -146,9 +146,9 @@ class Compaction:
         self.entries = [state, *(one.entry for one in self.items_files)]
         yield written_bytes
 
-    def give_up(self) -> None:
+    def abandon(self) -> None:
         """Leave it unfinished. Its files go with the next `sweep`."""
-        self._store.give_up()
+        self._store.abandon()
 
     # -- mark ----------------------------------------------------------------------------------
 
@@ -178,17 +178,17 @@ class Compaction:
                     at = bisect_right(firsts, index) - 1
                     parts[at].append((index, ordinal))
             yield
-        self.unfounded += len(found.pop(-1)) + len(parts.pop(-1, ()))
+        self.already_dead += len(found.pop(-1)) + len(parts.pop(-1, ()))
         for at, one in enumerate(self._old):
             if not (found[at] or at in parts):
                 continue
             self._old[at] = one = one.copy()
             for indexes in _chunks(found[at]):
-                self.unfounded += one.supersede_all(indexes)
+                self.already_dead += one.supersede_all(indexes)
                 yield
             for some in _chunks(parts.get(at, ())):
                 for index, ordinal in some:
-                    self.unfounded += not one.supersede(index, ordinal)
+                    self.already_dead += not one.supersede(index, ordinal)
                 yield
 
     def _mark_deleted(self) -> Iterator[None]:

@@ -38,7 +38,7 @@ class Weighed(Protocol):
         ...
 
     @property
-    def doubtful_bytes(self) -> int:
+    def maybe_dead_bytes(self) -> int:
         """So many of these may be dead all the same: only rewriting tells."""
         ...
 
@@ -101,7 +101,7 @@ def to_rewrite(
 def _pays(one: Weighed, config: StorageConfig, *, is_disk_low: bool) -> bool:
     """Say whether so much of a file is dead that it is worth copying the rest."""
     if is_disk_low:
-        return one.live_bytes - one.doubtful_bytes <= (1.0 - LEAST_DEAD_SHARE) * one.total_bytes
+        return one.live_bytes - one.maybe_dead_bytes <= (1.0 - LEAST_DEAD_SHARE) * one.total_bytes
     return one.live_bytes <= (1.0 - config.compaction_dead_share) * one.total_bytes
 
 

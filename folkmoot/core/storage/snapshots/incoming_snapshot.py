@@ -59,7 +59,7 @@ def _whole(one: ArchiveFile) -> str:
 class Incoming:
     """The part of an archive that has arrived.
 
-    - `have[n]` bytes of file n are written, from its beginning.
+    - `received[n]` bytes of file n are written, from its beginning.
     - A file that is `.whole` is as long as the table says, and durable; only reading it back
       verifies it. It is complete when all files are.
     """
@@ -70,7 +70,7 @@ class Incoming:
         self._unsynced = 0
         self.table: ArchiveTable | None = None
         self.id = b""
-        self.have: list[int] = []
+        self.received: list[int] = []
         self.source: StoredSnapshot | None = None
         """What reads the complete snapshot back, once `read_back` was called."""
         encoded = _read_table(files)
@@ -86,9 +86,9 @@ class Incoming:
     def _drop_stale(self, table: ArchiveTable) -> None:
         """Remove what lacks the current key: if the transfer does not go on, it would stay."""
         for number, one in enumerate(table.files):
-            if not self.have[number]:
+            if not self.received[number]:
                 continue
-            name = _whole(one) if self.have[number] == one.entry.end else _part(one)
+            name = _whole(one) if self.received[number] == one.entry.end else _part(one)
             try:
                 key_id = read_header(self._files, name).cipher.key_id
             except (StorageCorrupt, KeyMissing):
@@ -99,7 +99,7 @@ class Incoming:
     @property
     def received_bytes(self) -> int:
         """Bytes that are here."""
-        return sum(self.have)
+        return sum(self.received)
 
     @property
     def missing_bytes(self) -> int:
@@ -125,24 +125,24 @@ class Incoming:
         )
         known = {}
         if self.table is not None:
-            known = dict(zip(map(_name, self.table.files), self.have, strict=True))
+            known = dict(zip(map(_name, self.table.files), self.received, strict=True))
         # Should a full disk end this, then what is here is looked at anew the next time.
-        self.table, self.id, self.have, self.source = None, b"", [], None
+        self.table, self.id, self.received, self.source = None, b"", [], None
         self._take(table, encoded, known)
 
     def gap(self) -> tuple[int, int, int] | None:
         """Return what is missing next as (file number, offset, bytes); None when nothing is."""
         assert self.table is not None, "no archive is being received"
         for number, one in enumerate(self.table.files):
-            if self.have[number] < one.entry.end:
-                return number, self.have[number], one.entry.end - self.have[number]
+            if self.received[number] < one.entry.end:
+                return number, self.received[number], one.entry.end - self.received[number]
         return None
 
     def write(self, file_number: int, offset: int, data: bytes) -> bool:
         """Take bytes of a file; False where they are not its next ones: then nothing happens."""
         assert self.table is not None, "no archive is being received"
         one = self.table.files[file_number]
-        if offset != self.have[file_number] or offset + len(data) > one.entry.end or not data:
+        if offset != self.received[file_number] or offset + len(data) > one.entry.end or not data:
             return False
         name = _part(one)
         if not offset:
@@ -150,9 +150,9 @@ class Incoming:
             self._files.create(name)
             self._files.sync_dir(SUBDIR)
         self._files.write(name, offset, data)
-        self.have[file_number] += len(data)
+        self.received[file_number] += len(data)
         self._unsynced += len(data)
-        if self.have[file_number] == one.entry.end:
+        if self.received[file_number] == one.entry.end:
             self._complete(one)
         elif self._unsynced >= _SYNC_BYTES:
             self._files.sync(name)
@@ -165,14 +165,14 @@ class Incoming:
         one = self.table.files[file_number]
         remove_if_present(self._files, _part(one))
         remove_if_present(self._files, _whole(one))
-        self.have[file_number] = self._unsynced = 0
+        self.received[file_number] = self._unsynced = 0
 
     def check(self) -> list[int]:
         """Verify what is whole, and drop what is damaged; return which files that was."""
         assert self.table is not None, "no archive is being received"
         damaged = []
         for number, one in enumerate(self.table.files):
-            if self.have[number] == one.entry.end and not self._is_sound(one):
+            if self.received[number] == one.entry.end and not self._is_sound(one):
                 self.drop(number)
                 damaged.append(number)
         self.source = None
@@ -214,7 +214,7 @@ class Incoming:
         """Remove everything: it was installed, or is not what it should be."""
         for name in own_names(self._files, SUBDIR):
             self._files.unlink(f"{SUBDIR}/{name}")
-        self.table, self.id, self.have, self.source = None, b"", [], None
+        self.table, self.id, self.received, self.source = None, b"", [], None
 
     def discard_to(self, compaction_index: int) -> None:
         """Remove what would be no advance: an earlier life began it, and the log came after all.
@@ -233,7 +233,7 @@ class Incoming:
             if path != layout.INCOMING_TABLE and path.rpartition(".")[0] not in names:
                 self._files.unlink(path)
         present = {f"{SUBDIR}/{name}" for name in own_names(self._files, SUBDIR)}
-        self.have = [self._present_bytes(one, present, known) for one in table.files]
+        self.received = [self._present_bytes(one, present, known) for one in table.files]
         self.table, self.id, self.source = table, archive_id(encoded), None
 
     def _present_bytes(self, one: ArchiveFile, present: set[str], known: Mapping[str, int]) -> int:

@@ -104,7 +104,7 @@ class SnapshotStore:
         stale = self.stale()
         return {at for at, one in enumerate(items_files) if one.entry in stale}
 
-    def give_up(self) -> None:
+    def abandon(self) -> None:
         """Forget the files of a compaction under way; they go with the next `sweep`."""
         with self._lock:
             self._doomed.update(self._begun)

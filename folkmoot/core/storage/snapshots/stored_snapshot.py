@@ -64,7 +64,7 @@ class ItemsFile:
     total_bytes: int = 0
     live_count: int = 0
     live_bytes: int = 0
-    doubtful_bytes: int = 0
+    maybe_dead_bytes: int = 0
     """What of `live_bytes` may be dead: the items that an entry has lost may be its largest."""
     dead_bytes: int = 0
     """Of the entries of which nothing lives."""
@@ -117,15 +117,15 @@ class ItemsFile:
         Returns how many of them did not live: a machine has superseded what was not there.
         """
         own, alive, sizes, parts = self.indexes, self.alive, self.sizes, self.parts
-        dead_bytes = dead_count = unfounded = 0
+        dead_bytes = dead_count = already_dead = 0
         end = len(own)
         for index in indexes:
             position = bisect_left(own, index)
             if parts and position in parts:
-                unfounded += not self.supersede(index, 0)
+                already_dead += not self.supersede(index, 0)
                 continue
             if position == end or own[position] != index or not alive[position]:
-                unfounded += 1
+                already_dead += 1
                 continue
             alive[position] = 0
             dead_bytes += sizes[position]
@@ -133,7 +133,7 @@ class ItemsFile:
         self.live_bytes -= dead_bytes
         self.dead_bytes += dead_bytes
         self.live_count -= dead_count
-        return unfounded
+        return already_dead
 
     def supersede(self, index: int, ordinal: int) -> bool:
         """Note that an item is dead, and its entry with the last one; False: it did not live."""
@@ -147,10 +147,10 @@ class ItemsFile:
             left = mask[:ordinal] + b"\0" + mask[ordinal + 1 :]
             if b"\1" in left:  # a search at the speed of memory; `any` is none
                 before = self._live_bytes_of(position)
-                self.doubtful_bytes -= self._doubtful_of(position)
+                self.maybe_dead_bytes -= self._doubtful_of(position)
                 self.parts[position] = left
                 self.live_bytes -= before - self._live_bytes_of(position)
-                self.doubtful_bytes += self._doubtful_of(position)
+                self.maybe_dead_bytes += self._doubtful_of(position)
                 return True
         self.kill(position)
         return True
@@ -163,7 +163,7 @@ class ItemsFile:
         self.live_count -= 1
         self.alive[position] = 0
         if position in self.parts:
-            self.doubtful_bytes -= self._doubtful_of(position)
+            self.maybe_dead_bytes -= self._doubtful_of(position)
             del self.parts[position], self.written[position]
 
     def _live_bytes_of(self, position: int) -> int:
@@ -173,7 +173,7 @@ class ItemsFile:
         return size_bytes if mask is None else size_bytes * mask.count(1) // self.written[position]
 
     def _doubtful_of(self, position: int) -> int:
-        """Return an entry's part in `doubtful_bytes`."""
+        """Return an entry's part in `maybe_dead_bytes`."""
         count, written = self.parts.get(position, b"").count(1), self.written[position]
         return self.sizes[position] * count // written if count < written else 0
 
@@ -193,7 +193,7 @@ class ItemsFile:
             if alive[at]:
                 self.written[position + at] = mask.count(1)
                 self.live_bytes -= sizes[at] - self._live_bytes_of(position + at)
-                self.doubtful_bytes += self._doubtful_of(position + at)
+                self.maybe_dead_bytes += self._doubtful_of(position + at)
 
     def liveness(self) -> bytes:
         """Encode what lives, for the state file."""

@@ -136,7 +136,7 @@ def test_a_mark_on_one_member_alone_is_told_to_the_others_from_its_snapshot_too(
     world.put("next", 1)
     with pytest.raises(Outvoted, match="so the mark is removed") as error:
         world.run(5)
-    member.desk.store.unmark(error.value.fault)
+    member.desk.store.remove_known_fault(error.value.fault)
     member.kill()
     member.start()
     world.run(5)

@@ -51,7 +51,7 @@ class Bench:
 
     def freeze(self, count: int = 40) -> Any:
         """Write some batches, and return what has changed."""
-        with self.writer.standing_still():
+        with self.writer.paused():
             self.history.write(count)
             self.store.roll()
         return self.history.history.freeze()
@@ -149,7 +149,7 @@ def test_a_compaction_is_installed_and_answered_with_the_bytes_of_its_records(be
 def test_an_exclusive_job_waits_for_the_writer(bench: Bench) -> None:
     bench.freeze()
     segments = bench.store.status()["segments"]
-    with bench.writer.standing_still():
+    with bench.writer.paused():
         bench.thread.post(Say("before"), bench.then("said"))
         bench.thread.post(Roll(), bench.then("rolled"))
         bench.thread.post(Say("behind"), bench.then("said"))
@@ -219,7 +219,7 @@ def test_what_was_frozen_of_a_state_that_was_replaced_is_forgotten(
     bench.thread.stop_compaction(bench.then("stopped"))
     bench.until(2)
     sleeps.undo()
-    with bench.writer.standing_still():
+    with bench.writer.paused():
         bench.history.write(20)
         bench.store.roll()
         compaction = bench.store.compact([frozen, bench.history.history.freeze()])
@@ -257,7 +257,7 @@ def test_the_last_of_a_disk_is_left_to_the_log(bench: Bench) -> None:
     bench.thread.compact(frozen, bench.then("compacted"))
     assert bench.until(1) == [("compacted", None)]
     assert bench.files.list("prefix") == []
-    with bench.writer.standing_still():
+    with bench.writer.paused():
         bench.history.write(1)
     bench.files.capacity_bytes = None
     bench.compact(1)

@@ -230,11 +230,11 @@ def test_a_file_for_which_there_is_no_room_is_begun_anew(operation: str) -> None
     assert BeginReceiving(archive.encoded).run(store) == [0] * len(archive.table.files)
     if operation not in ("create", "write"):
         assert Receive(0, 0, data[:half]).run(store) == half
-    rest = data[half:] if store.incoming.have[0] else data
+    rest = data[half:] if store.incoming.received[0] else data
     files.fail(operation, 1, StorageFull("no room"))
     answer = Receive(0, len(data) - len(rest), rest).run(store)
     assert isinstance(answer, StorageFull)
-    assert store.incoming.have[0] == 0
+    assert store.incoming.received[0] == 0
     assert files.list("incoming") == ["TABLE"]
     assert Receive(0, half, data[half:]).run(store) == 0, "it does not follow what is here"
     assert Receive(0, 0, data).run(store) == len(data)

@@ -216,7 +216,7 @@ def test_bug_e6_files_of_whole_chunks_and_a_byte_more_or_less(chunks: int, by: i
             assert incoming.write(number, offset, data)
             assert not incoming.write(number, offset, data), "twice"
             offset += len(data)
-            assert incoming.have[number] == offset
+            assert incoming.received[number] == offset
     assert incoming.gap() is None
     install(store, source, 1000)
     assert equal(contents(store.snapshot.read_back()), source.expected)
@@ -275,7 +275,7 @@ def test_bug_e13_a_compaction_given_up_anywhere_leaves_nothing_and_the_next_one_
             steps = compaction.steps()
             for _ in range(stop):
                 is_short = is_short or next(steps, None) is None
-            compaction.give_up()
+            compaction.abandon()
             store.sweep()
             assert files.list("prefix") == files_before
         compactor.write(10)

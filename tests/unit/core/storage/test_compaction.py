@@ -156,5 +156,5 @@ def test_what_did_not_live_cannot_die() -> None:
         history.ledger.superseded += array("Q", [0, dead, dead, last + 1000])
         history.ledger.superseded_parts.extend([(index, 999), (index, -1), (dead, 1), (0, 1)])
         compactor.write(5)
-        assert compactor.compact().unfounded == 7
+        assert compactor.compact().already_dead == 7
         check(compactor.store, compactor)

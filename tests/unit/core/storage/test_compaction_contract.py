@@ -111,7 +111,7 @@ def test_a_compaction_that_is_given_up_leaves_nothing(disk: Disk) -> None:
     list(compaction.steps())
     store.sweep()
     assert set(before) <= set(disk().list("prefix"))
-    compaction.give_up()
+    compaction.abandon()
     store.sweep()
     assert disk().list("prefix") == [
         name.rpartition("/")[2] for name in sorted(file_names(store.snapshot.entries))

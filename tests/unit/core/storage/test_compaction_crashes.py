@@ -158,7 +158,7 @@ def test_on_a_low_disk_cleaning_waits_for_a_reader(monkeypatch: pytest.MonkeyPat
     for _ in idle.steps():
         pass
     assert idle.rewritten == 0
-    idle.give_up()
+    idle.abandon()
     store.snapshot.unpin(entries)
     assert store.wants_cleaning()
 
@@ -243,7 +243,7 @@ def test_a_full_disk_ends_a_compaction_and_nothing_else() -> None:
             for _ in done.steps():
                 pass
         except StorageFull:
-            done.give_up()
+            done.abandon()
             store.sweep()
             listed(store)
             one.files.capacity_bytes = None
@@ -349,9 +349,9 @@ def test_what_a_failed_sync_left_in_memory_is_written_again() -> None:
             receive(one.store.incoming, one.source, 700)
         except StorageError:
             one.files.kill()
-            have = list(open_log(one.files).incoming.have)
+            have = list(open_log(one.files).incoming.received)
             one.files.crash(Random(nth), survive=0.0)
-            assert open_log(one.files).incoming.have == have, "what was there is gone"
+            assert open_log(one.files).incoming.received == have, "what was there is gone"
             one.files.kill()
             one.check()
             seen.add(sum(have))

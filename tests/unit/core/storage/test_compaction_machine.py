@@ -190,9 +190,9 @@ class CompactionMachine(RuleBasedStateMachine):
 
     @precondition(lambda self: self.compaction is not None)
     @rule(sweep=st.booleans())
-    def give_up(self, sweep: bool) -> None:
+    def abandon(self, sweep: bool) -> None:
         assert self.compaction is not None
-        self.compaction.give_up()
+        self.compaction.abandon()
         self.compaction = None
         if sweep:
             self.store.sweep()
@@ -370,7 +370,7 @@ def step_or_begin(machine: CompactionMachine, rng: Random) -> None:
     if machine.compaction is None:
         machine.compact(rng.random(), 8)
     elif rng.random() < 0.2:
-        machine.give_up(rng.random() < 0.5)
+        machine.abandon(rng.random() < 0.5)
     elif rng.random() < 0.4:
         machine.install(rng.random() < 0.5)
     else:

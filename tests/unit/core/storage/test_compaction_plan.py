@@ -24,7 +24,7 @@ FILE_BYTES = CONFIG.segment_bytes
 class File:
     live_bytes: int
     total_bytes: int = FILE_BYTES
-    doubtful_bytes: int = 0
+    maybe_dead_bytes: int = 0
 
     @property
     def size_bytes(self) -> int:
@@ -143,9 +143,9 @@ def test_on_a_low_disk_an_entry_that_has_lost_one_of_many_items_is_trimmed(size_
     assert to_rewrite([one], CONFIG, allowance(CONFIG.reserve_bytes), merges=False) == {0}
     assert not to_rewrite([one], CONFIG, allowance(1 << 40), merges=False), "not worth it with room"
     for ordinal in range(1, 50):
-        assert one.doubtful_bytes == one.live_bytes
+        assert one.maybe_dead_bytes == one.live_bytes
         one.supersede(1, ordinal)
-    assert one.doubtful_bytes == 0
+    assert one.maybe_dead_bytes == 0
 
 
 def test_a_plan_fits_where_the_one_item_that_lives_is_the_large_one() -> None:
@@ -205,4 +205,4 @@ def test_the_doubt_is_there_after_a_restart() -> None:
     before.supersede(1, 0)
     after.restore_liveness(before.liveness())
     after.take(block)
-    assert after.doubtful_bytes == before.doubtful_bytes > 0
+    assert after.maybe_dead_bytes == before.maybe_dead_bytes > 0

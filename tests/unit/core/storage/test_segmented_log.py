@@ -143,7 +143,7 @@ def test_the_next_segment_is_made_in_steps_that_each_last() -> None:
             lose_power(files)
             assert files.size(name) == size_bytes
         assert coming.is_ready
-        coming.taken()
+        coming.advance()
 
 
 def test_a_next_segment_that_is_half_made_is_used() -> None:
@@ -160,6 +160,6 @@ def test_preallocation_stops_and_frees_its_space_when_the_disk_is_full() -> None
     files.capacity_bytes = 3 * MIB // 2
     coming = NextSegment(files, 2, 2 * MIB)
     coming.step()
-    assert (coming.made_bytes, coming.is_wanted) == (MIB, True)
+    assert (coming.allocated_bytes, coming.is_wanted) == (MIB, True)
     coming.step()
-    assert (coming.made_bytes, coming.is_wanted, files.list(SUBDIR)) == (0, False, [])
+    assert (coming.allocated_bytes, coming.is_wanted, files.list(SUBDIR)) == (0, False, [])

@@ -407,7 +407,7 @@ def test_a_table_that_no_manifest_could_list_is_refused(change: dict[str, Any]) 
     store = open_log(MemoryFiles())
     with pytest.raises(RemoteProtocolError, match="snapshot's table"):
         store.incoming.begin(attrs.evolve(TABLE, **change).encode())
-    assert (store.incoming.table, store.incoming.have) == (None, [])
+    assert (store.incoming.table, store.incoming.received) == (None, [])
 
 
 @pytest.mark.slow
