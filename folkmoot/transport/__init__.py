@@ -1,7 +1,24 @@
 """Moves frames between processes: framing, encoding, TCP, TLS and in-memory links.
 
-A `Transport` creates `Link` objects, which deliver frames in order to a `Receiver`. `link.py`
-defines their contracts. Only `credentials.py` creates TLS contexts.
+A `Transport` connects and listens. Each connection is a `Link`, which delivers frames in order to a
+`Receiver`. This layer does not interpret frames.
+
+To send, the caller encodes a body (`codec.pack`), adds a header (`frame.encode_frame`) and calls
+`Link.send`. The link combines the sends of one event loop iteration into one write. At the other
+end, a `FrameReader` splits the stream, and the link calls `Receiver.on_frames` synchronously.
+
+Read the modules in this order:
+
+    link.py                             the contracts of every implementation
+    frame.py, codec.py                  framing, and safe decoding of untrusted msgpack
+    base.py                             buffering, backpressure and closing
+    tcp.py, dialer.py, resolver.py      listening, connecting and DNS
+    protocol_link.py, stream_link.py    TCP links for asyncio and for trio
+    credentials.py, tls.py              certificates and TLS, which the secure_*.py modules use
+    memory.py, memory_link.py           an in-process network with fault injection
+    uncancelled.py, shelter.py          keeping tasks alive for an orderly shutdown
+
+Only `credentials.py` creates TLS contexts.
 
 May import only the foundation: `core.config`, `core.errors`, `core.types` and `core.diagnostics`.
 """

@@ -1,4 +1,4 @@
-"""Addresses: "host:port" and "[::1]:port", and what the operating system says about them.
+"""Parsing and formatting of addresses ("host:port", "[::1]:port") and of socket errors.
 
 Pure: no I/O. Names are resolved in `resolver.py`.
 """
@@ -43,7 +43,7 @@ def parse_address(address: str) -> tuple[str, int]:
 
 
 def check_reachable(address: str) -> None:
-    """Raise ConfigError unless others could connect to `address`."""
+    """Raise ConfigError if `address` is malformed or has port 0, which cannot be connected to."""
     if parse_address(address)[1] == 0:
         raise ConfigError(f"address {address!r} needs a port that others know")
 
@@ -54,17 +54,16 @@ def format_address(host: str, port: int) -> str:
 
 
 def printable(socket_name: object) -> str:
-    """Write what getpeername or getsockname gave."""
+    """Format the result of `getpeername` or `getsockname`."""
     if isinstance(socket_name, tuple) and len(socket_name) >= 2:
         return format_address(str(socket_name[0]), int(socket_name[1]))
     return str(socket_name) if socket_name else "unknown"
 
 
 def origin_of(remote: str) -> str:
-    """Say where a connection comes from, for limits on what one origin may take.
+    """Return the key under which a remote address counts towards per-origin limits.
 
-    That is the host; of IPv6 the network of 64 bits, as a host that has one of its addresses has
-    all.
+    This is the host. For IPv6 it is the /64 network, because one host usually controls all of it.
     """
     return _origin_of_host(remote.rpartition(":")[0].strip("[]") or remote)
 
@@ -83,10 +82,10 @@ def _origin_of_host(host: str) -> str:
 
 
 def cause_of(error: BaseException) -> str:
-    """Say in plain words why a connection or socket failed.
+    """Return a readable reason for a connection or socket failure.
 
-    Libraries wrap the operating system's error, chain it, or gather several in a group; the first
-    one underneath is what the user needs.
+    Libraries wrap, chain or group the operating system's errors. This reports the first underlying
+    one, which is the most useful to the user.
     """
     found = os_error_of(error)
     if isinstance(found, gaierror):

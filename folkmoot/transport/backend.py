@@ -1,8 +1,8 @@
-"""Detection of the event loop that runs here: asyncio or trio.
+"""Detects whether asyncio or trio is running, and identifies the current task.
 
-anyio works out the backend anew for every call, and offers no cheap public way to ask. The few
-places that go around anyio for speed (links on asyncio, wake-ups) ask here. trio is never
-imported: where it runs, the application has imported it.
+anyio detects the backend on every call, and has no cheap public way to query it. Code that bypasses
+anyio for speed uses this module instead. It never imports trio: if trio is running, the application
+has already imported it.
 """
 
 from __future__ import annotations
@@ -21,17 +21,16 @@ from folkmoot.core.errors import UsageError
 Backend = Literal["asyncio", "trio"]
 
 ON_BEHALF_OF: ContextVar[object | None] = ContextVar("folkmoot_on_behalf_of", default=None)
-"""For whom the running task works, if that is a thread which waits for it (`folkmoot.sync`)."""
+"""The blocked thread whose call the running task is executing, if any (`folkmoot.sync`)."""
 IN_CALLBACK: ContextVar[bool] = ContextVar("folkmoot_in_callback", default=False)
 """Whether this is a callback's task, which its cluster cancels and waits for when it closes."""
 
 
 def running_backend() -> Backend:
-    """Name the event loop that runs the calling task or callback (uvloop counts as asyncio).
+    """Return the name of the running event loop. uvloop counts as asyncio.
 
-    trio is asked first: in its guest mode an asyncio loop runs underneath it.
-
-    Raises UsageError when no event loop runs in this thread.
+    trio is checked first, because in guest mode it runs on top of an asyncio loop. Raises
+    UsageError if this thread has no running event loop.
     """
     try:
         if "trio" in sys.modules and sys.modules["trio"].lowlevel.in_trio_task():
@@ -46,10 +45,10 @@ def running_backend() -> Backend:
 
 
 def running_task() -> object:
-    """Return the task that runs: to be compared, and to be referenced weakly.
+    """Return the current task object, which can be compared and weakly referenced.
 
-    `anyio.get_current_task().id` is its `id()`, which Python gives to another task once this one
-    has ended: never remember a task by that.
+    Do not identify a task by `anyio.get_current_task().id`. That is its `id()`, which Python can
+    reuse after the task ends.
     """
     try:
         if "trio" in sys.modules and sys.modules["trio"].lowlevel.in_trio_task():
@@ -72,23 +71,23 @@ def is_running(runner: object) -> bool:
 
 
 def is_stray_cancellation(error: BaseException) -> bool:
-    """Whether this is asyncio's cancellation of something else than the task that runs."""
+    """Return whether `error` is a CancelledError that was not aimed at the current task."""
     if not isinstance(error, asyncio.CancelledError):
         return False
     if anyio.current_effective_deadline() == -math.inf:
-        return False  # a scope is cancelled, and a thread has noticed before the task was told
+        return False  # a thread noticed the cancelled scope before the task was cancelled
     task: Any = running_task()
     return running_backend() == "trio" or not task.cancelling()
 
 
 def call_outside_tasks(function: Callable[[], object]) -> None:
-    """Have asyncio call a function soon, where an exit ends the loop. Does nothing on trio."""
+    """Schedule an asyncio callback, in which SystemExit stops the loop. Does nothing on trio."""
     if running_backend() == "asyncio":
         asyncio.get_running_loop().call_soon(function)
 
 
 def caller() -> object:
-    """Return who asks: the thread for which the running task works, or else the task itself."""
+    """Return the thread on whose behalf the current task runs, or else the task itself."""
     return ON_BEHALF_OF.get() or running_task()
 
 

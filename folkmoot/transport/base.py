@@ -1,21 +1,19 @@
-"""The base of all transports and links: own, buffer, deliver, report. Internal to this layer.
+"""Base classes for all transports and links. Internal to this package.
 
-`BaseTransport` owns the task group, the links and the listeners, and is where a receiver's bug
-surfaces. `BaseLink` keeps the send buffer and its limit, passes frames to the receiver, and sees
-to it that a link ends exactly once. An implementation adds only how bytes move: `_flush_soon`,
-`_pause`, `_resume`, `_begin_close` and `_begin_abort`.
+`BaseTransport` owns the task group, links and listeners, and re-raises receivers' unexpected
+exceptions. `BaseLink` manages the send buffer, delivers frames, and reports the close exactly once.
+Subclasses implement its abstract methods to move the bytes.
 
-A link's life, the same for all:
+Every link has the same life cycle:
 
-    open ── close() ──> closing: flush, say "end", discard what comes until the other side's end
-      │                    │            or until close_timeout_s
-      │                    v
-      └─ end, reset, ──> ended: on_closed, once
-         overflow, bug
+    open ── close() or EOF ──> closing: flush, send EOF, and discard input until the peer's EOF
+      │                           │     or until close_timeout_s
+      │                           v
+      └─ reset, overflow ────> ended: on_closed is called once
+         or receiver bug
 
-Why a closing link goes on reading: closing a TCP socket with unread bytes in it makes the kernel
-send a reset, and a reset destroys what the other side has received and not yet read; very likely
-the frame that says why it was refused.
+A closing link keeps reading because closing a TCP socket with unread data sends a reset. The reset
+destroys data that the peer has not read yet, often the very frame that explains the close.
 """
 
 from __future__ import annotations
@@ -46,14 +44,14 @@ from folkmoot.transport.uncancelled import UncancelledTasks
 logger = loggers.transport
 
 _EXIT_GRACE_S = 1.0
-"""How much longer than its links' own timeout a transport waits for them when it is left."""
+"""How long beyond `close_timeout_s` an exiting transport waits for its links to close."""
 
 
 class BaseTransport:
-    """Owns what runs behind its links.
+    """Owns a transport's links, listeners and background tasks.
 
-    - `_links` holds every link that was handed out and not yet reported closed.
-    - After `_closing` is set no link and no listener is added.
+    - `_links` holds every link that has a receiver and has not been reported closed.
+    - No link or listener is added once `_closing` is set.
     """
 
     def __init__(
@@ -66,13 +64,13 @@ class BaseTransport:
         self.close_timeout_s = close_timeout_s
         self._group: TaskGroup | None = None
         self._tasks: UncancelledTasks | None = None
-        self._links: dict[BaseLink, None] = {}  # in order, which a set would not keep
+        self._links: dict[BaseLink, None] = {}  # used as an ordered set
         self._listeners: dict[Listener, None] = {}
         self._closing = False
         self._failure: BaseException | None = None
 
     def room(self) -> int:
-        """Return how many more links there is room for (see Transport.room)."""
+        """Return how many more links can be opened. By default there is no practical limit."""
         return 1 << 31
 
     def prefetch(self, addresses: Iterable[str]) -> None:
@@ -80,12 +78,12 @@ class BaseTransport:
 
     @property
     def identity(self) -> str | None:
-        """Who this side proves to be (see Link.identity)."""
+        """The identity that this side presents to peers (see Link.identity)."""
         return None
 
     @property
     def can_write_at_once(self) -> bool:
-        """Whether links write what is sent before `send` returns, if they are told to."""
+        """Whether links with `immediate` set write their data before `send` returns."""
         return False
 
     async def __aenter__(self) -> Self:
@@ -122,7 +120,7 @@ class BaseTransport:
             await self._dispose_all()
 
     async def _close_all(self) -> None:
-        """Let links deliver what is buffered, for a bounded time, even if cancelled."""
+        """Close all listeners and flush all links, within a time limit, even if cancelled."""
         with anyio.move_on_after(self.close_timeout_s + _EXIT_GRACE_S, shield=True):
             for listener in list(self._listeners):
                 await listener.aclose()
@@ -132,44 +130,44 @@ class BaseTransport:
                 await self._drained.wait()
 
     async def _dispose_all(self) -> None:
-        """End the links that have lost the tasks or turns by which they would end."""
+        """Finish closing the remaining links, whose tasks and callbacks no longer run."""
         known = self._failure
         with anyio.CancelScope(shield=True):
             for link in list(self._links):
                 await link.dispose()
         if self._failure is not known and self._failure is not None:
-            raise self._failure  # the guard, which would raise it, is gone
+            raise self._failure  # `_guard` has ended, so it cannot raise this
 
     def fail(self, error: BaseException, doing: str) -> None:
-        """Surface a bug: log it, and raise it out of the transport's block."""
+        """Log an unexpected exception, and have the transport's `async with` block raise it."""
         logger.error("a bug while %s; the transport stops", doing, exc_info=error)
         if self._failure is None:
             self._failure = error
             self._wake_guard.set()
 
     def add(self, link: BaseLink) -> None:
-        """Own `link` from now on, until it is reported closed."""
+        """Track `link` until it is reported closed."""
         self._links[link] = None
 
     def discard(self, link: BaseLink) -> None:
-        """Let go of a link that was reported closed."""
+        """Stop tracking a link that was reported closed."""
         self._links.pop(link, None)
         if self._closing and not self._links:
             self._drained.set()
 
     def add_listener(self, listener: Listener) -> None:
-        """Own `listener` from now on, until it is closed."""
+        """Track `listener` until it is closed."""
         self._listeners[listener] = None
 
     def discard_listener(self, listener: Listener) -> None:
-        """Let go of a listener that accepts no more."""
+        """Stop tracking a closed listener."""
         self._listeners.pop(listener, None)
 
     def accept(self, link: BaseLink, on_link: OnLink, address: str) -> bool:
-        """Hand an accepted link to the receiver that `on_link` names; False when that raises."""
+        """Attach an accepted link to the receiver from `on_link`. Return False if that raises."""
         try:
             receiver = on_link(link)
-        except Exception as error:  # noqa: BLE001 - it comes out of the transport's block
+        except Exception as error:  # noqa: BLE001 - re-raised by the transport's block
             link.abort(f"it was not accepted: {error!r}")
             self.fail(error, f"{link.remote} was accepted at {address}")
             return False
@@ -199,13 +197,13 @@ class BaseTransport:
 
 
 class BaseLink(abc.ABC):
-    """Buffer, limit, delivery and end of a link.
+    """Send buffering, backpressure, frame delivery and closing for one link.
 
-    - `closed` never falls again. No frame is delivered while it is up.
-    - `_pending_bytes` is the sum of the lengths in `_pending`, which leave with the next write.
-    - `_room` is at most what may be sent before the link is full, so that `send` needs one
-      comparison.
-    - `is_full` is set when more than `_full_bytes` are unsent, and it is told when it falls.
+    - Once `closed` is true, it stays true and no more frames are delivered.
+    - `_pending` holds the data for the next write, and `_pending_bytes` is its total size.
+    - `_room` is a lower bound on how large `_pending` can grow before the link is full, so that
+      `send` needs only one comparison.
+    - `is_full` is set when more than `_full_bytes` are unsent. Clearing it calls `on_room`.
     """
 
     identity: str | None = None
@@ -235,7 +233,7 @@ class BaseLink(abc.ABC):
 
     @property
     def frame_bytes_max(self) -> int:
-        """Largest frame accepted, from the next one on."""
+        """The size limit for incoming frames. A change applies from the next frame."""
         return self._reader.frame_bytes_max
 
     @frame_bytes_max.setter
@@ -244,21 +242,21 @@ class BaseLink(abc.ABC):
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes sent that the operating system has not taken yet."""
+        """Bytes passed to `send` that the operating system has not accepted yet."""
         return self._pending_bytes + self._written_unsent_bytes()
 
     @property
     def unfinished_bytes(self) -> int:
-        """Bytes that were received of a frame that is not complete."""
+        """The bytes received so far of an incomplete frame."""
         return self._reader.kept_bytes
 
     def hand_out(self, receiver: Receiver) -> None:
-        """Give the link to its receiver; from here on it will be told of the end."""
+        """Attach the receiver, which is then guaranteed a call of `on_closed`."""
         self._receiver = receiver
         self._owner.add(self)
 
     def send(self, data: bytes) -> None:
-        """Buffer `data` for this turn's write (see Link.send)."""
+        """Buffer `data` for the next write (see Link.send)."""
         if self.closed:
             return
         if not self._pending:
@@ -269,13 +267,13 @@ class BaseLink(abc.ABC):
             self._check_room()
 
     def pause_reading(self) -> None:
-        """Bring nothing more (see Link.pause_reading)."""
+        """Stop delivering frames (see Link.pause_reading)."""
         if not (self.is_paused or self.closed):
             self.is_paused = True
             self._pause()
 
     def resume_reading(self) -> None:
-        """Go on (see Link.resume_reading)."""
+        """Resume delivering frames (see Link.resume_reading)."""
         if self.is_paused:
             self.is_paused = False
             self._resume()
@@ -299,7 +297,7 @@ class BaseLink(abc.ABC):
         self._begin_abort()
 
     async def dispose(self) -> None:
-        """End at once; called when nothing runs any more that would do it."""
+        """Report the link closed now. Called after the transport's tasks have stopped."""
         self._ended("the transport was closed")
 
     def _check_room(self) -> None:
@@ -315,7 +313,7 @@ class BaseLink(abc.ABC):
             self._room = self._full_bytes - self._written_unsent_bytes()
 
     def look_for_room(self) -> None:
-        """Some of what was unsent has left: tell an owner that may wait for room."""
+        """Call `on_room` if the link was full and has drained to the low-water mark."""
         if self.is_full and self.unsent_bytes <= UNSENT_LOW_BYTES:
             self._tell_room()
 
@@ -325,7 +323,7 @@ class BaseLink(abc.ABC):
             self.on_room()
 
     def _take_pending(self) -> bytes:
-        """Join what was sent; the caller writes it as one."""
+        """Empty the send buffer, and return its contents for a single write."""
         pending = self._pending
         data = pending[0] if len(pending) == 1 else b"".join(pending)
         pending.clear()
@@ -334,7 +332,7 @@ class BaseLink(abc.ABC):
         return data
 
     def _deliver(self, data: bytes) -> None:
-        """Pass on the frames of one receive. Does not raise."""
+        """Split received bytes into frames, and pass them to the receiver. Does not raise."""
         if self.closed or self._receiver is None:
             return
         try:
@@ -344,32 +342,32 @@ class BaseLink(abc.ABC):
                 self.on_partial()
             while frames:
                 self._receiver.on_frames(self, frames)
-                # Of the same receive may be what was too large before the receiver saw the others.
+                # The receiver may just have raised the size limit, so retry an oversized frame.
                 frames = reader.feed(b"") if reader.blocked and not self.closed else []
         except RemoteProtocolError as error:
             if self.farewell is not None:
                 self.send(self.farewell(error))
             self.close(str(error))
-        except Exception as error:  # noqa: BLE001 - it comes out of the transport's block
+        except Exception as error:  # noqa: BLE001 - re-raised by the transport's block
             self.abort(f"its receiver failed: {error!r}")
             self._owner.fail(error, f"{self.remote}'s frames were received")
 
     def _peer_ended(self) -> None:
-        """The other side sends no more: close, with a word on what it left half said."""
+        """Close after the peer's EOF. The reason mentions any incomplete frame."""
         kept = self._reader.kept_bytes
         inside = f" inside a frame, of which {kept} bytes came" if kept else ""
         self.close(f"closed by the other side{inside}")
 
     def _ended(self, reason: str) -> None:
-        """Report the end, once: an earlier reason stands. Does not raise."""
+        """Call `on_closed` once, preferring a previously recorded reason. Does not raise."""
         self.closed = True
-        self.on_room = self.on_partial = None  # reference cycles, which a server rarely collects
+        self.on_room = self.on_partial = None  # break reference cycles: servers rarely run the GC
         receiver, self._receiver = self._receiver, None
         if receiver is None:
             return
         try:
             receiver.on_closed(self, self._reason or reason)
-        except Exception as error:  # noqa: BLE001 - it comes out of the transport's block
+        except Exception as error:  # noqa: BLE001 - re-raised by the transport's block
             self._owner.fail(error, f"the end of {self.remote} was reported")
         finally:
             self._owner.discard(self)
@@ -380,20 +378,20 @@ class BaseLink(abc.ABC):
 
     @abc.abstractmethod
     def _flush_soon(self) -> None:
-        """See to it that `_pending` is written in the next turn of the event loop."""
+        """Schedule `_pending` to be written in the next event loop iteration."""
 
     @abc.abstractmethod
     def _pause(self) -> None:
-        """Receive nothing more."""
+        """Stop reading from the connection."""
 
     @abc.abstractmethod
     def _resume(self) -> None:
-        """Receive again. Never calls back."""
+        """Resume reading. Must not call the receiver synchronously."""
 
     @abc.abstractmethod
     def _begin_close(self) -> None:
-        """Deliver what is pending, then end; by `close_timeout_s` in any case. Never calls back."""
+        """Flush and close within `close_timeout_s`. Must not call the receiver synchronously."""
 
     @abc.abstractmethod
     def _begin_abort(self) -> None:
-        """End as soon as possible, also while closing. Never calls back."""
+        """Drop the connection, even while closing. Must not call the receiver synchronously."""

@@ -1,8 +1,8 @@
-"""Callbacks in turns of the event loop, on any backend: what in-memory links move by.
+"""`call_soon` and `call_at` for both asyncio and trio. In-memory links use them to move data.
 
-On asyncio the event loop does it; on trio one task runs what is due, turn by turn. Callbacks run
-in the order in which they were asked for, those asked for by a callback one turn later, so a run
-is as deterministic as the event loop is. Time is the event loop's, so a mocked clock counts.
+On asyncio the event loop runs the callbacks, and on trio a task does. They run in the order in
+which they were scheduled. A callback that another one schedules runs in the next iteration, so runs
+are as deterministic as the event loop. Times come from the loop's clock, which tests may mock.
 
 Callbacks must not raise.
 """
@@ -27,20 +27,20 @@ Callback = Callable[[], None]
 
 
 class Turns(Protocol):
-    """A queue of callbacks that wait for their turn."""
+    """A scheduler of callbacks on the event loop."""
 
     def now(self) -> float:
         """Read the event loop's clock, in seconds."""
 
     def call_soon(self, callback: Callback) -> object:
-        """Call in the next turn."""
+        """Run `callback` in the next event loop iteration."""
 
     def call_at(self, when: float, callback: Callback) -> object:
-        """Call when the clock shows `when`."""
+        """Run `callback` at time `when` on the event loop's clock."""
 
 
 def start_turns(tasks: UncancelledTasks) -> Turns:
-    """Return the running backend's turns; what they need lives in `tasks`."""
+    """Return a scheduler for the running backend. On trio, this starts a task in `tasks`."""
     if running_backend() == "asyncio":
         return _AsyncioTurns()
     turns = _TaskTurns()
@@ -51,7 +51,7 @@ def start_turns(tasks: UncancelledTasks) -> Turns:
 class _AsyncioTurns:
     def __init__(self) -> None:
         loop = asyncio.get_running_loop()
-        context = copy_context()  # what arrives is the receiver's affair, not the sender's
+        context = copy_context()  # receivers must not inherit the sender's context variables
         self.now = loop.time
         self.call_soon = partial(loop.call_soon, context=context)
         self.call_at = partial(loop.call_at, context=context)
@@ -61,7 +61,7 @@ class _TaskTurns:
     def __init__(self) -> None:
         self._ready: deque[Callback] = deque()
         self._timed: list[tuple[float, int, Callback]] = []
-        self._asked = 0  # ties between equal times: first come, first served
+        self._asked = 0  # keeps callbacks with equal times in scheduling order
         self._wake = anyio.Event()
 
     def now(self) -> float:

@@ -1,27 +1,31 @@
-"""The codec: plain data to bytes and back. The one typed module around msgpack.
+"""Encodes and decodes plain data. This is the typed wrapper around msgpack.
 
 Pure: no I/O, no clock, no randomness.
 
-Plain data is None, bool, int (64 bits), float (no NaN), str, bytes, list (a tuple becomes one) and
-dict with keys of str or bytes; nested at most `DEPTH_MAX` deep. What `pack` makes, `unpack` takes.
+*Plain data* is None, bool, 64-bit int, float other than NaN, str, bytes, list, and dict with str or
+bytes keys, nested at most `DEPTH_MAX` deep. Tuples are encoded as lists. `unpack` accepts
+everything that `pack` produces.
 
-`unpack` is the gate that a stranger's bytes come through, so it promises three things: nothing but
-`RemoteProtocolError` comes out of it, equal bytes give equal values in every process (no NaN, no
-duplicate keys, no extension types, no invalid UTF-8), and it takes less than 80 times the bytes it
-was given (and 48 KiB). The last is the hard one. msgpack allocates a list when it reads its header,
-before the elements: a thousand nested headers, five bytes each and each announcing a million
-elements, ask for eight gigabytes, and no max_array_len stops them.
+`unpack` handles untrusted input, so it guarantees three things:
 
-So the bytes are parsed twice, both times in C. The first time builds nothing (`Unpacker.skip`): it
-finds out that all that is announced is there, and how deep it goes. That parser has a stack of
-fixed size, and refuses what overflows it; we fill that stack with opened lists until exactly
-`DEPTH_MAX` levels are left, and put the bytes behind them. Only then comes `unpackb`. On a frame
-of 64 small operations this adds half of a bare `unpackb`; a walk over the decoded lists in Python
-would add 1.5, and could not bound the memory. Short data takes a shorter road, where filling the
-stack would be most of the cost.
+- It raises only `RemoteProtocolError`.
+- Equal bytes give equal values in every process. It rejects NaN, duplicate keys, extension types
+  and invalid UTF-8.
+- It allocates less than 80 times the size of its input, plus 48 KiB.
 
-msgpack interns the keys of dicts. Python 3.12.0 to 3.12.6 never frees what was interned, so there a
-stranger could fill the memory with keys. On such a Python data with a dict is built by `_walk`.
+The memory bound is the hard part, because msgpack allocates a list as soon as it reads the header.
+A thousand nested five-byte headers that each declare a million elements allocate 8 GB, and
+`max_array_len` does not prevent that.
+
+The input is therefore parsed twice, both times in C. The first pass (`Unpacker.skip`) builds
+nothing, and verifies that all declared elements are present. It also checks the depth: the parser
+has a fixed-size stack, which we fill with list headers until only `DEPTH_MAX` levels remain. The
+second pass is `unpackb`. For a frame of 64 small operations, the first pass adds 50% to the time.
+Walking the result in Python would add 150%, and could not bound memory. Short inputs usually skip
+the first pass, where filling the stack would dominate the cost.
+
+msgpack interns dict keys, and Python 3.12.0 to 3.12.6 never frees interned strings, so an attacker
+could exhaust memory with keys. On those versions, `_walk` decodes any input that contains a dict.
 """
 
 from __future__ import annotations
@@ -39,7 +43,7 @@ from folkmoot.core.errors import RemoteProtocolError, UsageError
 from folkmoot.core.types import plain_scalar
 
 DEPTH_MAX = 8
-"""How deep data may nest: 1 is 0 deep, [] and [1] are 1 deep, [[]] is 2 deep."""
+"""The nesting limit. A scalar has depth 0, [] and [1] have depth 1, and [[]] has depth 2."""
 
 _LEAVES = frozenset({type(None), bool, int, str, bytes})
 
@@ -54,20 +58,21 @@ _HARMLESS = _NOT_CONTAINERS.translate(None, _EXTENSION_HEADERS)
 
 _SHORT_BYTES_MAX = 512
 _ANNOUNCED_MAX = 6 << 10
-"""Elements that short data may announce without being parsed first: 48 KiB of list slots."""
+"""Short input skips `_scan` if it can declare at most this many elements (48 KiB of list slots)."""
 
-# A NaN has all bits of its exponent set. These may also match inside a str or bytes, and match
-# infinities: they only say that it is worth looking at the value. A single literal byte in front
-# lets the search run at the speed of memchr.
+# A NaN has all exponent bits set. These patterns also match infinities and parts of strings, so a
+# match only means that the decoded value must be checked. Starting with a single literal byte lets
+# the search run at the speed of memchr.
 _NAN_64 = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
 _NAN_32 = re.compile(rb"\xca[\x7f\xff][\x80-\xff]")
 _NAN = "a float is NaN, which equals nothing, not even itself"
 
 
 def _plainly(value: object) -> Any:
-    """Return the plain data that a value is which is derived from it, or is a tuple.
+    """Convert a tuple, or an instance of a plain type's subclass, to the exact plain type.
 
-    msgpack would ask it twice, how long it is and what is in it, and write both though they differ.
+    msgpack reads an object's length and contents separately. A subclass could make them disagree,
+    which would corrupt the output.
     """
     for kind, plainly in _PLAINLY:
         if isinstance(value, kind):
@@ -87,8 +92,9 @@ _PLAINLY: tuple[tuple[type, Callable[[Any], object]], ...] = (
 
 
 _packers: list[msgpack.Packer] = []
-"""Those that are not in use. One is taken for each value, as `_plainly` may run anything meanwhile,
-also in another thread. To make one costs four times as much as most values do.
+"""A pool of idle packers. Creating one costs four times as much as packing a typical value.
+
+Each call needs its own, because `_plainly` can run arbitrary code and let other threads run.
 """
 
 
@@ -176,7 +182,7 @@ def _is_deeper(value: object, depth: int) -> bool:
 
 
 def is_plain(value: Any, depth: int = 2) -> bool:
-    """Tell, at once, of common values that they are plain data; False: only `pack` finds out."""
+    """Quickly recognize common plain values. False is inconclusive: only `pack` can tell."""
     kind = type(value)
     if kind is list:
         return depth > 0 and all(is_plain(item, depth - 1) for item in value)
@@ -186,20 +192,22 @@ def is_plain(value: Any, depth: int = 2) -> bool:
 
 
 pack_checked: Callable[[object], bytes] = msgpack.Packer(use_bin_type=True).pack
-"""Encode what is known to be plain data, at a tenth of the price of `pack`: nothing is looked at.
-One packer serves all, as it is never left in the midst of a value."""
+"""Encode data that is known to be plain, without validation, at a tenth of the cost of `pack`.
+
+Sharing one packer is safe, because it runs no Python code in the middle of a value.
+"""
 
 pack_answer: Callable[[object], bytes] = msgpack.Packer(
     use_bin_type=True, strict_types=True, default=_plainly
 ).pack
-"""The same for what a machine has made: its classes may be derived from those of plain data."""
+"""Like `pack_checked`, but for a machine's results, which may use subclasses of plain types."""
 
 
 def unpack(data: bytes, parts_max: int | None = None) -> Any:
-    """Decode the one value that `data` is; lists come as list, never as tuple.
+    """Decode `data`, which must hold exactly one value. Arrays become lists, never tuples.
 
-    Raises RemoteProtocolError, and nothing else, for bytes that are anything but plain data, and
-    for more than `parts_max` parts (see `count_parts`), once it has come to so many.
+    Raises only RemoteProtocolError: if the value is not plain data, or as soon as more than
+    `parts_max` parts have been decoded (see `count_parts`).
     """
     size_bytes = len(data)
     if (
@@ -231,7 +239,7 @@ def unpack(data: bytes, parts_max: int | None = None) -> Any:
             object_pairs_hook=_unique_keys if parts is None else parts.take_pairs,
             max_map_len=0 if _KEYS_LEAK else -1 if parts is None else parts_max,
         )
-    except ValueError as error:  # every error of msgpack's that bytes can cause is one
+    except ValueError as error:  # msgpack reports all malformed input as ValueError
         if not (_KEYS_LEAK and "max_map_len" in str(error)):
             raise _malformed(data, error) from error
         return _unpack_without_interning(data, parts_max)
@@ -243,7 +251,7 @@ def unpack(data: bytes, parts_max: int | None = None) -> Any:
 
 
 def _unpack_without_interning(data: bytes, parts_max: int | None) -> Any:
-    """Do what `unpack` does, six to ten times slower."""
+    """Like `unpack`, but without interning dict keys. It is six to ten times slower."""
     parts = _PartCounter(len(data) if parts_max is None else parts_max, _may_hold_nan(data))
     parser = msgpack.Unpacker(max_buffer_size=len(data), ext_hook=_refuse_extension, max_ext_len=0)
     parser.feed(data)
@@ -258,7 +266,7 @@ def _unpack_without_interning(data: bytes, parts_max: int | None) -> Any:
 
 
 def _walk(parser: msgpack.Unpacker, data: bytes, parts: _PartCounter, depth: int = 0) -> Any:
-    """Build the next value of `data`, which is all there. The parser builds only the leaves."""
+    """Decode the next value of input that has passed `_scan`, using msgpack only for scalars."""
     header = data[parser.tell()]
     if header not in _CONTAINER_HEADERS:
         return parser.unpack()
@@ -285,7 +293,7 @@ def _malformed(data: bytes, error: ValueError) -> RemoteProtocolError:
 
 
 def _try(data: bytes) -> None:
-    """Raise as `unpack` would. Of what is long nothing is kept, which takes half the time."""
+    """Raise if `unpack` would reject `data`. Not keeping long results halves the time."""
     if len(data) <= _SHORT_BYTES_MAX or not _FILLER or _KEYS_LEAK or _may_hold_nan(data):
         unpack(data)
         return
@@ -297,9 +305,9 @@ def _try(data: bytes) -> None:
 
 
 def count_parts(value: Any) -> int:
-    """Count the lists and dicts that a value consists of, and the pairs of the dicts.
+    """Count the *parts* of a value: its lists, dicts and dict entries.
 
-    These take time to decode: each as much as 50 bytes of numbers.
+    Each part takes about as long to decode as 50 bytes of numbers.
     """
     kind = type(value)
     if kind is not dict and kind is not list and kind is not tuple:
@@ -309,7 +317,7 @@ def count_parts(value: Any) -> int:
 
 
 class _PartCounter:
-    """Counts parts while they are decoded, and looks for NaN in each: no second walk is needed."""
+    """Decoder hooks that count parts and check for NaN, which saves a second traversal."""
 
     __slots__ = ("_left", "_may_hold_nan", "_most")
 
@@ -338,12 +346,12 @@ class _PartCounter:
 
 
 def announced(head: bytes, *, behind: int | None = None) -> int:
-    """Return how many elements a list announces, from its first bytes alone.
+    """Return the declared length of the encoded list that starts with the bytes `head`.
 
-    `behind`: not the list itself, but the one that stands in it behind so many elements. Raises
-    RemoteProtocolError where there is none.
+    With `behind`, return the length of the nested list at that position instead. Raises
+    RemoteProtocolError if there is no such list.
     """
-    parser = msgpack.Unpacker(read_size=len(head) + 1)  # its own choice is a mebibyte
+    parser = msgpack.Unpacker(read_size=len(head) + 1)  # the default buffer is 1 MiB
     parser.feed(head)
     try:
         if behind is not None:
@@ -356,10 +364,10 @@ def announced(head: bytes, *, behind: int | None = None) -> int:
 
 
 def elements(data: bytes, position: int) -> Iterator[Any]:
-    """Decode one by one the elements of the list that is element `position` of the list `data`.
+    """Iterate over the nested list at `position` in the encoded list `data`.
 
-    For data that `unpack` has taken before: nothing is checked. It never takes more than the bytes
-    and one element.
+    The data must already have passed `unpack`, because it is not validated. Long input is decoded
+    one element at a time, to bound memory.
     """
     if len(data) <= _SHORT_BYTES_MAX:
         found: list[object] = (unpack if _KEYS_LEAK else msgpack.unpackb)(data)[position]
@@ -383,7 +391,7 @@ def _elements(data: bytes, position: int) -> Iterator[object]:
 
 
 def _scan(data: bytes, depth_max: int = DEPTH_MAX) -> None:
-    """Parse without building anything. Raises ValueError when too deep, too short or wrong."""
+    """Parse without building values. Raises ValueError if too deep, truncated or malformed."""
     total_bytes = len(_FILLER) + len(data)
     parser = msgpack.Unpacker(read_size=total_bytes, max_buffer_size=total_bytes)
     parser.feed(_FILLER[depth_max - DEPTH_MAX :])
@@ -397,10 +405,10 @@ def _scan(data: bytes, depth_max: int = DEPTH_MAX) -> None:
 
 
 def _container_headers(data: bytes) -> bytes | None:
-    """Return those bytes of short `data` that may be headers of containers; None: parse it first.
+    """Return the bytes that could be list or dict headers, or None if `data` needs `_scan`.
 
-    Bytes inside of a str or bytes count as well. Each header announces at most as many elements
-    as there are bytes, and nesting takes a header per level, so few headers bound both.
+    Bytes inside strings are included, so this overestimates. A header can declare at most
+    `len(data)` elements, and each nesting level needs one, so their count bounds memory and depth.
     """
     if len(data) > _SHORT_BYTES_MAX:
         return None
@@ -431,18 +439,18 @@ _decode: Callable[..., Any] = partial(
     ext_hook=_refuse_extension,
     max_ext_len=0,
 )
-"""Decode. What is announced may be as long as the data, if no other bound is given."""
+"""msgpack's decoder with strict options. By default, it limits lengths to the input's size."""
 
 
 def _may_hold_nan(data: bytes) -> bool:
-    """Tell whether any bytes look like a NaN, as the value's own or as part of a str or bytes."""
+    """Return whether any bytes look like an encoded NaN. False positives are possible."""
     return (0xCB in data and _NAN_64.search(data) is not None) or (
         0xCA in data and _NAN_32.search(data) is not None
     )
 
 
 def _check(value: object) -> None:
-    """Walk through `value` in Python, level by level: depth and NaN. Exact, and slow."""
+    """Check a decoded value for excessive depth and NaN. This is exact, but slow."""
     level = [value]
     for depth in range(DEPTH_MAX + 1):
         inner: list[object] = []
@@ -462,10 +470,10 @@ def _why(error: ValueError) -> str:
 
 
 def _stack_size() -> int:
-    """Find out how deep msgpack's C parser can go; 0 when it has no such limit or is not in C."""
+    """Measure the nesting limit of msgpack's C parser. Return 0 if it has none or is not in use."""
     if not msgpack.Unpacker.__module__.endswith("_cmsgpack"):
         return 0
-    low, high = 1, 1 << 14  # low levels can be parsed, high ones cannot
+    low, high = 1, 1 << 14  # a depth of `low` parses, and one of `high` is assumed not to
     while high - low > 1:
         depth = (low + high) // 2
         parser = msgpack.Unpacker()
@@ -480,11 +488,14 @@ def _stack_size() -> int:
 
 
 def _keys_leak() -> bool:
-    """Find out whether a key that msgpack has decoded is immortal."""
+    """Return whether this Python never frees the dict keys that msgpack interns."""
     (key,) = msgpack.unpackb(b"\x81\xaeis this freed?\xc0")
     return hasattr(sys, "getrefcount") and sys.getrefcount(key) > 1 << 20
 
 
 _KEYS_LEAK = _keys_leak()
 _FILLER = _LIST_OF_ONE * max(0, _stack_size() - DEPTH_MAX)
-"""Opened lists that leave `DEPTH_MAX` levels of the parser's stack; empty: depth is walked."""
+"""List headers that fill all but `DEPTH_MAX` levels of the parser's stack.
+
+If the stack's size is unknown, this is empty and the depth is checked in Python.
+"""

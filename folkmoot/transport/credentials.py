@@ -1,17 +1,17 @@
-"""Who may speak to whom: certificates, and the only place that makes a TLS context.
+"""Loads certificates and authenticates peers. This is the only module that creates TLS contexts.
 
-Both sides of each connection prove who they are, by TLS 1.3. What a certificate says of its holder
-is exactly one URI among its alternative names, and nothing else counts, no common name and no host:
+Connections use mutual TLS 1.3. A certificate's identity is the single URI among its subject
+alternative names. Common names and host names are ignored.
 
     folkmoot://CLUSTER/node/NAME       a server
     folkmoot://CLUSTER/client/NAME     a client
 
-A client with a token has only the authority's certificate. It checks the server like any other, and
-is ANONYMOUS to this layer: only a listener that asks for it lets it in.
+A client that uses a token has only the CA certificate. It verifies the server as usual, but is
+anonymous at this layer, so only listeners with `anonymous=True` accept it.
 
-The files are read again when they have changed, so certificates are renewed while all goes on.
-Where the new ones are no good the old ones stay, and the log says so.
-Sessions are never resumed: every connection is checked in full.
+Changed files are reloaded, so certificates can be renewed without a restart. If the new files are
+invalid, the old certificates stay in use and an error is logged. TLS sessions are never resumed, so
+every connection is fully verified.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ import ssl
 import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from ssl import SSLContext  # noqa: TID251 - this is the one place
+from ssl import SSLContext  # noqa: TID251 - only this module may create contexts
 from typing import Any, Literal
 
 from folkmoot.core import lazy_attrs
@@ -37,7 +37,7 @@ logger = loggers.transport
 Role = Literal["node", "client"]
 AUTHORITY, CERTIFICATE, KEY = "ca.crt", "tls.crt", "tls.key"
 NODE = "node/"
-"""How the identity of a server begins."""
+"""The prefix of a server's identity."""
 _NAME = r"[A-Za-z0-9][A-Za-z0-9._@-]{0,99}"
 _SUBJECT = re.compile(rf"folkmoot://({_NAME})/((?:node|client)/{_NAME})")
 _HANDSHAKE_STEPS = 10
@@ -47,7 +47,7 @@ _WRONG_CERTIFICATE = {
     **dict.fromkeys((7, 18, 19, 20, 21), _STRANGER),
     26: "the certificate needs both extended key usages, serverAuth and clientAuth",
 }
-"""Plainer words than OpenSSL's, by its X509_V_ERR codes."""
+"""Clearer replacements for OpenSSL's messages, by X509_V_ERR code."""
 _WRONG_HANDSHAKE = {
     "UNSUPPORTED_PROTOCOL": "the other side does not speak TLS 1.3",
     "WRONG_VERSION_NUMBER": "the other side speaks plain text",
@@ -57,7 +57,7 @@ _WRONG_HANDSHAKE = {
 
 
 def check_name(name: str, what: str) -> None:
-    """Raise UsageError for a name that no certificate can have."""
+    """Raise UsageError if `name` is not valid in a certificate's identity."""
     if re.fullmatch(_NAME, name) is None:
         raise UsageError(
             f"{what} {name!r}: a name has up to 100 letters, digits and . _ @ -, and begins with "
@@ -66,8 +66,9 @@ def check_name(name: str, what: str) -> None:
 
 
 def subject_of(uris: Sequence[str]) -> tuple[str, str]:
-    """Return the cluster, and who it is there. Raises RemoteProtocolError unless there is exactly
-    one name, and it is right.
+    """Return the cluster name and subject, such as "node/1", from a certificate's URIs.
+
+    Raises RemoteProtocolError unless there is exactly one URI, and it is well formed.
     """
     found = _SUBJECT.fullmatch(uris[0]) if len(uris) == 1 else None
     if found is None:
@@ -81,19 +82,19 @@ def subject_of(uris: Sequence[str]) -> tuple[str, str]:
 
 @lazy_attrs.frozen
 class Proof:
-    """Who the other side of a connection is, and what that rests on."""
+    """A peer's authenticated identity, and the conditions under which it stays valid."""
 
     subject: str
-    """Empty: it has presented no certificate."""
+    """The peer's identity, such as "node/1". Empty if it presented no certificate."""
     ends_at: float
     """When its certificate or one of `authorities` expires, in Unix seconds."""
     authorities: frozenset[bytes]
-    """Those that were trusted. Python does not tell which of them has signed."""
+    """All CAs trusted at the handshake. Python does not report which one signed the certificate."""
 
 
 @lazy_attrs.frozen
 class Trust:
-    """What the files held when they were read."""
+    """The identity and TLS contexts loaded from one version of the certificate files."""
 
     cluster: str
     subject: str
@@ -107,10 +108,10 @@ class Trust:
     """When this process's own certificate or an authority expires, in Unix seconds."""
 
     def identify(self, connection: ssl.SSLObject) -> Proof:
-        """Return who the other side of a finished handshake is.
+        """Return the peer's identity after a completed handshake.
 
-        Raises RemoteProtocolError for a certificate that names nobody of this cluster, or for one
-        of a client where this process has connected: there it asked for a server.
+        Raises RemoteProtocolError if the certificate has no identity in this cluster, or if the
+        peer of an outgoing connection is not a server.
         """
         certificate = connection.getpeercert()
         if certificate is None and connection.context is self.anonymous:
@@ -137,9 +138,9 @@ class Credentials:
     """
 
     def __init__(self, directory: str | os.PathLike[str], *, anonymous_in: str = "") -> None:
-        """Read them. Raises ConfigError where they are missing, or do not fit together.
+        """Load the certificate files. Raises ConfigError if they are missing or inconsistent.
 
-        `anonymous_in` is the cluster of a client that presents no certificate.
+        `anonymous_in` is the cluster name, for a client that presents no certificate.
         """
         self._anonymous_in = anonymous_in
         self._directory = Path(directory).absolute()  # the program may change its directory
@@ -150,7 +151,7 @@ class Credentials:
         self.has_reload_failed = False
         """Whether the files were unusable when `current` last read them."""
         self._retry_at = math.inf
-        """When to try files again that were no good: they may just not have been valid yet."""
+        """When to retry a failed reload. The certificate may simply not have been valid yet."""
 
     @property
     def cluster(self) -> str:
@@ -159,7 +160,7 @@ class Credentials:
 
     @property
     def subject(self) -> str:
-        """Who this process is: "node/1"; empty without a certificate."""
+        """This process's identity, such as "node/1". Empty if it has no certificate."""
         return self._trust.subject
 
     @property
@@ -169,7 +170,7 @@ class Credentials:
         return min(trust.ends_at, max(trust.authorities_end_at, default=math.inf))
 
     def current(self) -> Trust:
-        """Return what is in use, after reading the files again if they have changed."""
+        """Return the active certificates, after reloading the files if they have changed."""
         seen, now = _versions_of(self._files), time.monotonic()
         if seen != self._seen or now >= self._retry_at:
             self._seen, self._retry_at = seen, now + _RETRY_S
@@ -183,7 +184,7 @@ class Credentials:
         return self._trust
 
     def lapse_of(self, proof: Proof) -> str:
-        """Say why a proof holds no longer; empty while it does."""
+        """Return why a peer's authentication is no longer valid, or "" if it still is."""
         if _now() >= proof.ends_at:
             return f"the certificate of {proof.subject}, or an authority, has expired"
         if not proof.authorities <= self._trust.authorities:
@@ -207,7 +208,7 @@ class Credentials:
             client = self._new_context(ssl.PROTOCOL_TLS_CLIENT)
             server = self._new_context(ssl.PROTOCOL_TLS_SERVER)
             anonymous = self._new_context(ssl.PROTOCOL_TLS_SERVER)
-            anonymous.verify_mode = ssl.CERT_OPTIONAL  # one that is presented must be good
+            anonymous.verify_mode = ssl.CERT_OPTIONAL  # a certificate is still verified if sent
             cluster, subject, ends_at = self._anonymous_in, "", math.inf
             if not self._anonymous_in:
                 own = _own_certificate(client, server)
@@ -234,7 +235,7 @@ class Credentials:
     def _new_context(self, side: int) -> SSLContext:
         context = ssl.SSLContext(side)  # noqa: TID251 - looked up late: gevent replaces the class
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        context.check_hostname = False  # the URI says who it is
+        context.check_hostname = False  # peers are identified by URI instead
         context.verify_mode = ssl.CERT_REQUIRED
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # ca.crt may hold an intermediate
         if side == ssl.PROTOCOL_TLS_SERVER:
@@ -289,12 +290,12 @@ class HttpsCertificate:
 
 
 def _end_of_chain(file: str) -> float:
-    """Ignore issuers that have already expired: chains carry them for old clients."""
+    """Return when a chain expires. Ignore expired issuers, which chains carry for old clients."""
     from cryptography import x509
 
     try:
         chain = x509.load_pem_x509_certificates(Path(file).read_bytes())
-    except (OSError, ValueError, x509.InvalidVersion) as error:  # OpenSSL accepts more
+    except (OSError, ValueError, x509.InvalidVersion) as error:  # stricter than OpenSSL
         logger.warning("cannot read the expiry of %s, so /metrics omits it: %s", file, error)
         return math.inf
     own, *issuers = (one.not_valid_after_utc.timestamp() for one in chain)
@@ -313,8 +314,9 @@ def _versions_of(paths: Iterable[Path]) -> list[tuple[int, ...]]:
 
 
 def _own_certificate(client: SSLContext, server: SSLContext) -> object:
-    """Return what one's own certificate says, by shaking hands with oneself. So it is also known
-    whether the authority has signed it, and whether it is in force.
+    """Return this process's parsed certificate, obtained by an in-memory handshake with itself.
+
+    The handshake also verifies that the CA signed the certificate, and that it is currently valid.
     """
     there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
     near = client.wrap_bio(back, there)
@@ -341,11 +343,11 @@ def _end_of(certificate: Any) -> float:
 
 
 def _now() -> float:
-    return time.time()  # noqa: TID251 - a certificate is in force by the time of day
+    return time.time()  # noqa: TID251 - certificates expire by the wall clock
 
 
 def why(error: Exception) -> str:
-    """Say in words what was wrong with a certificate or a handshake."""
+    """Return a readable description of a certificate or handshake error."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return _WRONG_CERTIFICATE.get(error.verify_code, error.verify_message)
     if isinstance(error, ssl.SSLError) and error.reason:
@@ -357,8 +359,9 @@ def why(error: Exception) -> str:
 
 
 def credentials_in(config: TlsConfig, *, of_server: bool = False) -> Credentials | None:
-    """Read what a configuration names; None: plain text. Raises ConfigError, also where a server
-    has a client's certificate.
+    """Load the configured credentials, or return None if TLS is off.
+
+    Raises ConfigError if they are unusable, or if a server is given a client's certificate.
     """
     config.check_token()
     cluster = "" if of_server else config.token.partition(":")[0]

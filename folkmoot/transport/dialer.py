@@ -23,11 +23,11 @@ T = TypeVar("T")
 
 ATTEMPT_DELAY_S = 0.25
 RESOLUTION_DELAY_S = 0.05
-"""How long to wait for a fresh answer before using the cached one."""
+"""How long to wait for a fresh DNS response before using the cached addresses."""
 BURST_S = 30.0
-"""Connections this close together suggest that the previous one was of no use."""
+"""Redialling within this time suggests that the previous connection reached a bad server."""
 FAILURE_TURNS = 3
-"""During a burst, an address that did not connect waits this many additional turns."""
+"""While redialling, a failed address is ranked as if it had been used this many dials later."""
 RETIRED_S = 60.0
 """How long the last good address remains a fallback after DNS drops it. Caches can disagree."""
 

@@ -1,12 +1,13 @@
-"""Frames: how a stream of bytes is cut into messages.
+"""Splits a byte stream into length-prefixed frames.
 
-Pure: no I/O, no clock, no randomness. Driven by the links (`link.py`), which feed it what arrived.
+Pure: no I/O, no clock, no randomness. Each link (`link.py`) feeds its received bytes to a
+`FrameReader`.
 
-    frame   size_bytes u32 (of all behind this field) | type u8 | flags u8 | body
+    frame   size_bytes u32 (excluding this field) | type u8 | flags u8 | body
 
-Little-endian. What types, flags and bodies mean is not known here. The limit, `frame_bytes_max`,
-is on the declared `size_bytes`: it is judged from the header alone, so a peer that announces four
-gigabytes is refused before a byte of them is kept.
+Integers are little-endian. Higher layers interpret the type, flags and body. `size_bytes` is
+checked against `frame_bytes_max` as soon as the header arrives, so an oversized frame is rejected
+without waiting for its body.
 """
 
 from __future__ import annotations
@@ -29,22 +30,22 @@ _unpack_header = FRAME_HEADER.unpack_from
 
 
 def encode_frame(frame_type: int, body: bytes, flags: int = 0) -> bytes:
-    """Put the header before `body`. Keeping to the receiver's limit is the caller's part."""
+    """Prepend the frame header to `body`. The caller must respect the receiver's size limit."""
     return _pack_header(len(body) + _SIZE_MIN, frame_type, flags) + body
 
 
 class FrameReader:
-    """Cuts what is fed into frames.
+    """An incremental frame parser.
 
-    - Between calls it keeps at most one incomplete frame: at most `frame_bytes_max` + 4 bytes.
-      (While `blocked`, it keeps the rest of one feed.)
-    - Every byte is copied at most three times, however small the pieces are that it comes in.
-    - After it has raised it is done: every later feed raises the same again.
+    - Between calls it buffers at most one incomplete frame, or `frame_bytes_max` + 4 bytes. While
+      `blocked`, it buffers the rest of the last input.
+    - Each byte is copied at most three times, however fragmented the input is.
+    - Once `feed` has raised, every later call raises the same error.
 
-    A connection starts with a small limit, which its owner raises when the peer has said who it
-    is. The peer may have sent more, under the larger limit, behind its hello; both may arrive in
-    one piece. So `feed` stops before a frame that is too large, returns the frames before it, and
-    is `blocked`: `feed(b"")` judges again, by the limit of then.
+    A connection starts with a low size limit, which its owner raises after the peer's HELLO. A
+    large frame can arrive in the same read as that HELLO. `feed` therefore stops at an oversized
+    frame, returns the earlier frames and sets `blocked`. `feed(b"")` then retries with the current
+    limit.
     """
 
     __slots__ = ("_kept", "_missing", "_refusal", "blocked", "frame_bytes_max")
@@ -52,13 +53,13 @@ class FrameReader:
     frame_bytes_max: int
     """Largest acceptable `size_bytes`. May be changed at any time."""
     blocked: bool
-    """The next frame is over the limit as it was when feed saw it; call `feed(b"")` to go on."""
+    """Whether parsing stopped at a frame of unacceptable size. Call `feed(b"")` to retry."""
 
     def __init__(self, frame_bytes_max: int) -> None:
         self.frame_bytes_max = frame_bytes_max
         self.blocked = False
         self._kept = bytearray()
-        self._missing = 0  # bytes until feeding can lead to anything
+        self._missing = 0  # bytes still needed to complete the header or frame
         self._refusal: str | None = None
 
     @property
@@ -111,7 +112,7 @@ class FrameReader:
         return frames
 
     def _refuse(self, size_bytes: int) -> None:
-        """Raise, now and ever after: the stream is out of step and nothing behind it counts."""
+        """Fail permanently, because no frame boundary after an invalid size can be trusted."""
         if size_bytes < _SIZE_MIN:
             why = f"a frame says it has {size_bytes} bytes; type and flags alone are {_SIZE_MIN}"
         elif size_bytes == int.from_bytes(b"HTTP", "little"):

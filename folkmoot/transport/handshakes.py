@@ -1,6 +1,6 @@
-"""The TLS handshakes of one listener: bounded in time and number, and logged when they fail.
+"""Limits the number and duration of a listener's TLS handshakes, and logs failures.
 
-Each listener has its own, so a flood at the clients' address keeps no member out.
+The limits are per listener, so a flood on the client port cannot lock out other members.
 """
 
 from __future__ import annotations
@@ -15,15 +15,16 @@ from folkmoot.transport.address import cause_of, origin_of
 from folkmoot.transport.refusal_log import RefusalLog
 
 HANDSHAKES_MAX = 512
-"""Under way at a time; beyond it the oldest of the origin that has most gives way. Each takes about
-50 KiB, and about 250 KiB if it claims to send the largest message that OpenSSL takes.
+"""The limit on concurrent handshakes. Beyond it, the busiest origin's oldest one is cancelled.
+
+Each uses about 50 KiB, or 250 KiB if the peer declares the largest message that OpenSSL accepts.
 """
 HANDSHAKE_TIMEOUT_S = 5.0
 CUT_SHORT = "the other side closed the connection during the TLS handshake"
 
 
 class Handshakes:
-    """Those that are under way at one address.
+    """The TLS handshakes in progress on one listener.
 
     - `_count` is the number of scopes in `_by_origin`, and at most HANDSHAKES_MAX.
     """
@@ -71,6 +72,7 @@ class Handshakes:
         return True
 
     def _log(self, remote: str, reason: str) -> None:
-        level = logging.INFO if reason == CUT_SHORT else logging.WARNING  # as a health check does
+        # TCP health checks disconnect during the handshake, so that is not worth a warning.
+        level = logging.INFO if reason == CUT_SHORT else logging.WARNING
         what = f"refused {remote} at {self._address}"
         self._refusals.add(what, reason, anyio.current_time(), level)

@@ -1,26 +1,24 @@
-"""Links: the contracts between those who move frames and those who understand them.
+"""The interfaces between the transport and the code that handles frames.
 
-A LINK is one connection after it has been made, from either side. A RECEIVER is who owns it and
-is called with what it brings. A TRANSPORT makes links, and owns the tasks behind them.
+A `Link` is one end of an established connection. A `Receiver` owns a link and handles its frames. A
+`Transport` creates links and owns their background tasks.
 
-What every implementation keeps, and `tests/unit/transport/test_links.py` holds each of them to:
+Every implementation gives these guarantees, which `tests/unit/transport/test_links.py` checks:
 
-- Bulk out: whatever is sent during one turn of the event loop leaves as one write. `send` never
-  blocks and never calls back.
-- Bulk in: all frames of one receive come in one call. Nothing awaits between the network and the
-  receiver, so there is no task, queue or wake-up per message.
-- A receiver is called only from the thread of the event loop, never while it is being called, and
-  not before `connect` or `on_link` has returned.
-- `on_closed` comes exactly once for every link that was handed out, last, and always with a
-  reason that a person can read.
-- The receiver is not called while reading is paused; a link that closes resumes by itself.
-- Memory is bounded: incoming by one incomplete frame (`frame_bytes_max`) and one receive,
-  outgoing by the transport's `send_buffer_bytes_max`; a link that would pass it is closed.
-- An owner that has much to send stops when the link `is_full`, and goes on when `on_room` is
-  called.
-- Bytes that are refused close their own link and nothing else. Any other exception out of a
-  receiver is a bug in it: it is logged, the link is closed, and it comes out of the transport's
-  `async with` block.
+- Sends in one event loop iteration are combined into one write, unless `immediate` is set. `send`
+  never blocks, and never calls the receiver.
+- All frames from one read are delivered in one synchronous call, so there is no task, queue or
+  wake-up per message.
+- A receiver is called only on the event loop's thread, never reentrantly, and not before `connect`
+  or `on_link` has returned.
+- `on_closed` is called exactly once for each link that has a receiver. It is the last call, and has
+  a readable reason.
+- The receiver is not called while reading is paused. Closing a link resumes reading.
+- Incoming memory is limited to one incomplete frame (`frame_bytes_max`) and one read. A link whose
+  unsent data exceeds `send_buffer_bytes_max` is closed.
+- For backpressure, an owner stops sending while `is_full` is set, and resumes in `on_room`.
+- Invalid input closes only its own link. Any other exception from a receiver is a bug. It is
+  logged, closes the link, and is raised from the transport's `async with` block.
 """
 
 from __future__ import annotations
@@ -33,13 +31,13 @@ from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.transport.frame import Frame
 
 SEND_BUFFER_BYTES_MAX = 64 << 20
-"""Default for unsent bytes per link."""
+"""The default limit on a link's unsent bytes."""
 UNSENT_HIGH_BYTES = 1 << 20
-"""A link with more unsent than this is full."""
+"""The high-water mark: a link with more unsent bytes than this is full."""
 UNSENT_LOW_BYTES = 256 << 10
-"""A full link has room again when no more than this is unsent."""
+"""The low-water mark: a link stops being full when its unsent bytes drop to this."""
 CLOSE_TIMEOUT_S = 1.0
-"""Default for how long a closing link waits for the other side to take what is left."""
+"""The default time for which a closing link waits for the peer to read the remaining data."""
 
 
 class Link(Protocol):
@@ -48,19 +46,19 @@ class Link(Protocol):
     remote: str
     """The other side's address, printable."""
     identity: str | None
-    """Who the other side has proved to be; "" for TLS without a certificate, None in plain text.
-    """
+    """The peer's authenticated identity: "" for TLS without a certificate, None without TLS."""
     closed: bool
-    """Closed here, by the other side, or by an error. True before `on_closed` is called."""
+    """Whether either side or an error has closed the link. Set before `on_closed` is called."""
     writes: int
-    """How many writes have been handed to the network, for counting."""
+    """The number of network writes so far, for statistics."""
     immediate: bool
-    """Set by an owner that gathers a turn's output itself: each send is then written at once, where
-    the transport can (see Transport.can_write_at_once)."""
+    """Set by an owner that batches its own output. Each `send` then writes immediately, if the
+    transport supports that (see Transport.can_write_at_once).
+    """
     farewell: Callable[[RemoteProtocolError], bytes] | None
-    """Set by the owner: the last frames to send when the other side's bytes are refused."""
+    """Set by the owner: returns the final frames to send when the peer violates the protocol."""
     is_full: bool
-    """So much is unsent that what can wait should not be sent now."""
+    """Whether the send buffer is backed up, so the owner should postpone non-urgent data."""
     on_room: Callable[[], None] | None
     """Set by the owner: called when the link was full and has room again."""
     on_partial: Callable[[], None] | None
@@ -68,45 +66,45 @@ class Link(Protocol):
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes sent that the operating system has not taken yet."""
+        """Bytes passed to `send` that the operating system has not accepted yet."""
 
     @property
     def unfinished_bytes(self) -> int:
-        """Bytes that were received of a frame that is not complete."""
+        """The bytes received so far of an incomplete frame."""
 
     @property
     def frame_bytes_max(self) -> int:
-        """Largest frame accepted (see FrameReader); holds from the next frame on."""
+        """The size limit for incoming frames. A change applies from the next frame."""
 
     @frame_bytes_max.setter
     def frame_bytes_max(self, value: int) -> None: ...
 
     def send(self, data: bytes) -> None:
-        """Buffer `data`, whole frames; it leaves with this turn's other sends as one write.
+        """Buffer whole frames, to be written with the other sends of this event loop iteration.
 
-        On a closed link it does nothing: on_closed has been, or will be, called. When the unsent
-        bytes pass their limit the link closes itself, and what was unsent is lost.
+        This does nothing on a closed link, for which `on_closed` has been or will be called. If the
+        unsent bytes exceed their limit, the link closes and discards them.
         """
 
     def pause_reading(self) -> None:
-        """Bring nothing more until `resume_reading`. Repeating it is allowed.
+        """Stop delivering frames until `resume_reading`. Calling this twice is harmless.
 
-        What the other side sends waits on its way, and soon the other side does, too. Its end is
-        not noticed meanwhile.
+        The peer's data backs up in the network, which eventually blocks the peer. A close by the
+        peer is not noticed while reading is paused.
         """
 
     def resume_reading(self) -> None:
-        """Bring what has arrived meanwhile, and go on. Without a pause it does nothing."""
+        """Resume delivering frames. This does nothing unless reading is paused."""
 
     def close(self, reason: str = "") -> None:
-        """Stop receiving, deliver what is buffered (for a bounded time), then close.
+        """Stop delivering frames, flush the send buffer within a time limit, and close.
 
-        Returns at once; `on_closed` says when it is done, with `reason`. A second close does
+        This returns immediately, and `on_closed` is later called with `reason`. Closing again does
         nothing.
         """
 
     def abort(self, reason: str) -> None:
-        """Close at once: nothing of what is buffered is delivered for sure."""
+        """Close immediately. Buffered data may be lost."""
 
 
 @runtime_checkable
@@ -118,44 +116,45 @@ class HandshakeObserver(Protocol):
 
 
 class Receiver(Protocol):
-    """A receiver of what links bring. One receiver may serve many links."""
+    """The handler of a link's incoming frames. One receiver may serve many links."""
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
-        """Take all frames of one receive.
+        """Handle all frames from one read.
 
-        Raise RemoteProtocolError to refuse them: the link closes, with the error as the reason.
+        Raise RemoteProtocolError to reject them. The link then closes, with the error as its
+        reason.
         """
 
     def on_closed(self, link: Link, reason: str) -> None:
-        """Take notice that `link` brings nothing any more."""
+        """Handle the end of `link`. No further calls are made for it."""
 
 
 class Listener(Protocol):
-    """A place where links are accepted."""
+    """An address at which a transport accepts connections."""
 
     address: str
     """host:port, with the real port when port 0 was asked for."""
 
     async def aclose(self) -> None:
-        """Accept no more. Links that were accepted live on."""
+        """Stop accepting connections. Links that were already accepted stay open."""
 
 
 OnLink = Callable[[Link], Receiver]
-"""Called for each accepted link; returns who owns it. May close it at once."""
+"""Returns the receiver for a newly accepted link. It may close the link immediately."""
 
 
 class Transport(Protocol):
-    """Makes links. Used as `async with transport:`, which owns the tasks behind them.
+    """Creates links. Use it as `async with transport:`, which runs their background tasks.
 
-    Leaving the block closes all listeners and links; links deliver what is buffered only if it is
-    left without an exception.
+    Leaving the block closes all listeners and links. Buffered data is flushed only if the block
+    exits without an exception.
     """
 
     async def connect(self, address: str, receiver: Receiver, *, frame_bytes_max: int) -> Link:
-        """Connect to `address`. Cancelled, it leaves nothing and gives `receiver` no link.
+        """Connect to `address`. If cancelled, no connection remains and `receiver` gets no link.
 
-        Raises ConnectionLost, naming address and cause, when no server can be reached there;
-        ConfigError for what is no address; UsageError outside of the transport's block.
+        Raises ConnectionLost, with the address and cause, if the server is unreachable. Raises
+        ConfigError for a malformed address, and UsageError outside the transport's block.
         """
 
     def prefetch(self, addresses: Iterable[str]) -> None:
@@ -164,17 +163,17 @@ class Transport(Protocol):
     async def listen(
         self, address: str, on_link: OnLink, *, frame_bytes_max: int, anonymous: bool = False
     ) -> Listener:
-        """Accept links at `address`; with `anonymous` also those of TLS without a certificate.
+        """Accept links at `address`. With `anonymous`, TLS clients need no certificate.
 
-        Raises ConfigError, naming address and cause, when it cannot be listened on.
+        Raises ConfigError, with the address and cause, if listening fails.
         """
 
     def room(self) -> int:
-        """Return how many more links there is room for now, leaving some to others."""
+        """Return how many more links can be opened while leaving file descriptors in reserve."""
 
     @property
     def identity(self) -> str | None:
-        """Who this side proves to be (see Link.identity)."""
+        """The identity that this side presents to peers (see Link.identity)."""
 
     @property
     def can_write_at_once(self) -> bool:

@@ -1,20 +1,21 @@
-"""Links inside of one process, with the faults of a network.
+"""An in-process network with fault injection.
 
-For tests, simulations, and programs that run all members of a cluster in one process. Frames go
-through the same reader, buffers and limits as over TCP, and nothing is ever called from `send`.
+It serves tests, simulations and programs that run a whole cluster in one process. Frames pass
+through the same parser, buffers and limits as over TCP, and `send` never calls a receiver.
 
-A `MemoryNetwork` connects `MemoryTransport`s of one event loop. Each stands for one HOST; faults
-are between hosts:
+A `MemoryNetwork` connects the `MemoryTransport` objects of one event loop. Each represents a host,
+and faults apply between hosts:
 
-    network.cut("n1", "n2")          nothing passes, either way, until heal; like a pulled cable,
-    network.cut("n1", "n2", one_way=True)      what is sent waits, and connecting waits as well
-    network.heal("n1", "n2")         what has waited arrives, in order; heal() heals everything
-    network.delay("n1", "n2", 0.01)  seconds from the one to the other, that way only
-    network.drop("n1", "n2")         the links between them break, what was under way is lost
-    network.pause("n1")              cut off from all others, like a stopped process; resume("n1")
+    network.cut("n1", "n2")                 hold all data and connection attempts until healed
+    network.cut("n1", "n2", one_way=True)   hold data only from n1 to n2
+    network.heal("n1", "n2")                deliver held data in order; heal() undoes all cuts
+    network.delay("n1", "n2", 0.01)         add latency, in seconds, from n1 to n2 only
+    network.drop("n1", "n2")                break their links, and lose the data in flight
+    network.pause("n1")                     isolate n1, like a stopped process, until resume("n1")
 
-All is deterministic: no chance, and no clock but the event loop's, which may be a mocked one. A
-link never reorders, loses or repeats: TCP does not either. Loss is cut plus drop.
+The network is deterministic. It uses no randomness, and only the event loop's clock, which may be
+mocked. Like TCP, an open link never reorders, loses or duplicates data. To simulate loss, call
+`cut` and then `drop`.
 """
 
 from __future__ import annotations
@@ -45,40 +46,40 @@ class MemoryNetwork:
 
     def __init__(self) -> None:
         self.is_disturbed = False
-        """Whether any fault was ever asked for."""
+        """Whether a cut, pause or delay was ever injected."""
         self._listeners: dict[str, _MemoryListener] = {}
         self._cuts: set[tuple[str, str]] = set()
         self._paused: set[str] = set()
         self._delays: dict[tuple[str, str], float] = {}
-        self._lanes: dict[Lane, None] = {}  # in order of making, which a set would not keep
+        self._lanes: dict[Lane, None] = {}  # used as an ordered set
         self._ports = itertools.count(_PORTS_FROM)
         self._healed = anyio.Event()
 
     def cut(self, a: str, b: str, *, one_way: bool = False) -> None:
-        """Let nothing pass from `a` to `b`, nor back unless `one_way`."""
+        """Hold all traffic from `a` to `b`, and also from `b` to `a` unless `one_way`."""
         self.is_disturbed = True
         self._cuts.add((a, b))
         if not one_way:
             self._cuts.add((b, a))
 
     def heal(self, a: str | None = None, b: str | None = None) -> None:
-        """Undo cuts: between `a` and `b`, of `a`, or all. Paused hosts stay paused."""
+        """Undo the cuts that involve all given hosts, or every cut. Paused hosts stay paused."""
         named = {host for host in (a, b) if host is not None}
         self._cuts = {cut for cut in self._cuts if not named <= set(cut)}
         self._move_on()
 
     def pause(self, host: str) -> None:
-        """Let nothing reach or leave `host`."""
+        """Hold all traffic to and from `host`."""
         self.is_disturbed = True
         self._paused.add(host)
 
     def resume(self, host: str) -> None:
-        """Undo `pause`; what has waited arrives."""
+        """Undo `pause`, and deliver the held data."""
         self._paused.discard(host)
         self._move_on()
 
     def delay(self, a: str, b: str, seconds: float) -> None:
-        """Let everything sent from now on travel `seconds` from `a` to `b`; 0 undoes it."""
+        """Delay future data from `a` to `b` by `seconds`. Pass 0 to remove the delay."""
         self.is_disturbed = True
         self._delays[a, b] = seconds
 
@@ -91,9 +92,7 @@ class MemoryNetwork:
                 lane.target.break_off("connection lost: the network dropped it")
 
     def remove(self, host: str) -> None:
-        """Take a host away for good, as when its process is killed: its links break, and its
-        addresses are free.
-        """
+        """Remove a host as if its process were killed: break its links, and free its addresses."""
         self.pause(host)
         self.drop(host)
         for listener in list(self._listeners.values()):
@@ -101,33 +100,33 @@ class MemoryNetwork:
                 self.unbind(listener)
 
     def passes(self, source: str, target: str) -> bool:
-        """Tell whether anything gets from `source` to `target` now."""
+        """Return whether traffic can currently flow from `source` to `target`."""
         return (source, target) not in self._cuts and not {source, target} & self._paused
 
     def delay_of(self, source: str, target: str) -> float:
-        """Seconds that something sent now travels."""
+        """Return the current latency from `source` to `target`, in seconds."""
         return self._delays.get((source, target), 0.0)
 
     def bind(self, listener: _MemoryListener) -> None:
-        """Let `listener` be found at its address. Raises ConfigError when another one is."""
+        """Register `listener` at its address. Raises ConfigError if the address is in use."""
         if listener.address in self._listeners:
             raise ConfigError(f"cannot listen on {listener.address}: it is taken in this network")
         self._listeners[listener.address] = listener
 
     def unbind(self, listener: _MemoryListener) -> None:
-        """Let `listener` be found no more."""
+        """Free the address of `listener`."""
         self._listeners.pop(listener.address, None)
 
     def free_port(self) -> int:
-        """Give a port that was not given before."""
+        """Return a port number that this method has not returned before."""
         return next(self._ports)
 
     def enter(self, lane: Lane) -> None:
-        """Know of a lane (see Route)."""
+        """Register a lane, so that `drop` and `heal` can find it."""
         self._lanes[lane] = None
 
     def leave(self, lane: Lane) -> None:
-        """Forget a lane (see Route)."""
+        """Unregister a lane."""
         self._lanes.pop(lane, None)
 
     def join(self, link: MemoryLink, peer: MemoryLink) -> None:
@@ -136,7 +135,7 @@ class MemoryNetwork:
             source.lane = Lane(self, source, target)
 
     async def reach(self, source: MemoryTransport, address: str) -> _MemoryListener:
-        """Travel to the listener of `address` and back; wait while there is no way."""
+        """Return the listener at `address` after one round trip. Wait while it is partitioned."""
         await anyio.lowlevel.checkpoint()
         while True:
             listener = self._listeners.get(address)
@@ -158,14 +157,13 @@ class MemoryNetwork:
 
 
 class MemoryTransport(Host):
-    """Links of one host in a `MemoryNetwork`.
+    """The transport of one host in a `MemoryNetwork`.
 
     Args:
-        network: what it is connected by.
-        host: its name in the network's faults; without one, it is called after the host in the
-            first address that it listens on.
-        send_buffer_bytes_max: unsent bytes per link; a link that passes it is closed.
-        close_timeout_s: how long a closing link waits for the other side.
+        network: The network to join.
+        host: The name used to inject faults. Defaults to the host of the first listening address.
+        send_buffer_bytes_max: A link with more unsent bytes than this is closed.
+        close_timeout_s: How long a closing link waits for its peer.
     """
 
     def __init__(

@@ -1,9 +1,8 @@
-"""The in-memory link, and the lanes by which two of them are joined.
+"""In-memory links, and the queues that connect them.
 
-A connection is two links and two LANES, one per direction. A lane is the network: what has been
-written and not yet arrived is in it, held while its hosts are cut off, delayed, or lost when it
-breaks. It moves in turns of the event loop (`callbacks.py`), so nothing is called from inside
-`send`.
+A connection consists of two links and two *lanes*, one per direction. A lane queues the data in
+flight, which network faults can hold, delay or discard. Delivery runs in event loop callbacks
+(`callbacks.py`), so `send` never calls a receiver.
 """
 
 from __future__ import annotations
@@ -20,19 +19,19 @@ class Route(Protocol):
     """The part of the network that a lane needs."""
 
     is_disturbed: bool
-    """Whether any fault was ever asked for: else everything passes, at once."""
+    """Whether a cut, pause or delay was ever injected. If not, lanes skip those checks."""
 
     def passes(self, source: str, target: str) -> bool:
-        """Tell whether anything gets from `source` to `target` now."""
+        """Return whether traffic can currently flow from `source` to `target`."""
 
     def delay_of(self, source: str, target: str) -> float:
-        """Seconds that something sent now travels."""
+        """Return the current latency from `source` to `target`, in seconds."""
 
     def enter(self, lane: Lane) -> None:
-        """Know of a lane that is, or will be, in use."""
+        """Register a lane that is in use, or is about to be."""
 
     def leave(self, lane: Lane) -> None:
-        """Forget a lane in which nothing is and nothing is expected."""
+        """Unregister a lane that is empty and expects no more data."""
 
 
 class Host(BaseTransport):
@@ -50,10 +49,9 @@ class _Mark(enum.Enum):
 class Lane:
     """One direction of a connection.
 
-    - Things arrive in the order in which they were carried: when the delay has shrunk, what is
-      due early waits behind what is due late.
-    - Nothing is behind a mark.
-    - A move is asked for whenever something is in it that can pass.
+    - Data arrives in the order sent, even if the latency has decreased in between.
+    - No data follows an END or RESET mark.
+    - A delivery is scheduled whenever the lane holds data that is not blocked.
     """
 
     def __init__(self, route: Route, source: MemoryLink, target: MemoryLink) -> None:
@@ -67,11 +65,11 @@ class Lane:
 
     @property
     def hosts(self) -> tuple[str, str]:
-        """From where to where."""
+        """The source and target host names."""
         return self.source.owner.host, self.target.owner.host
 
     def carry(self, thing: bytes | _Mark) -> None:
-        """Send it on its way."""
+        """Queue data or an end mark, to be delivered after the current latency."""
         self._route.enter(self)
         due = self.source.owner.turns.now()
         if self._route.is_disturbed:
@@ -82,13 +80,13 @@ class Lane:
         self.move_soon()
 
     def lose(self) -> None:
-        """Lose what is under way."""
+        """Discard everything in flight."""
         self._route.leave(self)
         self._under_way.clear()
         self.unsent_bytes = 0
 
     def move_soon(self) -> None:
-        """See to it that what can arrive does, when it is due."""
+        """Schedule the next delivery, unless the lane is empty, blocked or already scheduled."""
         if not self._under_way or self._move_asked or self.target.is_paused:
             return
         if not self._route.is_disturbed or self._can_pass():
@@ -144,11 +142,11 @@ class MemoryLink(BaseLink):
         self._own_end_arrived = False
 
     def arrive(self, data: bytes) -> None:
-        """Receive."""
+        """Handle data from the incoming lane."""
         self._deliver(data)
 
     def arrive_end(self, *, reset: bool) -> None:
-        """Learn that the other end sends no more, or is gone."""
+        """Handle the peer's EOF or reset."""
         if reset:
             self.break_off("connection lost: reset by the other side")
             return
@@ -157,12 +155,12 @@ class MemoryLink(BaseLink):
         self._end_if_done()
 
     def end_arrived(self) -> None:
-        """Learn that the other end has everything that was sent."""
+        """Record that the peer has received this side's end mark."""
         self._own_end_arrived = True
         self._end_if_done()
 
     def break_off(self, reason: str) -> None:
-        """Lose the connection at this end. The other end is not told."""
+        """Break this end of the connection without notifying the peer."""
         self.closed = True
         self._reason = self._reason or reason
         self._pending.clear()
@@ -178,7 +176,7 @@ class MemoryLink(BaseLink):
         return self.lane.unsent_bytes
 
     def send(self, data: bytes) -> None:
-        """Buffer `data` for this turn's write, or let it go now (see Link.immediate)."""
+        """Buffer `data` for the next write, or write it now (see Link.immediate)."""
         if not self.immediate or self.closed:
             super().send(data)
             return
@@ -202,7 +200,7 @@ class MemoryLink(BaseLink):
             self._room = self._full_bytes - self.lane.unsent_bytes
 
     def _pause(self) -> None:
-        """The lane that leads here sees it."""
+        """Do nothing, because the incoming lane checks `is_paused` itself."""
 
     def _resume(self) -> None:
         self.lane.target.lane.move_soon()

@@ -1,13 +1,12 @@
-"""The link for asyncio: an `asyncio.BufferedProtocol`, called by the event loop itself.
+"""The TCP link for asyncio, implemented as an `asyncio.BufferedProtocol`.
 
-No task and no wake-up stands between the socket and the receiver: a round trip costs a third (on
-uvloop) to a sixth of what it does over the stream link on the same event loop, which is why there
-are two.
+The event loop calls the receiver without waking a task. A round trip therefore costs between a
+third (on uvloop) and a sixth as much as with `StreamLink`, which is why both exist.
 
-Receives go into one buffer that all links of a transport share, and what has come is copied out.
-A plain Protocol would have asyncio allocate 256 KiB for every receive, however small; the C
-library asks the kernel for each of them, and that alone costs more than all the rest of a receive.
-Sharing is safe because the loop asks for the buffer, fills it, and says so without a break.
+All links of a transport read into one shared buffer, and copy their data out. With a plain
+Protocol, asyncio allocates 256 KiB for every read. The C library requests each such block from the
+kernel, which costs more than the rest of the read. Sharing is safe because no other callback runs
+between `get_buffer` and `buffer_updated`.
 """
 
 from __future__ import annotations
@@ -26,9 +25,9 @@ from folkmoot.transport.link import UNSENT_HIGH_BYTES, UNSENT_LOW_BYTES
 class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
     """One socket under asyncio or uvloop.
 
-    `on_made` is called when the connection is there; it hands the link out, or leaves that to
-    the task that awaits the connection. Until then nothing is read. `silence_max_s` is None for a
-    socket that has its options already.
+    `on_made` is called once the socket is connected, and may attach the receiver. Without it,
+    reading is paused until `start_reading`. `silence_max_s` is None if the socket's options are
+    already set.
     """
 
     def __init__(
@@ -49,15 +48,15 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
         self._deadline: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin (called by the event loop)."""
-        # uvloop's transport is none by inheritance, only by its methods.
+        """Set up the new connection (called by the event loop)."""
+        # uvloop's transport has the methods of asyncio.Transport, but is not a subclass.
         self._transport = stream = cast("asyncio.Transport", transport)
         self.remote = printable(transport.get_extra_info("peername"))
         if self._silence_max_s is not None:
             sock = transport.get_extra_info("socket")
             if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
                 set_options(sock, self._silence_max_s)
-        # The limit is kept in `send`; these two only say when `resume_writing` is called.
+        # `send` enforces the buffer limit. These marks only control when `resume_writing` runs.
         stream.set_write_buffer_limits(high=UNSENT_HIGH_BYTES, low=UNSENT_LOW_BYTES)
         if self._on_made is None:
             stream.pause_reading()
@@ -65,35 +64,38 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
             self._on_made(self)
 
     def start_reading(self) -> None:
-        """Begin, for a link that was handed out later than its connection was made."""
+        """Start reading, for a link whose receiver was attached after it connected."""
         if self._transport is not None:
             self._transport.resume_reading()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Say where to receive into (called by the event loop)."""
+        """Return the shared receive buffer (called by the event loop)."""
         return self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Take what was received (called by the event loop)."""
+        """Deliver the received bytes (called by the event loop)."""
         self._deliver(bytes(self._buffer[:nbytes]))
 
     def eof_received(self) -> None:
-        """Take the other side's end (called by the event loop)."""
+        """Handle the peer's EOF (called by the event loop)."""
         self._peer_ended()
 
     def resume_writing(self) -> None:
-        """Go on after the write buffer was full (called by the event loop)."""
+        """Notify the owner that the write buffer has drained (called by the event loop)."""
         self.look_for_room()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End (called by the event loop, once)."""
+        """Report that the link has closed (called once by the event loop)."""
         if self._deadline is not None:
             self._deadline.cancel()
         why = f"connection lost: {cause_of(exc)}" if exc else "closed by the other side"
         self._ended(why)
 
     def idle_descriptor(self) -> int | None:
-        """Return the socket, if another thread can continue the stream while the loop sleeps."""
+        """Return the file descriptor if the link is idle, or else None.
+
+        Another thread may use an idle socket directly while the event loop sleeps.
+        """
         transport = self._transport
         if transport is None or self.closed or not transport.is_reading():
             return None
@@ -102,7 +104,7 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
         return int(transport.get_extra_info("socket").fileno())
 
     def take_back(self, unsent: bytes, received: bytes) -> None:
-        """Continue the stream where the user of `idle_descriptor` has stopped."""
+        """Take over the unsent and unprocessed bytes of a thread that used `idle_descriptor`."""
         if unsent:
             self.send(unsent)
         if received:
@@ -112,7 +114,7 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
         return 0 if self._transport is None else self._transport.get_write_buffer_size()
 
     def send(self, data: bytes) -> None:
-        """Buffer `data` for this turn's write, or write it now (see Link.immediate)."""
+        """Buffer `data` for the next write, or write it now (see Link.immediate)."""
         transport = self._transport
         if not self.immediate or self.closed or transport is None:
             super().send(data)
@@ -137,7 +139,7 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
             self._tell_room()
 
     def _is_paused(self) -> bool:
-        """Whether `resume_writing` will come: not where most of it has left at once."""
+        """Return whether enough data is still buffered for the loop to call `resume_writing`."""
         return self._written_unsent_bytes() > self._full_bytes
 
     def _flush_now(self) -> None:
@@ -171,7 +173,7 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
             transport.close()
             return
         try:
-            transport.write_eof()  # when the buffer is empty; reading goes on, to _deliver's floor
+            transport.write_eof()  # sent after the buffer drains; `_deliver` discards further input
         except OSError:
             transport.abort()  # the other side is gone already
 

@@ -1,4 +1,4 @@
-"""The log of refused connections. Anybody can cause a line there, so their number is bounded."""
+"""Logging of refused connections, rate-limited because anyone on the network can cause one."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ import math
 from collections import Counter
 
 LINES_S, LINES_MAX, LINES_PER_REASON_MAX = 60.0, 30, 3
-"""In so long, so many refusals are logged, and so many for one reason; the rest are counted."""
+"""The window in seconds, and its line limits in total and per reason. The excess is counted."""
 REASON_CHARACTERS_MAX = 1000
-"""A reason may quote what the other side has sent."""
+"""Reasons are truncated to this length, because they may quote the peer's input."""
 
 
 class RefusalLog:
-    """That of one listener."""
+    """The rate-limited refusal log of one listener."""
 
     def __init__(self, logger: logging.Logger) -> None:
         self._logger = logger
@@ -22,7 +22,7 @@ class RefusalLog:
         self._unlogged = 0
 
     def add(self, what: str, reason: str, now: float, level: int = logging.WARNING) -> None:
-        """Log what was refused, and why; or only count it."""
+        """Log a refusal and its reason, or only count it if a rate limit is reached."""
         reason = reason[:REASON_CHARACTERS_MAX]
         if now >= self._since + LINES_S:
             self._lines.clear()

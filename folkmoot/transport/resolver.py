@@ -92,7 +92,7 @@ class Name:
 
     host: str
     addresses: list[str] = attrs.field(factory=list)
-    """The newest successful answer."""
+    """The IP addresses from the latest successful lookup."""
     error: Exception | None = None
     """Why the last lookup failed, if it did."""
     pending: int = 0
@@ -104,7 +104,7 @@ class Name:
 
 
 class Resolver:
-    """The names that one transport uses. `start_soon` starts a task that ends with it."""
+    """One transport's DNS cache. `start_soon` must start tasks that end with the transport."""
 
     def __init__(self, start_soon: Callable[..., None], look_up: LookUp = system_lookup) -> None:
         self._start_soon = start_soon

@@ -1,4 +1,4 @@
-"""TLS for asyncio and uvloop: the link of `protocol_link.py`, with `tls.py` before its socket."""
+"""The TLS link for asyncio and uvloop, which combines `protocol_link.py` with `tls.py`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from folkmoot.transport.tls import RECORD_BYTES, Tls
 
 
 class SecureLink(ProtocolLink):
-    """One encrypted socket. Between the end of its handshake and `start_reading` it is not read."""
+    """One encrypted socket. Reading is paused from the handshake's end until `start_reading`."""
 
     def __init__(
         self,
@@ -26,7 +26,7 @@ class SecureLink(ProtocolLink):
         self._shaken = asyncio.Event()
 
     async def shake_hands(self) -> None:
-        """Find out who is there. If that raises ConnectionError or is cancelled, it closes."""
+        """Perform the TLS handshake. A ConnectionError or cancellation closes the link."""
         try:
             self._shake(b"")
             await self._shaken.wait()
@@ -37,7 +37,7 @@ class SecureLink(ProtocolLink):
             raise
 
     def start_reading(self) -> None:
-        """Begin, with what came behind the handshake."""
+        """Start reading, beginning with any data that arrived together with the handshake."""
         self._loop.call_soon(self._begin)
 
     def idle_descriptor(self) -> None:
@@ -49,17 +49,17 @@ class SecureLink(ProtocolLink):
             self._resume()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Say where to receive into (called by the event loop): of a stranger, little at a time."""
+        """Return the receive buffer, limited to one record's size during the handshake."""
         return self._buffer[:RECORD_BYTES] if self._tls.proof is None else self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Take what was received (called by the event loop)."""
+        """Continue the handshake, or decrypt and deliver data (called by the event loop)."""
         tls = self._tls
         if tls.proof is None:
             self._shake(self._buffer[:nbytes])
             return
         if self.closed:
-            return  # who was refused may go on sending; that is not worth decrypting
+            return  # a rejected peer may keep sending, so do not spend time decrypting
         if data := tls.decrypt(self._buffer[:nbytes]):
             self._deliver(data)
         if tls.failure:
@@ -68,7 +68,7 @@ class SecureLink(ProtocolLink):
             self._peer_ended()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """End (called by the event loop, once)."""
+        """Wake a pending handshake, and report the close (called once by the event loop)."""
         self._shaken.set()
         super().connection_lost(exc)
 

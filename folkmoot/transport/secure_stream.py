@@ -1,4 +1,4 @@
-"""TLS over a stream: for trio, and for the questions of the command line."""
+"""TLS over an anyio byte stream, used on trio and for the command line's requests."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from folkmoot.transport.tls import RECORD_BYTES, Tls
 
 
 class SecureStream(ByteStream):
-    """An encrypted stream. Where TLS fails it raises ConnectionError, with the reason."""
+    """An encrypted stream. TLS failures raise ConnectionError with the reason."""
 
     def __init__(self, stream: ByteStream, tls: Tls) -> None:
         self._stream = stream
@@ -19,7 +19,7 @@ class SecureStream(ByteStream):
         self._is_closing = False
 
     async def shake_hands(self) -> None:
-        """Find out who is there. If that fails or is cancelled, the stream is closed."""
+        """Perform the TLS handshake. A failure or cancellation closes the stream."""
         try:
             data = b""
             while True:
@@ -30,12 +30,12 @@ class SecureStream(ByteStream):
                     break
                 data = await self._stream.receive(RECORD_BYTES)
         except BaseException as error:
-            self._tls.discard()  # on trio a cancelled task stays until garbage is collected
+            self._tls.discard()  # on trio, a cancelled task would hold this memory until a GC run
             await anyio.aclose_forcefully(self._stream)
             if isinstance(error, anyio.EndOfStream | anyio.BrokenResourceError):
                 raise ConnectionError(CUT_SHORT) from error
             raise
-        self._received = self._tls.decrypt(b"")  # what came with the end of the handshake
+        self._received = self._tls.decrypt(b"")  # data that arrived together with the handshake
 
     async def receive(self, max_bytes: int = 65536) -> bytes:
         """Return the next bytes."""
@@ -55,7 +55,7 @@ class SecureStream(ByteStream):
         await self._stream.send(data)
 
     async def send_eof(self) -> None:
-        """Send no more; what the other side still sends is thrown away unread."""
+        """Close the sending direction. Further input is discarded without being decrypted."""
         self._is_closing = True
         await self._stream.send_eof()
 

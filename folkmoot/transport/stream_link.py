@@ -1,7 +1,7 @@
-"""The link over an anyio byte stream: trio, and wherever else there is no Protocol.
+"""A link over an anyio byte stream, used on trio, which has no `asyncio.Protocol`.
 
-One task reads and one writes; both live in the transport's task group. The writer takes whatever
-was sent since its last write, so sends are joined just as on the other link.
+One task reads and another writes, both under the transport's task group. The writer sends all data
+buffered since its previous write, so sends are batched as in `ProtocolLink`.
 """
 
 from __future__ import annotations
@@ -14,14 +14,15 @@ from folkmoot.transport.base import BaseLink, BaseTransport
 from folkmoot.transport.shelter import shelter_task
 
 RECEIVE_BYTES = 64 << 10
-"""Asked for in one receive, which allocates as much. The C library gets blocks of 128 KiB and more
-from the kernel, one by one, which costs ten times as much as the receive."""
+"""The size of one read, which is allocated each time. From 128 KiB up, the C library requests every
+block from the kernel, which costs ten times as much as the read.
+"""
 
 _BROKEN = (anyio.BrokenResourceError, anyio.ClosedResourceError, OSError)
 
 
 class StreamLink(BaseLink):
-    """One anyio byte stream. `run` is its life, to be started in the transport's task group."""
+    """A link over one anyio byte stream. Start `run` in the transport's task group."""
 
     def __init__(
         self, owner: BaseTransport, stream: ByteStream, remote: str, frame_bytes_max: int
@@ -35,7 +36,7 @@ class StreamLink(BaseLink):
         self._scope = anyio.CancelScope()
 
     async def run(self) -> None:
-        """Move bytes until the link has ended, then report it."""
+        """Read and write until the link closes, and then notify the receiver."""
         why = "the transport was closed"
         try:
             with self._scope:
@@ -50,12 +51,12 @@ class StreamLink(BaseLink):
             self._ended(why)
 
     async def dispose(self) -> None:
-        """End a link whose `run` was cancelled before its first step, as asyncio does."""
+        """Close a link whose `run` task was cancelled before it started, as asyncio allows."""
         await anyio.aclose_forcefully(self._stream)
         await super().dispose()
 
     async def _move_bytes(self) -> str:
-        """Return why it ended. Each half, when it breaks, makes the other one stop as well."""
+        """Run the reader and writer, and return the close reason. If one fails, both stop."""
         async with anyio.create_task_group() as halves:
             halves.start_soon(self._write_until_closed)
             try:
@@ -93,7 +94,7 @@ class StreamLink(BaseLink):
                 await self._wake_writer.wait()
             await self._stream.send_eof()
         except _BROKEN as error:
-            # The reader learns of it by itself, and may first find what the other side said last.
+            # The reader is not cancelled: it sees the failure itself, or hits the close timeout.
             self._reason = self._reason or f"connection lost: {cause_of(error)}"
             self.closed = True
             self._limit_time()

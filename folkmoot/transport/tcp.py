@@ -1,22 +1,20 @@
-"""TCP: connect, listen, and the choice between the two kinds of link.
+"""The TCP transport: connecting, listening and choosing the link implementation.
 
-On asyncio (and uvloop) links are Protocols, on trio they are anyio streams; `streams=True` asks
-for streams on asyncio too, which the tests do to hold both to one contract. Sockets keep the
-operating system's buffer sizes: setting them would switch off its tuning, which was measured to
-do better.
+Links are `ProtocolLink` on asyncio and uvloop, and `StreamLink` on trio. Tests pass `streams=True`
+to check both against the same contract on asyncio. Socket buffer sizes are left alone, because
+setting them disables the kernel's automatic tuning, which measured faster.
 
-The accept loop is our own, because what event loops do when file descriptors run out differs: one
-logs a traceback a second, one stops listening. Here it pauses before the last ones are taken
-(`descriptors.py`), says so once, and goes on; new connections meanwhile wait in the kernel's
-backlog.
+This module has its own accept loop, because event loops handle running out of file descriptors
+differently: one logs a traceback every second, and another stops listening. This loop pauses before
+the last descriptors are used (`system/descriptors.py`), and logs at most once a minute. New
+connections wait in the kernel's backlog meanwhile.
 
-When a server dies all of its clients come to another at once. So Protocol links are accepted in
-bulk, and where many wait, those whose other side has left already are let go before they cost
-anything: else a server that is behind would serve only those who have lost patience.
+When a server dies, all its clients reconnect to another at once. On asyncio, connections are
+therefore accepted in batches, and a full batch is first cleared of connections that the peer has
+closed. Otherwise an overloaded server would spend all its time on clients that have timed out.
 
-With `credentials` all links are encrypted, both sides prove who they are, and links have an
-`identity`. Handshakes are bounded (`handshakes.py`), and a link is closed when what its identity
-rests on has lapsed.
+With `credentials`, all links use TLS and have an `identity`. Handshakes are limited
+(`handshakes.py`), and a link is closed when its certificate expires or a trusted CA is removed.
 """
 
 from __future__ import annotations
@@ -75,19 +73,19 @@ logger = loggers.transport
 _EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 _EXHAUSTED_PAUSE_S = 0.1
 _EXHAUSTED_SAID_S = 60.0
-"""So often it is logged while it goes on."""
+"""The interval between log messages while descriptors or memory remain exhausted."""
 _UNREACHABLE = (OSError, ValueError, OverflowError)
-"""What comes of connecting: some names are refused by Python itself, before they are looked up."""
+"""The errors that connecting can raise. Python rejects some host names before any lookup."""
 _BACKLOG = 1 << 16
-"""Connections that wait to be accepted; the system's own limit is lower, mostly (on Linux
-net.core.somaxconn, 4096). One beyond it is told nothing, and its side tries again after a second.
+"""The requested listen backlog. The system's limit is usually lower (net.core.somaxconn, 4096, on
+Linux). Connection attempts beyond it are dropped silently, and TCP retries after a second.
 """
 ACCEPTED_MAX = 64
-"""So many are accepted in one turn of the event loop: some 5 ms."""
+"""The most connections to accept per event loop iteration. This many take about 5 ms."""
 ACCEPTED_TLS_MAX = 8
-"""The same under TLS, where each handshake takes milliseconds."""
+"""The lower limit under TLS, where each handshake takes milliseconds."""
 REVIEW_S = 1.0
-"""How often the files of certificates, and the proofs of all links, are looked at."""
+"""The interval for reloading changed certificates and rechecking each link's authentication."""
 _RECEIVE_BYTES = 256 << 10
 SILENCE_MAX_S = 5.0
 
@@ -96,13 +94,13 @@ class TcpTransport(BaseTransport):
     """Links over TCP.
 
     Args:
-        streams: use anyio streams on asyncio as well.
-        send_buffer_bytes_max: unsent bytes per link; a link that passes it is closed.
-        close_timeout_s: how long a closing link waits for the other side.
-        silence_max_s: sent bytes that the other side's kernel has not confirmed for so long end the
-            link (where the system knows TCP_USER_TIMEOUT). Without it a link over a black hole
-            stays up for minutes, and after the hole has closed it is silent for as long again.
-        credentials: by which both sides prove who they are; None: plain text.
+        streams: Use anyio streams on asyncio as well.
+        send_buffer_bytes_max: A link with more unsent bytes than this is closed.
+        close_timeout_s: How long a closing link waits for its peer.
+        silence_max_s: Close a link whose sent data stays unacknowledged for this long, on systems
+            with TCP_USER_TIMEOUT. Otherwise a link that loses all packets stays open for minutes,
+            and TCP's backoff keeps it silent for as long again after the network recovers.
+        credentials: The certificates for mutual TLS, or None for plaintext.
     """
 
     def __init__(
@@ -164,7 +162,7 @@ class TcpTransport(BaseTransport):
     async def listen(
         self, address: str, on_link: OnLink, *, frame_bytes_max: int, anonymous: bool = False
     ) -> Listener:
-        """Accept links at `address` (see Transport.listen). A name means its first address."""
+        """Accept links at `address` (see Transport.listen). A host name binds one IP address."""
         tasks = self._open()
         host, port = parse_address(address)
         try:
@@ -187,18 +185,18 @@ class TcpTransport(BaseTransport):
         self._running().start_soon(function, *args)
 
     def identify(self, link: BaseLink, tls: Tls | None) -> None:
-        """Give a link that is about to be handed out its identity, for as long as that holds."""
+        """Set a TLS link's identity, and register the link for periodic rechecks."""
         if tls is not None:
             assert tls.proof is not None, f"{link} has not finished its handshake"
             link.identity, self._proofs[link] = tls.proof.subject, tls.proof
 
     def discard(self, link: BaseLink) -> None:
-        """Let go of a link that was reported closed."""
+        """Stop tracking a link that was reported closed."""
         self._proofs.pop(link, None)
         super().discard(link)
 
     async def _review(self, credentials: Credentials) -> None:
-        """Close the links whose proofs have lapsed. With a good certificate they come back."""
+        """Close links whose authentication has lapsed. Peers with valid certificates reconnect."""
         while True:
             await anyio.sleep(REVIEW_S)
             credentials.current()
@@ -211,7 +209,7 @@ class TcpTransport(BaseTransport):
                 logger.warning("%s; connections closed: %d", reason, count)
 
     def start(self, link: StreamLink) -> None:
-        """Give a link that was handed out its tasks."""
+        """Start the task that reads and writes a stream link."""
         self._running().start_soon(link.run)
 
     def room(self) -> int:
@@ -220,12 +218,12 @@ class TcpTransport(BaseTransport):
 
     @property
     def identity(self) -> str | None:
-        """Who this side proves to be (see Link.identity)."""
+        """The identity that this side presents to peers (see Link.identity)."""
         return None if self.credentials is None else self.credentials.subject
 
     @property
     def can_write_at_once(self) -> bool:
-        """Whether links write what is sent before `send` returns, if they are told to."""
+        """Whether links with `immediate` set write their data before `send` returns."""
         return not self._uses_streams()
 
     def _uses_streams(self) -> bool:
@@ -247,7 +245,7 @@ class TcpTransport(BaseTransport):
         parts = self, self.receive_buffer, frame_bytes_max, self.silence_max_s
         link = PlainLink(*parts) if tls is None else SecureLink(*parts, tls)
         try:
-            with anyio.CancelScope(shield=True):  # for one turn, until the link owns the socket
+            with anyio.CancelScope(shield=True):  # briefly, until the link owns the socket
                 await loop.create_connection(lambda: link, sock=sock)
         except OSError:
             sock.close()
@@ -255,7 +253,7 @@ class TcpTransport(BaseTransport):
         if isinstance(link, SecureLink):
             await link.shake_hands()
         self.identify(link, tls)
-        # Nothing was read so far, and nothing is until the caller's task awaits again.
+        # No frame has been delivered yet, and none can be until the caller next awaits.
         self._refuse_if_closing(link)
         link.hand_out(receiver)
         link.start_reading()
@@ -308,7 +306,7 @@ class _TcpListener(abc.ABC):
         await self._stopped.wait()
 
     async def run(self) -> None:
-        """Accept until closed, whatever happens to single connections."""
+        """Accept connections until closed. A failed connection does not stop the listener."""
         try:
             with self._scope:
                 await self._accept_for_ever()
@@ -346,7 +344,7 @@ class _TcpListener(abc.ABC):
 
     @abc.abstractmethod
     async def _accept(self) -> None:
-        """Accept one connection and hand it out."""
+        """Accept one or more connections, and start a link or a handshake for each."""
 
 
 class _ProtocolListener(_TcpListener):
@@ -368,12 +366,12 @@ class _ProtocolListener(_TcpListener):
             for sock in accepted:
                 shake = partial(self._secure, sock)
                 self._owner.start_soon(self._handshakes.run, shake, _remote_of(sock))
-            await anyio.lowlevel.checkpoint()  # these are counted before more are accepted
+            await anyio.lowlevel.checkpoint()  # let the handshakes count towards their limit first
             if failure is not None:
                 raise failure
             return
         made = [loop.connect_accepted_socket(self._make_link, sock) for sock in accepted]
-        with anyio.CancelScope(shield=True):  # links survive their listener, also new ones
+        with anyio.CancelScope(shield=True):  # closing the listener must not cancel new links
             ends = await asyncio.gather(*made, return_exceptions=True)
         for sock, end in zip(accepted, ends, strict=True):
             if isinstance(end, BaseException):
@@ -383,12 +381,12 @@ class _ProtocolListener(_TcpListener):
             raise failure
 
     async def _secure(self, sock: socket.socket) -> None:
-        """Shake hands with a connection, and hand it out."""
+        """Perform the TLS handshake on an accepted socket, and attach its receiver."""
         owner, tls = self._owner, self._new_tls()
         parts = owner, owner.receive_buffer, self._frame_bytes_max, self._silence_max_s
         link = SecureLink(*parts, tls)
         try:
-            with anyio.CancelScope(shield=True):  # for one turn, until the link owns the socket
+            with anyio.CancelScope(shield=True):  # briefly, until the link owns the socket
                 await asyncio.get_running_loop().connect_accepted_socket(lambda: link, sock)
         except BaseException:
             sock.close()
@@ -399,7 +397,7 @@ class _ProtocolListener(_TcpListener):
             link.start_reading()
 
     def _take_waiting(self, first: socket.socket) -> tuple[list[socket.socket], OSError | None]:
-        """Accept who waits behind the first; also return why it ended early, if it did."""
+        """Accept a batch that starts with `first`. Also return any error that cut it short."""
         accepted, sock = [], first
         most = ACCEPTED_MAX if self._owner.credentials is None else ACCEPTED_TLS_MAX
         try:
@@ -437,7 +435,7 @@ def _remote_of(sock: socket.socket) -> str:
 
 
 def _still_there(accepted: list[socket.socket]) -> list[socket.socket]:
-    """Close those whose other side has closed already, where the system tells."""
+    """Close the sockets whose peers are known to have disconnected, and return the rest."""
     found = []
     for sock in accepted:
         if has_peer_closed(sock):
@@ -464,7 +462,7 @@ class _StreamListener(_TcpListener):
             )
 
     async def _secure(self, stream: SocketStream, remote: str) -> None:
-        """Shake hands with a connection, and hand it out."""
+        """Perform the TLS handshake on an accepted stream, and attach its receiver."""
         tls = self._new_tls()
         secured = SecureStream(stream, tls)
         await secured.shake_hands()
@@ -474,7 +472,7 @@ class _StreamListener(_TcpListener):
         link = StreamLink(self._owner, stream, remote, self._frame_bytes_max)
         self._owner.identify(link, tls)
         self._owner.accept(link, self._on_link, self.address)
-        self._owner.start(link)  # also when it was not accepted: `run` closes the stream
+        self._owner.start(link)  # even if `accept` failed, because `run` closes the stream
 
 
 async def _open_stream(ip: str, port: int) -> SocketStream:
@@ -499,12 +497,12 @@ async def _close_socket(sock: socket.socket) -> None:
 async def _resolve(host: str, port: int) -> str:
     """Return the IP address to listen on."""
     found = await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    # A name with both kinds of addresses: IPv4, which every client of the name tries.
+    # Prefer IPv4 if the name has both kinds of address, because every client tries it.
     return min(found, key=lambda info: info[0] != socket.AF_INET)[4][0]
 
 
 async def is_loopback(address: str) -> bool:
-    """Whether only this machine would reach a listener there. Raises ConfigError like `listen`."""
+    """Return whether `listen` would bind a loopback address. Raises ConfigError like `listen`."""
     host, port = parse_address(address)
     try:
         return ipaddress.ip_address(await _resolve(host, port)).is_loopback
@@ -513,7 +511,7 @@ async def is_loopback(address: str) -> bool:
 
 
 def _leave_some(descriptor: int) -> None:
-    """Raise the error of a process that has none left where this is one of the last."""
+    """Raise EMFILE if `descriptor` is among the last few, which are reserved for other uses."""
     if is_one_of_the_last(descriptor):
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 

@@ -1,7 +1,8 @@
-"""TLS on one connection: bytes in, bytes out. Driven by `secure_link.py` and `secure_stream.py`.
+"""The TLS state of one connection, without socket I/O. See `secure_link.py`, `secure_stream.py`.
 
-The TLS of asyncio and uvloop is not used: it takes 256 KiB for each connection before the other
-side has said a word, and cannot end one direction alone. This way all event loops behave alike.
+The TLS support of asyncio and uvloop is not used, because it allocates 256 KiB per connection
+before the peer has sent anything, and cannot half-close. Using this module also makes all event
+loops behave alike.
 """
 
 from __future__ import annotations
@@ -12,47 +13,47 @@ from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.transport.credentials import Credentials, Proof, why
 
 RECORD_BYTES = 16 << 10
-"""The most that one record of TLS carries."""
+"""The maximum payload of a TLS record."""
 HANDSHAKE_BYTES_MAX = 32 << 10
 """A handshake that is unfinished after so many bytes is refused; a real one takes about 1 KiB."""
 EMPTY_RECORDS_MAX = 8
-"""Records without data in _RECORDS_PER_KEY others. They change keys, which takes time."""
+"""The most empty records allowed per `_RECORDS_PER_KEY` data records. Key updates are costly."""
 STRANGER_RECORDS_MAX, STRANGER_BYTES_MAX = 16, 12 << 10
-"""What a side without a certificate may send before it is answered: a HELLO, or an HTTP request."""
+"""Limits on an anonymous peer's input before the first reply. A HELLO or HTTP request fits."""
 _RECORDS_PER_KEY = 10_000
 _HEADER_BYTES = 5
-"""Of a record; the last two are its length."""
+"""The size of a TLS record's header, whose last two bytes hold the record's length."""
 _ENCRYPTED_BYTES_MAX = _HEADER_BYTES + RECORD_BYTES + 256
 _PIECE_BYTES = 64 << 10
-"""Data passes in pieces, because OpenSSL's buffers never shrink."""
+"""Large data is encrypted in chunks of this size, because OpenSSL's buffers never shrink."""
 
 
 class Tls:
-    """One side of a connection. Its methods do not raise: see `failure`.
+    """One side of a TLS connection. Methods report errors in `failure` instead of raising.
 
-    - Nothing is encrypted or decrypted before there is a `proof`.
+    - No data is encrypted or decrypted until the handshake has set `proof`.
     """
 
     def __init__(self, credentials: Credentials, *, accepts: bool, anonymous: bool = False) -> None:
-        """`anonymous`: the side that is accepted need not present a certificate."""
+        """`accepts` selects the server side. With `anonymous`, its peer needs no certificate."""
         self.proof: Proof | None = None
-        """Who the other side is, once the handshake has succeeded."""
+        """The peer's identity, once the handshake has succeeded."""
         self.failure = ""
-        """Why the connection must be closed."""
+        """The error that requires closing the connection, or "" if there is none."""
         self.has_ended = False
-        """The other side has said that no more comes."""
+        """Whether the peer has sent TLS's close notification."""
         self._trust = trust = credentials.current()
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         context = (trust.anonymous if anonymous else trust.server) if accepts else trust.client
         self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side=accepts)
         self._handshake_bytes = self._records = self._empty_records = 0
         self._stranger_bytes: int | None = None
-        """What a side without a certificate has sent, until it is answered."""
+        """The bytes received so far. None unless the peer is anonymous and has had no reply."""
         self._unread = b""
-        """What has come and OpenSSL has not got. It begins with a record."""
+        """Received bytes not yet passed to OpenSSL. They start at a record boundary."""
 
     def shake(self, data: bytes | memoryview) -> bytes:
-        """Go on with the handshake; return what to send, which after a failure says why."""
+        """Advance the handshake, and return the bytes to send, which may be a failure alert."""
         self._handshake_bytes += self._incoming.write(data)
         try:
             self._ssl.do_handshake()
@@ -71,7 +72,7 @@ class Tls:
         del self._ssl, self._incoming, self._outgoing
 
     def encrypt(self, data: bytes) -> bytes:
-        """Return what to send for `data`."""
+        """Return `data` as encrypted TLS records."""
         if len(data) > _PIECE_BYTES:
             starts = range(0, len(data), _PIECE_BYTES)
             return b"".join([self.encrypt(data[at : at + _PIECE_BYTES]) for at in starts])
@@ -83,9 +84,10 @@ class Tls:
         return self._outgoing.read()
 
     def decrypt(self, data: bytes | memoryview) -> bytes:
-        """Return the contents of all records that are complete with `data`.
+        """Return the plaintext of all records that `data` completes.
 
-        OpenSSL gets one at a time: else it works through any number of empty ones in one call.
+        OpenSSL is given one record at a time. Otherwise one call could process any number of empty
+        records, and bypass their limit.
         """
         if self._unread:
             data = self._unread + data
@@ -93,7 +95,7 @@ class Tls:
         while size - at >= _HEADER_BYTES and not (self.failure or self.has_ended):
             end = at + _HEADER_BYTES + (data[at + 3] << 8 | data[at + 4])
             if end > size and end - at <= _ENCRYPTED_BYTES_MAX:
-                break  # the rest comes later; one that is too long is refused by OpenSSL
+                break  # wait for the rest; an oversized record goes on to OpenSSL, which rejects it
             if self._stranger_bytes is not None:
                 self._stranger_bytes += end - at
                 is_many = self._records + len(parts) >= STRANGER_RECORDS_MAX
@@ -107,7 +109,7 @@ class Tls:
                 self.has_ended = not part
             except ssl.SSLWantReadError:
                 self._count_empty()
-            except OSError as error:  # also a stale one of another socket (CPython #148594)
+            except OSError as error:  # may be left over from another socket (CPython #148594)
                 self.failure = f"TLS: {why(error)}"
         self._records += len(parts)
         self._unread = b"" if self.failure or self.has_ended else bytes(data[at:])

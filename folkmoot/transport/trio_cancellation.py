@@ -15,12 +15,12 @@ from typing import Any, Self
 
 
 class Receipt(str):
-    """The reason to cancel a scope with. Call `close()` when the scope has been left."""
+    """A cancellation reason that records its delivery. Call `close()` after leaving the scope."""
 
     was_delivered = False
 
     def watch(self, task: object) -> Self:
-        """Start observing. A task that is already under a cancelled scope may have noticed that."""
+        """Start observing. If `task` is already in a cancelled scope, assume delivery."""
         try:
             self.was_delivered = _is_under_cancelled_scope(task)
         except AttributeError:

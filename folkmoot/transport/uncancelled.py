@@ -1,9 +1,8 @@
-"""Tasks that go on while the body they serve is being cancelled.
+"""Background tasks that keep running while the enclosing `async with` block is cancelled.
 
-A context manager that owns tasks enters a task group around its body, so a cancellation of the body
-cancels those tasks in the same moment. But leaving in order still needs them: a client closes its
-session over a link, a node hands its leadership over. In a shelter they run until their owner ends
-them; the body itself is not shielded from anything.
+Cancelling a block normally cancels the tasks of its task group too. An orderly shutdown still needs
+them, for example to close a client's session or to transfer leadership. These tasks are therefore
+shielded until their owner ends them. The block itself is not shielded.
 """
 
 from __future__ import annotations
@@ -17,9 +16,9 @@ from folkmoot.transport.shelter import SHELTER, shelter_task
 
 
 class UncancelledTasks:
-    """A way to start tasks of `group` that only `end` cancels.
+    """Starts tasks in `group` that only `end` can cancel.
 
-    - `end` is called before the group is left, or leaving it never ends.
+    - `end` must be called before leaving the group, which would otherwise wait forever.
     """
 
     def __init__(self, group: TaskGroup) -> None:
@@ -33,7 +32,7 @@ class UncancelledTasks:
         self._group.start_soon(self.run, function, *args)
 
     async def run(self, function: Callable[..., Awaitable[object]], *args: object) -> None:
-        """Run `function` in the calling task, sheltered."""
+        """Run `function` in the calling task, shielded from cancellation until `end`."""
         shelter_task(self._shelter)
         with anyio.CancelScope(shield=True) as scope:
             self._scopes.add(scope)

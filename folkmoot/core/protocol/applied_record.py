@@ -13,6 +13,6 @@ class AppliedRecord(NamedTuple):
 
     last_index: int = 0
     term: int = 0
-    """The term of that entry. A log without the entry, as in an older copy, voids the record."""
+    """The term of `last_index`. The record is void if the log, such as an old copy, lacks it."""
     faults: tuple[tuple[int, int], ...] = ()
     """The log index and resource ID of each failure."""

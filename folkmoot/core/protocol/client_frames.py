@@ -1,29 +1,31 @@
-"""The frames of a client's connection, in both directions.
+"""The frames that clients and servers exchange.
 
-Pure: no I/O, no clock, no randomness. `transport/frame.py` splits the bytes into frames; this
-module says what a frame's type means, and checks every body before it is used. Wrong
-bodies raise RemoteProtocolError, nothing else.
+Pure: no I/O, no clock, no randomness. `transport/frame.py` splits the byte stream into frames. This
+module defines their types and validates their bodies. A malformed body raises only
+RemoteProtocolError.
 
-A connection begins with HELLO and WELCOME (or REFUSED, then close). A client has one session on it:
+The client sends HELLO. The server replies with WELCOME, or sends REFUSED and closes. A connection
+then carries one session:
 
     client                                   server
     OPEN_SESSION secret, timeout, name  ->
                                         <-   SESSION id, timeout, index, sequence
-    COMMANDS id, first sequence, ...    ->   (the very group that goes into the log)
+    COMMANDS id, first sequence, ...    ->   (the body becomes a group of log entries)
                                         <-   EVENTS [index, previous index, events]
                                         <-   RESULTS first sequence, index, values, errors
     KEEP_ALIVE                          ->
                                         <-   KEPT number, index
 
-THE ORDER ON THE WIRE IS THE ORDER OF DELIVERY: an event of index i comes before the result of any
-command with an index above i, and of one entry the result comes before its events. A read's answer
-with index r comes after all events up to r.
+Frames are sent in the order in which the client must deliver them. An entry's result precedes its
+events, which precede the results of later entries. A read result at index r follows all events up
+to r.
 
-An OPERATION is `[resource, name, args]`, or `[resource, name, args, [fence resource id, fence
-token]]`. `resource` is the id, or, until the client has learned it, `[name, type, type version,
-configuration]`: open (or create) and do, in one entry. The answer to such a command is `[resource
-id, answer, note]` (note: nil, or how the configuration differs). A command that acts for a lease
-has a `LeaseScope` in place of the fence (see `lease_scope.py`).
+An *operation* is `[resource, name, args]`, with an optional fourth field. That field is a fence,
+`[resource ID, token]`, or a `LeaseScope` if the command acts for a lease (see `lease_scope.py`).
+
+`resource` is normally an ID. Until the client knows the ID, it sends `[name, type, type version,
+configuration]`, which opens or creates the resource and runs the command in one entry. The result
+is then `[resource ID, result, note]`, where `note` is nil or describes a configuration mismatch.
 """
 
 from __future__ import annotations
@@ -43,32 +45,32 @@ from folkmoot.transport.codec import announced, count_parts, is_dict_of, pack, p
 from folkmoot.transport.frame import encode_frame
 
 PROTOCOL_VERSION = 2
-"""1 was that of 0.1.0, whose locks and counters had other events and answers."""
+"""Version 1 was used by release 0.1.0, whose locks and counters had other events and results."""
 SECRET_BYTES = 16
 NIL = b"\xc0"
 DIRECTORY = 0
 """The resource id of the directory itself."""
 RESUMED = 0
-"""In KEPT: the sign of life that was acknowledged is the connection's RESUME_SESSION."""
+"""The keep-alive number in a KEPT frame that acknowledges RESUME_SESSION."""
 PROBE = 1 << 61
-"""A flag in the number of a KEEP_ALIVE, only if WELCOME has "probes". A server with a backlog
+"""A flag in a KEEP_ALIVE's number, allowed only if WELCOME has "probes". A server with a backlog
 clears it, so a KEPT that still has it was delayed only by disks and the network.
 """
 NO_TIMEOUT_MS = 0
-"""In SESSION: the session has the process lifetime."""
+"""The timeout in a SESSION frame if the session lasts as long as the client's process."""
 QUESTION = 0
-"""The request id of the read that only shows whether a server serves; others begin at 1."""
+"""The request ID of a read that only checks a server's health. Other reads start at 1."""
 QUESTION_BODY = pack([QUESTION, "linearizable", 0, 0, [[DIRECTORY, "count", []]]])
 STOOD_STILL = "stood still"
-"""A client has lost its session as its process was stopped, or its event loop blocked."""
+"""A cause of session loss: the client's process was paused, or its event loop was blocked."""
 UNSERVED = "unserved"
-"""A client has lost its session as no server answered."""
+"""A cause of session loss: no server responded."""
 TOGETHER_MAX = 100
-"""So many commands can be done all, or none."""
+"""The most commands in one transaction."""
 REQUIRE = "require"
-"""The command of the directory that is nothing but its fence."""
+"""A directory command that does nothing except check its fence."""
 EXISTING = 0
-"""In place of a type's version: what is asked by name is done only where the resource exists."""
+"""A special type version: run the operation only if the named resource already exists."""
 
 
 class FrameType(enum.IntEnum):
@@ -101,12 +103,12 @@ class FrameType(enum.IntEnum):
 COMMANDS, RESULTS = FrameType.COMMANDS, FrameType.RESULTS
 READ, READ_RESULTS = FrameType.READ, FrameType.READ_RESULTS
 KEPT = FrameType.KEPT
-# 32 and above: between members, see core/server/peer.py and core/raft/messages.py
+# Types from 32 up are used between members: see core/server/peer.py and core/raft/messages.py.
 
 
 _OPERATION_BYTES_MIN = 4
 _HEAD_BYTES = 64
-"""More than a frame has before its operations."""
+"""An upper bound on the bytes that precede the operations in a frame body."""
 
 _NONE = type(None)
 
@@ -132,50 +134,51 @@ BODIES: dict[int, tuple[tuple[type, ...], ...]] = {
     FrameType.REFUSED_COMMANDS: ((int,), (str,), (str,)),
     FrameType.ADMIN_RESULT: ((int,), (str, _NONE), (str, bytes, list, dict, int, bool, _NONE)),
 }
-"""The body of each frame that is a msgpack array: the types of its fields, in this order:
+"""The allowed field types of each frame whose body is a msgpack array. The fields are:
 
-HELLO           protocol version, role ("client" or "peer"), cluster id (empty: any), node id (0: a
-                client), the client's name, or {name, token} (of a member what it says of itself:
-                see core/replica/membership/handshake.py)
-WELCOME         protocol version, cluster id, node id, leader's node id (0: none known), leader's
-                client address, the server's limits by name, and "members", the client addresses of
-                the others (to a member: "types", the resource types that the server knows, with
-                their highest versions; "calls", how their commands are called; "limits", those that
-                are replicated)
-REFUSED         error code, message; the connection closes behind it
-OPEN_SESSION    secret (16 random bytes, made by the client: repeating it opens no second session),
-                timeout ms, client name
-RESUME_SESSION  session id, secret, last event index received, first unanswered sequence
-SESSION         session id, timeout ms (NO_TIMEOUT_MS only for a client that has made a process
-                proof), applied index, last applied sequence
-CLOSE_SESSION   session id
-SESSION_ENDED   session id, reason ("expired", "closed", "restored", "unknown"), index (0: unknown)
-RESULTS         first sequence, index of the last, values, errors: [[offset, code, message, data],
-                ...] (nil: none)
-EVENTS          list of [index, previous event index of this session, [event bytes, ...]]; event:
-                pack([resource id, kind, payload]). One that has received all up to `last` takes a
-                batch with previous <= last < index, has had one with index <= last, and has missed
-                something where previous > last (see core/state/sessions/events.py)
-KEEP_ALIVE      session id, low water (highest sequence up to which all answers arrived), last event
-                index, number
-KEPT            the number of the keep-alive (0: RESUME_SESSION), index; see also `kept_frame`
-READ            request id, consistency, at least this index, after this sequence of the session,
-                operations
-READ_RESULTS    request id, index, values, errors (as RESULTS)
-LEADER          leader's node id (0: none), leader's client address
-MEMBERS         the client addresses of all other members: they have changed
-ADMIN           request id, operation, arguments
-ADMIN_RESULT    request id, error code (nil: none), result or message
-REFUSED_COMMANDS first sequence, error code, message: it and all commands of this connection behind
-                it were not taken and never will be; the client goes on from that sequence
-CANCEL          session id, sequences whose callers have given up; only if WELCOME has "cancel"
-COMMANDS is not an array: COMMANDS_HEADER (see core/protocol/batch.py) and a msgpack array of
-operations, as it goes into the log.
+HELLO            protocol version, role ("client" or "peer"), cluster ID (empty for any), node ID
+                 (0 for a client), and the client's name or {name, token}. A member sends its
+                 description instead (core/replica/membership/handshake.py).
+WELCOME          protocol version, cluster ID, node ID, leader's node ID (0 if unknown), leader's
+                 client address, and a dict. For a client, the dict has the server's limits and
+                 "members", the other members' client addresses. For a member, it has "types" (the
+                 highest version of each resource type), "calls" (their command signatures) and
+                 "limits" (the replicated limits).
+REFUSED          error code, message. The connection then closes.
+OPEN_SESSION     secret, timeout in ms, client name. The client picks 16 random bytes as the
+                 secret. Resending the same secret does not open a second session.
+RESUME_SESSION   session ID, secret, last event index received, first sequence without a result
+SESSION          session ID, timeout in ms, applied index, last applied sequence. The timeout is
+                 NO_TIMEOUT_MS only for a client that has made a process proof.
+CLOSE_SESSION    session ID
+SESSION_ENDED    session ID, reason ("expired", "closed", "restored", "unknown"), index or 0
+RESULTS          first sequence, log index of the last command, values, errors. The errors are nil
+                 or a list of [offset, code, message, data].
+EVENTS           a list of [index, the session's previous event index, events], where each event is
+                 pack([resource ID, kind, payload]). A client that has all events up to `last`
+                 accepts a batch if previous <= last < index. It is a duplicate if index <= last,
+                 and events were missed if previous > last (see core/state/sessions/events.py).
+KEEP_ALIVE       session ID, low-water mark (the sequence up to which all results have arrived),
+                 last event index, keep-alive number
+KEPT             keep-alive number (0 for RESUME_SESSION), index. See also `kept_frame`.
+READ             request ID, consistency, minimum index, the session's sequence that must be
+                 applied first, operations
+READ_RESULTS     request ID, index, values, errors (as in RESULTS)
+LEADER           leader's node ID (0 if none), leader's client address
+MEMBERS          the client addresses of all other members, sent when they change
+ADMIN            request ID, operation, arguments
+ADMIN_RESULT     request ID, error code or nil, result or error message
+REFUSED_COMMANDS first sequence, error code, message. That command and all later ones already sent
+                 on this connection are discarded. The client continues from that sequence.
+CANCEL           session ID, sequences of cancelled calls. Allowed only if WELCOME has "cancel".
+
+COMMANDS is not listed. Its body is COMMANDS_HEADER (core/protocol/batch.py) followed by a msgpack
+array of operations, which is also its format in the log.
 """
 
 
 SMALL_BYTES_MAX = 16 << 10
-"""A frame without operations, values or answers: it has a few numbers and a name."""
+"""The size limit for a client's control frames, which carry no operations."""
 _SMALL = frozenset(
     {
         *(FrameType.HELLO, FrameType.OPEN_SESSION, FrameType.RESUME_SESSION),
@@ -185,23 +188,26 @@ _SMALL = frozenset(
 
 
 def encode(frame_type: FrameType, *fields: object) -> bytes:
-    """One frame with a msgpack array as its body."""
+    """Return a frame whose body is `fields` as a msgpack array."""
     return encode_frame(frame_type, pack(fields))
 
 
 def hash_secret(secret: bytes) -> bytes:
-    """What the log keeps of a session's secret: enough to compare, not enough to resume."""
+    """Hash a session's secret for the log, so that reading the log does not reveal the secret."""
     return hashlib.sha256(secret).digest()
 
 
 def hello_frame(cluster_id: bytes, name: str, token: str) -> bytes:
-    """The first frame of a client; `token` is empty where it has none."""
+    """Return a client's first frame. `token` is empty if the client has no access token."""
     told = {"name": name, "token": token} if token else name
     return encode(FrameType.HELLO, PROTOCOL_VERSION, "client", cluster_id, 0, told)
 
 
 def kept_frame(number: int, index: int, sessions: int) -> bytes:
-    """Return a KEPT frame. Its flags, which older clients ignore, carry the fleet's size."""
+    """Return a KEPT frame, with the bit length of the session count in its flags.
+
+    Older clients ignore the flags.
+    """
     return encode_frame(KEPT, pack((number, index)), sessions.bit_length())
 
 
@@ -216,7 +222,7 @@ def decode(frame_type: int, body: bytes, parts_max: int | None = None) -> list[A
             f"frame type {frame_type} is not known to protocol version {PROTOCOL_VERSION}"
         )
     if len(body) > SMALL_BYTES_MAX:
-        # Before anything is built: a megabyte of empty lists takes a tenth of a second and more.
+        # Check before decoding, because a megabyte of empty lists takes over 100 ms to build.
         if frame_type in _SMALL:
             _refuse(frame_type, f"{len(body)} bytes, {SMALL_BYTES_MAX} are allowed")
         if announced(body[:_HEAD_BYTES]) != len(shape):
@@ -250,34 +256,34 @@ _LEAVES = frozenset({type(None), bool, int, float, str, bytes})
 
 
 READ_OVERHEAD_BYTES = 512
-"""What a READ that waits counts for beside its bytes, on both sides."""
+"""The overhead that clients and servers add to a pending READ's size when they apply limits."""
 PART_BYTES = 32
-"""A list, a dict or a pair of one counts like so many bytes: it takes as long to decode."""
+"""The weight in bytes of one *part*: a list, a dict or a dict entry. It reflects decoding time."""
 PARTS_MIN = 16_384
-"""So many parts an operation may have however small frames are."""
+"""The number of parts that is always allowed, however low the frame size limit is."""
 _PARTS_BESIDE = 8
-"""Parts of an operation beside its arguments: it, its resource, the fence."""
+"""An allowance for an operation's parts other than arguments: its array, resource and fence."""
 
 
 def parts_max(frame_bytes_max: int) -> int:
-    """How many lists, dicts and pairs of dicts the arguments in one frame may consist of."""
+    """Return the limit on lists, dicts and dict entries in the arguments of one frame."""
     return max(frame_bytes_max // PART_BYTES, PARTS_MIN)
 
 
 def frame_parts_max(limits: LimitsConfig) -> int:
-    """The same of a whole frame. Beyond it a frame is refused, before a tenth of it is decoded."""
+    """Return the limit on parts in a whole frame. Decoding stops as soon as it is exceeded."""
     return parts_max(limits.frame_bytes_max) + _PARTS_BESIDE * limits.frame_operations_max
 
 
 def pack_operation(
     name: str, args: Sequence[object], fence: tuple[int, int] | None = None
 ) -> bytes:
-    """An operation without its resource, as `weigh_operation` makes it."""
+    """Encode an operation without its resource, like `weigh_operation` but without the count."""
     return weigh_operation(name, args, fence)[0]
 
 
 def _is_flat(argument: object) -> bool:
-    """Return whether it is an integer, or encoded values by key: neither needs a trial decoding."""
+    """Return whether this is an int or a dict of str to bytes, which need no trial decoding."""
     if type(argument) is dict:
         return {str}.issuperset(map(type, argument)) and is_dict_of(bytes, argument)
     return type(argument) is int
@@ -286,11 +292,10 @@ def _is_flat(argument: object) -> bool:
 def weigh_operation(
     name: str, args: Sequence[object], fence: Sequence[object] | None = None
 ) -> tuple[bytes, int]:
-    """An operation without its resource: what stands behind the resource in its array; and of how
-    many parts its arguments consist (see `parts_max`).
+    """Return an operation's encoded fields after the resource, and its arguments' part count.
 
-    Raises UsageError for arguments that are not plain data or that nest too deep to arrive, and for
-    a name that is no text: servers would close the connection, and again when it is sent again.
+    Raises UsageError if the name is not a string, or the arguments are not plain data or nest too
+    deeply. A server would close the connection on such a frame, and again on every retry.
     """
     if type(name) is not str:
         raise UsageError(f"an operation is called by its name, a text, not by {name!r}")
@@ -300,8 +305,8 @@ def weigh_operation(
         try:
             return pack_checked(fields)[1:], 0 if are_leaves else sum(map(count_parts, args))
         except (ValueError, OverflowError):
-            pass  # a number is too large, or a text is no UTF-8: `pack` says which
-    # Packed at the depth that it has in a READ, so that what passes here passes the server's gate.
+            pass  # an oversized integer or invalid Unicode, which `pack` reports below
+    # Nest the fields as deeply as in a READ frame, so that the depth check matches the server's.
     try:
         data = pack([[fields]])
     except UsageError:  # NumPy scalars are rare, so other calls do not pay for the conversion
@@ -315,10 +320,7 @@ PLAIN_HEAD, FENCED_HEAD = b"\x93", b"\x94"
 
 
 def pack_resource(resource: object, *, fenced: bool = False) -> bytes:
-    """The head of an operation's array, with its resource.
-
-    Put before what `pack_operation` gave.
-    """
+    """Return an operation's array header and resource, to prepend to `pack_operation`'s result."""
     return (FENCED_HEAD if fenced else PLAIN_HEAD) + pack(resource)
 
 
@@ -358,13 +360,13 @@ def read_frame(
 ) -> bytes:
     """A READ frame of operations that are packed already (see `pack_operation`)."""
     fields = pack_checked((request_id, consistency, at_least, after_sequence))
-    return encode_frame(READ, b"\x95" + fields[1:] + _array(operations))  # of five
+    return encode_frame(READ, b"\x95" + fields[1:] + _array(operations))  # 0x95: an array of five
 
 
 def commands_header(body: bytes) -> tuple[int, int, int, int]:
-    """Session id, first sequence, low water and event index of a COMMANDS body.
+    """Return the session ID, first sequence, low-water mark and event index of a COMMANDS body.
 
-    Raises RemoteProtocolError where it is too short to have any operations.
+    Raises RemoteProtocolError if the body is too short to contain operations.
     """
     if len(body) <= COMMANDS_HEADER.size:
         raise RemoteProtocolError(
@@ -376,7 +378,7 @@ def commands_header(body: bytes) -> tuple[int, int, int, int]:
 def answers_frame(
     frame_type: FrameType, number: int, index: int, values: Sequence[bytes], errors: Sequence[bytes]
 ) -> bytes:
-    """A RESULTS or READ_RESULTS frame of answers that are packed already."""
+    """Return a RESULTS or READ_RESULTS frame from values and errors that are already encoded."""
     head = b"\x94" + pack_checked((number, index))[1:]  # the first two of four fields
     return encode_frame(
         frame_type, b"".join((head, _array(values), _array(errors) if errors else NIL))
@@ -384,10 +386,11 @@ def answers_frame(
 
 
 def decode_operations(payload: bytes, parts_max: int | None = None) -> list[Any]:
-    """The operations of a COMMANDS body. Raises RemoteProtocolError unless each has the shape of an
-    operation, and for more than `parts_max` parts: a client's frame, not what is in the log.
+    """Decode the operations of a COMMANDS body, and check their structure.
 
-    Whether resource, operation and arguments make sense is the multiplexer's to say.
+    Raises RemoteProtocolError if one is malformed or there are more than `parts_max` parts. Pass
+    that limit for client frames, but not for log entries. The multiplexer later checks the
+    resources, names and arguments.
     """
     if len(payload) <= COMMANDS_HEADER.size:
         commands_header(payload)
@@ -395,7 +398,7 @@ def decode_operations(payload: bytes, parts_max: int | None = None) -> list[Any]
     if type(operations) is not list or not operations:
         raise RemoteProtocolError("COMMANDS: a list of at least one operation is needed")
     for operation in operations:
-        if type(operation) is list and len(operation) == 3:  # the usual one, checked in place
+        if type(operation) is list and len(operation) == 3:  # the common case, inlined
             resource, name, args = operation
             if type(resource) is int and resource >= 0 and type(name) is str and type(args) is list:
                 continue
@@ -404,10 +407,10 @@ def decode_operations(payload: bytes, parts_max: int | None = None) -> list[Any]
 
 
 def check_count(frame_type: int, body: bytes, operations_max: int) -> None:
-    """Raise RemoteProtocolError where a frame announces more operations than that.
+    """Raise RemoteProtocolError if a frame declares more than `operations_max` operations.
 
-    It is judged before anything is decoded: a megabyte of the smallest operations takes a third of
-    a second. Whether the announced ones are there, and what is malformed, decoding says.
+    This reads only the array header, because decoding a megabyte of tiny operations takes about 300
+    ms. Decoding later verifies that the operations are present and well formed.
     """
     if len(body) <= operations_max * _OPERATION_BYTES_MIN:
         return
@@ -423,9 +426,7 @@ def check_count(frame_type: int, body: bytes, operations_max: int) -> None:
 
 
 def check_operation(operation: object) -> None:
-    """Raise RemoteProtocolError unless `operation` is `[resource, name, args]` or that with a
-    fence.
-    """
+    """Raise RemoteProtocolError unless this is `[resource, name, args]` with an optional fence."""
     if (
         type(operation) is not list
         or not 3 <= len(operation) <= 4
@@ -450,5 +451,5 @@ def check_operation(operation: object) -> None:
 
 
 def error_fields(error: FolkmootError) -> list[Any]:
-    """An error as it travels: [code, message, data]."""
+    """Return the wire form of an error: [code, message, data]."""
     return [error.code, text_of(error, Exception.__str__), getattr(error, "data", None)]

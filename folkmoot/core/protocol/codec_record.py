@@ -15,11 +15,13 @@ from folkmoot.core.errors import BadCommand, CommandError, RemoteProtocolError
 CODEC_LEVEL = 3
 """The feature level that adds the record."""
 CODEC_KEY = "folkmoot.codec"
-"""The configuration key of a claim, the kind of the change event, and the flag in WELCOME."""
+"""The configuration key of a `CodecClaim`. It also names the change event and a WELCOME flag."""
 DEFAULT_CODEC = "msgpack"
 BUILT_IN_CODECS = (DEFAULT_CODEC, "json", "bytes")
 CUSTOM_CODEC = "custom"
-"""The record of any other codec. It names no code, so no client can be led to run any."""
+"""The name recorded for any other codec. It identifies no code, so clients cannot be tricked into
+running any.
+"""
 TYPES_WITH_CODEC = frozenset(
     {
         "election",
@@ -38,13 +40,16 @@ _NAME = re.compile(r"[a-z0-9_.-]{0,32}")
 
 
 class CodecMismatch(CommandError):
-    """A command assumed the wrong record, which is in `data`. The client encodes it again."""
+    """A command used the wrong codec. The client re-encodes it with the one named in `data`."""
 
     code = "folkmoot.codec_mismatch"
 
 
 class CodecClaim(NamedTuple):
-    """What a command by name says about its codec. The default only requests the record."""
+    """The codec information in a command that addresses its resource by name.
+
+    The default value claims nothing, and only asks for the recorded codec.
+    """
 
     codec: str = ""
     """The name to record if the resource has neither a record nor values."""
@@ -53,7 +58,7 @@ class CodecClaim(NamedTuple):
     resource_id: int = 0
     """The resource that the name must still refer to, or 0 for any."""
     is_repeated: bool = False
-    """Whether an earlier copy may be in the log, so that the frame must not be refused."""
+    """Whether this is a retry that may already be in the log. If so, it must not be refused."""
 
 
 def followed(record: str) -> str:
@@ -94,5 +99,5 @@ def decode_refusal(message: str) -> tuple[int, dict[int, str]]:
 
 
 def without_claim(config: Mapping[str, object]) -> dict[str, object]:
-    """Return the machine's own settings."""
+    """Return the configuration without the codec claim, leaving the machine's own settings."""
     return {key: config[key] for key in config if key != CODEC_KEY}

@@ -1,10 +1,11 @@
-"""How a request promises to confirm a grant for which it had to wait.
+"""How a waiting client signals that it will confirm a grant when it receives one.
 
-Pure: no I/O, no clock, no randomness. `core/state/sessions/provisional.py` has the rules.
+Pure: no I/O, no clock, no randomness. Confirmation lets the cluster skip waiters that are paused or
+dead. `core/state/sessions/provisional.py` has the rules.
 
-The promise is part of a number that the client chooses anyway, so it needs no extra command, and
-has no effect below `CONFIRMATION_LEVEL`. Earlier releases never choose these numbers for a lease,
-or for a session with the process lifetime.
+This *promise* is encoded in a number that the client chooses anyway, so it needs no extra command
+and has no effect below `CONFIRMATION_LEVEL`. Earlier releases never choose these numbers for a
+lease, or for a session with the process lifetime.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ from folkmoot.core.protocol.choice import NUMBER_BITS, NUMBER_MAX
 
 CONFIRMATION_LEVEL = 5
 PROMISING_REQUESTS = range(NUMBER_MAX + 1, NUMBER_MAX + 1 + (1 << 22))
-"""A session promises by a request number in this range, not counting the bits of a choice."""
+"""The request numbers, ignoring choice bits, with which a session promises to confirm."""
 PROMISING_ATTEMPT = 1 << 62
-"""A call for a lease promises by this bit of its attempt, because calls share request numbers."""
+"""The attempt bit that promises confirmation for a lease, whose calls share request numbers."""
 ABSENT = "absent"
 """The cause in the `ended` event of a provisional claim that the cluster has dropped."""
 

@@ -1,6 +1,6 @@
-"""The record of a machine's fault, as it is in the log, in snapshots and in files.
+"""The record of a state machine's failure, as stored in the log, in snapshots and in files.
 
-Pure: no I/O, no clock, no randomness. What a fault means is in core/state/machine_faults/.
+Pure: no I/O, no clock, no randomness. core/state/machine_faults/ handles faults.
 """
 
 from __future__ import annotations
@@ -15,39 +15,39 @@ from folkmoot.core import lazy_attrs
 
 MARKED = "stopped the servers"
 CREATE = "'create'"
-"""Stands for whatever command creates a resource: see `Fault.unserved`."""
+"""The `call` recorded for any command that creates a resource. See `Fault.unserved`."""
 TEXT_MAX = 200
-"""Characters of a call, or of an error, that are kept."""
+"""The length, in characters, at which a call or error description is truncated."""
 
 
 @lazy_attrs.frozen
 class Fault:
-    """Why a resource is broken. Replicated: the same on every server.
+    """The reason why a resource is broken. It is replicated, so it must be equal on all servers.
 
-    The error's own text is not in it, as it can differ between servers (by the addresses of
-    objects, by the order of a set); each server writes it to its log.
+    The exception's message is omitted, because object addresses and set order can differ between
+    servers. Each server logs the message instead.
     """
 
     index: int
     """The entry at which the machine failed."""
     resource_id: int
-    """0: the directory, where a known fault only keeps that one command from being applied."""
+    """The failed resource. For the directory (0), a known fault skips only the failing command."""
     call: str
-    """What the machine was asked for: "'set'" is a command, "on_deadline('a')" is not."""
+    """The failed call: a quoted command such as "'set'", or a hook such as "on_deadline('a')"."""
     error: str
-    """What it did: "raised KeyError"."""
+    """How the call failed, such as "raised KeyError"."""
 
     @classmethod
     def of(cls, index: int, resource_id: int, call: str, error: str) -> Fault:
-        """Make one whose texts are bounded: what is cut off a call is told by a checksum."""
+        """Create a fault with truncated texts. A truncated call ends with a checksum."""
         return cls(index, resource_id, bounded(call), error[:TEXT_MAX])
 
     @classmethod
     def unserved(cls, index: int, resource_id: int) -> Fault:
-        """Make the fault of a resource whose type a server does not know, made by entry `index`.
+        """Return the fault for a resource of an unknown type that entry `index` created.
 
-        The same whether the server meets it in the log, where it is created, or in its snapshot.
-        With the directory's id it is that of its `open`.
+        The fault is the same whether the server finds the resource in the log or in a snapshot.
+        With the directory's ID, it refers to the directory's `open` command.
         """
         return cls(index, resource_id, CREATE, "raised UnknownType")
 
@@ -59,24 +59,24 @@ class Fault:
         return cls(*fields)
 
     def marked(self) -> Fault:
-        """Return what an operator marks: the same on all members, whatever stopped each of them."""
+        """Return the fault as an operator marks it, with an error text that all members share."""
         return attrs.evolve(self, error=MARKED)
 
     @property
     def is_command(self) -> bool:
-        """Whether it was a command that failed, and nothing beside it."""
+        """Whether the failed call was a command, rather than a hook."""
         return self.call.startswith("'")
 
     def __str__(self) -> str:
         return f"at entry {self.index} {self.call} {self.error}"
 
     def pack(self) -> list[object]:
-        """Return it as plain data."""
+        """Return the fault as plain data."""
         return [self.index, self.resource_id, self.call, self.error]
 
 
 def bounded(call: str) -> str:
-    """Cut the description of a call that has long arguments, so that it still is no other's."""
+    """Truncate a long call description, and add a checksum so that it stays unique."""
     if len(call) <= TEXT_MAX:
         return call
     return f"{call[:TEXT_MAX]}... {hashlib.sha256(call.encode(errors='replace')).hexdigest()[:16]}"

@@ -1,4 +1,4 @@
-"""Whose a data directory is: what the storage keeps of it, and what members tell each other.
+"""The identity of a data directory, which is stored on disk and exchanged between members.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -9,33 +9,33 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.types import NodeId
 
 NO_CLUSTER = bytes(16)
-"""The cluster id of a directory whose cluster has none yet."""
+"""The placeholder in a directory whose cluster has not been assigned an ID yet."""
 NEVER_RESTORED = bytes(16)
 
 
 @lazy_attrs.frozen
 class Identity:
-    """Whose directory it is."""
+    """The member and cluster that a data directory belongs to."""
 
     directory_id: bytes
-    """16 random bytes, made with the directory. No other one has them, except a copy of it."""
+    """16 random bytes, chosen when the directory is created. Only a copy has the same ID."""
     node_id: NodeId
-    """0, of one that is looked for: whichever it is."""
+    """The member's ID. In the identity that a caller expects to find, 0 matches any member."""
     bootstrap: bytes
-    """What the cluster begins with (core/snapshot/bootstrap.py).
+    """The cluster's encoded initial configuration (core/snapshot/bootstrap.py).
 
-    As long as the cluster has no id, a later one takes its place: nothing has come of the first.
+    It can be replaced until the cluster has an ID, because nothing depends on it before then.
     """
     cluster_id: bytes = NO_CLUSTER
-    """16 bytes that guard every connection, once the first members have agreed on them."""
+    """16 bytes that the initial members agree on. They are checked on every connection."""
     is_founded: bool = False
-    """Whether all of them have stored that id, so that this one may vote."""
+    """Whether all initial members have stored the cluster ID, which allows this one to vote."""
     restore_id: bytes = NEVER_RESTORED
-    """Names the restore that the directory was made by, if it was made from a backup."""
+    """The ID of the restore that created this directory from a backup, if any."""
 
     @property
     def is_blank(self) -> bool:
-        """Whether nothing has come of the directory yet."""
+        """Whether the directory has no cluster ID yet, and was not restored from a backup."""
         return (self.cluster_id, self.restore_id) == (NO_CLUSTER, NEVER_RESTORED)
 
     @property

@@ -18,7 +18,7 @@ LEASE_TTL_MIN_MS = 100
 LEASE_TTL_MAX_MS = 30 * 24 * 3600 * 1000
 LEASE_LABEL_BYTES_MAX = 256
 LEASE_ENDED = "folkmoot.lease_ended"
-"""The directory's event for a lease's followers: [lease number, "expired" or "revoked"]."""
+"""The event for sessions that follow a lease: [lease number, "expired" or "revoked"]."""
 NEEDS_UPGRADE = f"leases need feature level {LEASE_LEVEL}: upgrade all servers first"
 
 
@@ -34,7 +34,7 @@ class LeaseScope(NamedTuple):
     attempt: int
     """Identifies one call of `acquire`, or is 0. See `Context.folkmoot_attempt`.
 
-    Any other value than 0 also makes the session a follower, which receives the lease's events.
+    A nonzero value also subscribes the session to the lease's events.
     """
 
     def __repr__(self) -> str:
@@ -43,7 +43,7 @@ class LeaseScope(NamedTuple):
 
 SCOPE_FIELDS = len(LeaseScope._fields)
 LEASE_AT, PROOF_AT, ATTEMPT_AT = map(LeaseScope._fields.index, ("lease", "proof", "attempt"))
-"""Positions in a decoded scope. Building a `LeaseScope` costs a tenth of a command."""
+"""Field positions in a decoded scope. Building a `LeaseScope` would add 10% to a command's cost."""
 _SHAPES = ((int, int, int, bytes, int), (type(None), type(None), int, bytes, int))
 _PROOF_BYTES_MAX = 32
 

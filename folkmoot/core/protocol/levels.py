@@ -1,30 +1,27 @@
-"""Levels: what all members of a cluster can do, so that none writes what another cannot read.
+"""Feature levels, which keep replicas consistent while a cluster runs mixed releases.
 
-Pure: no I/O, no clock, no randomness. While a cluster is upgraded, server by server, some members
-know more than others. What an entry DOES may then change only for all at once, at one place of the
-log. So the configuration says which level is in force, and a leader raises it when all members,
-those that are away included, have said that they know the higher one.
+Pure: no I/O, no clock, no randomness. During a rolling upgrade, the effect of an entry must change
+on all members at the same log index. The configuration therefore records the active level:
 
-    1. servers 1 and 2 run the new release, which does something else at an entry; 3 the old one.
-    2. a leader raises the level: the entry before it does the old thing everywhere, the one behind
-       it the new thing.
-    3. it does not do so before 3 has the new release, too. From then on the old release refuses to
-       start on this log: it would do the old thing.
+    1. Servers 1 and 2 are upgraded, but keep the old behaviour because server 3 is not.
+    2. Once every member, even one that is now offline, has reported support for the new level, the
+       leader may raise it. Entries after that configuration get the new behaviour everywhere.
+    3. From then on, the old release refuses to open the log, which it would apply differently.
 
-There is a level for the program itself, under the name "", and one for each type of machine, which
-is its `type_version`. Level 1 is the first of each, and is not written down.
+Folkmoot itself has a level, under the name "". Each machine type also has one, which is its
+`type_version`. All levels start at 1, which is not stored.
 
-    program level   what it brought
+    feature level   adds
     1               everything up to 0.3.0 (entries of 0.1.0: `EntryContext.is_first_release`)
     2               machines may publish events of any kind; an entry may own over 65,536 items
     3               resources record the codec of their values; keys can expire by wall time;
                     sessions are reserved for operators
     4               leases; sessions with the process lifetime
-    5 and above     see releases.py; these rise only when they are asked for
+    5 and above     see releases.py; these are activated only on demand
 
-A machine may also gain a command, a parameter or a setting in the same version. So beside the
-levels the configuration lists the CALLS that all members have, each as a checksum. They change
-nothing of what an entry does, only which commands are let into the log
+A machine can gain a command, parameter or setting without a new version. The configuration
+therefore also lists `Calls`: checksums of the command signatures that all members support. They
+determine which commands are admitted to the log, but never what an entry does
 (core/replica/membership/machine_versions.py).
 """
 
@@ -38,9 +35,9 @@ from folkmoot.core.errors import ConfigError
 
 PROGRAM = ""
 PROGRAM_LEVEL = 7
-"""The highest that this program knows."""
+"""The highest feature level that this release supports."""
 LEVEL_1_ITEMS_MAX = 1 << 16
-"""Items that one entry may own at level 1."""
+"""The most items that one entry may own at level 1."""
 REPLACED = "folkmoot.replaced."
 """A level named with this prefix records that a custom machine has a built-in type's name.
 
@@ -50,22 +47,23 @@ other's data. Only clusters of 0.1.0 and earlier have no levels yet.
 
 Levels = Mapping[str, int]
 Shapes = Mapping[str, Mapping[str, Sequence[Any]]]
-"""How commands are called, by type and name: see `Operation.shape`. A setting counts as a command
-with one argument, whose name begins with SETTING.
+"""Command signatures by machine type and command name (see `Operation.shape`).
+
+A setting is listed as a command with one argument, and its name is prefixed with `SETTING`.
 """
 SETTING = "setting "
 Calls = Mapping[str, bytes]
-"""By type, the checksums of all ways to call its commands, sorted and joined."""
+"""For each machine type, the sorted and concatenated checksums of its command signatures."""
 _CHECKSUM_BYTES = 4
 
 
 def level_of(levels: Levels, name: str) -> int:
-    """Return the level in force."""
+    """Return the level recorded for `name`, which defaults to 1."""
     return levels.get(name, 1)
 
 
 def higher(present: Levels, known: Levels) -> dict[str, int]:
-    """Return `present`, raised to what is known."""
+    """Merge two sets of levels, taking the higher level for each name."""
     raised = {name: level for name, level in known.items() if level > level_of(present, name)}
     return {**present, **raised}
 
@@ -76,9 +74,10 @@ def replaced_types(levels: Levels) -> set[str]:
 
 
 def lacking(levels: Levels, known: Levels) -> str:
-    """Say what of the levels in force a program does not know; empty if it knows all.
+    """Describe why a server that supports `known` cannot run at `levels`, or return "".
 
-    A machine that it lacks altogether cannot do anything the old way: it may have been dropped.
+    A machine type that the server lacks entirely is allowed. It may have been retired, and the
+    server has no outdated code for it that could misapply entries.
     """
     theirs, ours = replaced_types(levels), replaced_types(known)
     if missing := theirs - ours:
@@ -94,7 +93,7 @@ def lacking(levels: Levels, known: Levels) -> str:
 
 
 def check_known(levels: Levels, known: Levels, where: str) -> None:
-    """Raise ConfigError where this program would read data otherwise than the one that wrote it."""
+    """Raise ConfigError if this server does not support the levels that the data requires."""
     if lacks := lacking(levels, known):
         raise ConfigError(
             f"{where}: {lacks}. It was written by a later release, or with other machines: "
@@ -103,8 +102,9 @@ def check_known(levels: Levels, known: Levels, where: str) -> None:
 
 
 def forms(commands: Mapping[str, Sequence[Any]]) -> Iterator[tuple[str, int, bytes]]:
-    """Yield each way to call a type's commands: name, count of arguments, and a checksum of the
-    name and of those arguments' types.
+    """Yield (name, argument count, checksum) for each valid argument count of each command.
+
+    The checksum covers the command's name and the types of those arguments.
     """
     for name, (required, *kinds) in commands.items():
         checksum = 0
@@ -115,15 +115,15 @@ def forms(commands: Mapping[str, Sequence[Any]]) -> Iterator[tuple[str, int, byt
 
 
 def calls_of(shapes: Shapes) -> Calls:
-    """Return the calls that a program with these commands has."""
+    """Return the signature checksums of these commands, by machine type."""
     return {name: joined({form[2] for form in forms(one)}) for name, one in shapes.items()}
 
 
 def joined(found: Iterable[bytes]) -> bytes:
-    """Return the checksums of one type as `Calls` has them."""
+    """Sort and concatenate one machine type's checksums, as `Calls` stores them."""
     return b"".join(sorted(found))
 
 
 def checksums(data: bytes) -> set[bytes]:
-    """Undo `joined`."""
+    """Split the result of `joined` into individual checksums."""
     return {data[at : at + _CHECKSUM_BYTES] for at in range(0, len(data), _CHECKSUM_BYTES)}

@@ -1,4 +1,4 @@
-"""One step of the disk, as consensus orders it and the storage does it.
+"""The disk writes that Raft requests and the storage performs.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -14,14 +14,14 @@ from folkmoot.core.types import NodeId
 
 @lazy_attrs.frozen
 class HardState:
-    """The term and the vote: one atomic record, which survives a crash as the log does (§3.8)."""
+    """The current term and vote, which are persisted together atomically (§3.8)."""
 
     term: int = 0
     voted_for: NodeId | None = None
-    """The vote of this very term; cleared only when the term rises."""
+    """The candidate voted for in `term`. It is cleared only when the term rises."""
 
     def may_become(self, term: int, voted_for: int | None) -> bool:
-        """Say whether figure 3.1 allows the change."""
+        """Return whether the change is legal: the term never falls, and its vote is final."""
         if term != self.term:
             return term > self.term
         return self.voted_for is None or voted_for == self.voted_for
@@ -42,9 +42,9 @@ BEGINNING = LogPoint()
 
 @lazy_attrs.define
 class Write:
-    """One step of the disk. Writes are done in order of number.
+    """One request to the storage. Writes are performed in order of `number`.
 
-    Within one the order is: hard state, install, cut, append.
+    Within a write, the order is `hard_state`, `install`, `truncate_after`, `batches`.
     """
 
     number: int
@@ -52,6 +52,7 @@ class Write:
     truncate_after: int | None = None
     batches: list[Batch] = attrs.field(factory=list)
     install: LogPoint | None = None
-    """Discard the whole log and start behind this point, with the snapshot that ends there: all of
-    it or nothing. It begins a write of its own.
+    """If set, atomically replace the whole log with the snapshot that ends at this point.
+
+    An install always starts a new write.
     """

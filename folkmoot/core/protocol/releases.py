@@ -1,10 +1,11 @@
-"""The release that each feature level needs, and the levels that rise without being asked for.
+"""The release that each feature level requires, and which levels activate automatically.
 
 Pure: no I/O, no clock, no randomness.
 
-Raising a level locks earlier releases out of the data. An existing store therefore rises by itself
-only as far as `AUTOMATIC_LEVEL`. An operator raises it to the newest level, and the first use of a
-feature to the level of that feature (core/replica/membership/upgrade.py).
+Raising the level locks earlier releases out of the data, so an existing store is upgraded
+automatically only as far as `AUTOMATIC_LEVEL`. Beyond that, an operator can activate the newest
+level, and the first use of a feature activates the level that it needs
+(core/replica/membership/upgrade.py).
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ class Release(NamedTuple):
 
     version: str
     brings: tuple[str, ...] = ()
-    """The features and corrections that wait for the upgrade to be finished, for operators."""
+    """Descriptions, shown to operators, of the features and fixes that this level enables."""
     machines: tuple[tuple[str, int], ...] = ()
     """From `AUTOMATIC_LEVEL` on, the built-in machines whose version is above 1."""
 
@@ -74,5 +75,5 @@ def lacks_newest_level(version: str) -> bool:
 
 
 def waiting_above(level: int) -> list[str]:
-    """Return what the levels above this one bring."""
+    """Return the features and fixes that require a level above `level`."""
     return [text for one, release in RELEASES.items() if one > level for text in release.brings]

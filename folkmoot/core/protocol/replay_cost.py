@@ -9,16 +9,16 @@ from __future__ import annotations
 from folkmoot.core.config import StorageConfig
 
 BATCH_US = 30
-"""Reading, verifying and starting one batch."""
+"""The cost of reading and verifying one batch, and of preparing to apply it."""
 ENTRY_US = 5
-"""One entry. Each unit of work that it charges to its batch adds a microsecond."""
+"""The base cost of an entry. Each unit of work that it charges to its batch adds 1 µs."""
 RESOURCE_US = 60
-"""Creating a resource, and later removing it."""
+"""The cost of creating a resource and later removing it."""
 LOG_BYTES_PER_US = 256
 _RECORD_BYTES_PER_US = 8
 _ITEM_BYTES_PER_US = 128
 AUTOMATIC_LIMIT_US = 100_000
-"""About a quarter of the time that a server's process takes to start."""
+"""The default replay time that triggers a compaction: about a quarter of a server's start-up."""
 
 
 def restore_us(record_bytes: int, item_bytes: int) -> int:

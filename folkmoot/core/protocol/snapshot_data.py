@@ -1,26 +1,26 @@
-"""The snapshot as data: what the state freezes at an index, and what it is restored from.
+"""The snapshot data that the replicated state and the storage exchange.
 
-Pure: no I/O, no clock, no randomness. It is the boundary between the replicated state, which knows
-what records and entries mean (core/state/snapshot_freeze.py makes a `Frozen`,
-core/state/multiplexer.py restores from a `SnapshotSource`), and the storage, which keeps both and
-knows neither (core/storage/snapshots/compaction.py).
+Pure: no I/O, no clock, no randomness. The state produces a `Frozen`
+(core/state/snapshot_freeze.py), and is restored from a `SnapshotSource`
+(core/state/multiplexer.py). The storage keeps the data without interpreting it
+(core/storage/snapshots/compaction.py).
 
-The snapshot up to a COMPACTION INDEX S holds two kinds of things, and is a snapshot:
+A snapshot at the *compaction index* S has two kinds of content:
 
-    records   one for the core (log time and the like), one per session, one per resource: what is
-              not owed to single entries. A record stands until another replaces it.
-    items     what machines owe to single entries: the entries themselves (index, log time, session,
-              resource, name, arguments), as long as one of the items that they own lives.
+- *Records* hold serialized state. There is one for global state such as log time, one per session
+  and one per resource. A record stays valid until a newer one replaces it.
+- *Items* are pieces of state, such as map values, that are restored from the entry that wrote them.
+  The snapshot keeps that entry (index, log time, session, resource, name and arguments) as long as
+  any of its items is live.
 
-An item is named by (index, ordinal): the entry that owns it, and its number among that entry's
-items. WHAT LIVES is decided where entries are applied and nowhere else: an item lives from the
-entry that retained it to the one that superseded it. An item may be dropped from the snapshot only
-if what superseded it has an index at or below S: so liveness is frozen with S, never recomputed
-later.
+An item is identified by (index, ordinal): the entry that owns it, and its position among that
+entry's items. It is live from the entry that retains it until one that supersedes it. Only the code
+that applies entries decides this. An item may be dropped only if it was superseded at or before S,
+so liveness is captured at S and never recomputed later. Otherwise:
 
-    1. set a=1 at 10, set a=2 at 30; S is 20. Judged at 30, entry 10 is dead.
-    2. a snapshot at 20 without entry 10 has no `a` at all: a state that never existed.
-    3. a server restored from it would answer a conditional command at 25 differently.
+    1. Entry 10 sets a=1, entry 30 sets a=2, and S is 20. As of entry 30, entry 10 is dead.
+    2. A snapshot at 20 without entry 10 has no `a` at all, a state that never existed.
+    3. A server restored from it gives a different result for a conditional command at 25.
 """
 
 from __future__ import annotations
@@ -43,14 +43,13 @@ class RecordKind(enum.IntEnum):
     """The subject of a snapshot's record. The numbers are on disk."""
 
     CORE = 1
-    """The multiplexer's own; its key is 0."""
+    """The multiplexer's global state. Its key is 0."""
     RESOURCE = 2
     """A resource; its key is the resource's id."""
     SESSION = 3
     """A session; its key is the session's id."""
     CONFIGURATION = 4
-    """Consensus's own, key 0: the members as of the index. A `SnapshotSource` keeps it to itself.
-    """
+    """Raft's configuration at the snapshot's index, with key 0. `SnapshotSource` omits it."""
 
 
 RecordKey = tuple[int, int]
@@ -58,9 +57,9 @@ RecordKey = tuple[int, int]
 
 
 class Parts:
-    """A list of (index, ordinal) in a quarter of the memory that tuples take.
+    """A list of (index, ordinal) pairs that uses a quarter of the memory of tuples.
 
-    Six bytes of log can supersede an item, and megabytes of log lie between two compactions.
+    It can grow long: six bytes of log can supersede an item, and compactions are megabytes apart.
     """
 
     __slots__ = ("_numbers",)
@@ -69,11 +68,11 @@ class Parts:
         self._numbers = array("q", chain.from_iterable(parts))
 
     def append(self, part: tuple[int, int]) -> None:
-        """Add one."""
+        """Add one (index, ordinal) pair."""
         self._numbers.extend(part)
 
     def extend(self, parts: Iterable[tuple[int, int]]) -> None:
-        """Add several."""
+        """Add several (index, ordinal) pairs."""
         if type(parts) is Parts:
             self._numbers += parts._numbers  # noqa: SLF001 - of this class
         else:
@@ -96,28 +95,28 @@ class Unbooked(chain[tuple[int, int]]):
 
 @lazy_attrs.define(eq=False)
 class Ledger:
-    """The items that entries came to own, and those that were superseded, since the last freeze.
+    """The items that were retained or superseded since the state was last frozen for a snapshot.
 
-    Written while entries are applied, one append each, and read by the compaction. An item of an
-    entry above the last compaction index is live exactly if it is in here and not superseded.
+    Applying entries appends to the ledger, and the compaction reads it. An item written after the
+    last compaction index is live if and only if it is listed as retained and not as superseded.
     """
 
     retained: array[int] = attrs.field(factory=lambda: array("Q"))
     """Entries that own one item each, in order."""
     retained_many: dict[int, int] = attrs.field(factory=dict)
-    """Entries that own several items -> how many: the ordinals from 0 on."""
+    """The item count of each entry that owns several items. Their ordinals start at 0."""
     superseded: array[int] = attrs.field(factory=lambda: array("Q"))
-    """Owners of items with ordinal 0 that are superseded, in no order, each at most once."""
+    """The indexes of entries whose item 0 was superseded, unordered and without duplicates."""
     superseded_parts: Parts = attrs.field(factory=Parts)
-    """Items with another ordinal that are superseded: (index, ordinal)."""
+    """Superseded items with a nonzero ordinal, as (index, ordinal)."""
     named: dict[int, int] = attrs.field(factory=dict)
-    """Entries that named their resource and retained something -> the resource's id."""
+    """The resource ID of each retained entry that addressed its resource by name."""
     deleted: list[int] = attrs.field(factory=list)
-    """Resources that were deleted while they may have had items: all of them are dead."""
+    """The IDs of deleted resources that may have had items. All their items are dead."""
     restated: dict[int, bytes] = attrs.field(factory=dict)
-    """Entries that are kept as another operation -> packed (name, arguments)."""
+    """By entry index, an encoded (name, arguments) to store instead of the original operation."""
     unbooked: list[Unbooked] = attrs.field(factory=list)
-    """Superseded items that are not listed above yet. A freeze books them all before it ends."""
+    """Superseded items not yet moved to the fields above. A freeze moves them before it ends."""
 
     def book_some(self, count: int) -> bool:
         """Move up to `count` items out of `unbooked`. Return False if it was empty."""
@@ -131,7 +130,7 @@ class Ledger:
         return True
 
     def extend(self, later: Ledger) -> None:
-        """Go on with what came behind it."""
+        """Append the contents of a later ledger."""
         self.retained.extend(later.retained)
         self.retained_many.update(later.retained_many)
         self.superseded.extend(later.superseded)
@@ -143,21 +142,21 @@ class Ledger:
 
 
 Trim = Callable[[int, str, list[Any], Sequence[int]], tuple[str, list[Any]]]
-"""(resource id, name, arguments, live ordinals) -> what of the entry is worth keeping."""
+"""Reduces an entry to its live items: (resource ID, name, args, live ordinals) -> (name, args)."""
 
 
 @lazy_attrs.define(eq=False)
 class Frozen:
-    """The state as of `index`, as far as it differs from the last freeze. Handed over complete."""
+    """All state changes between the previous freeze and `index`, ready to be written to disk."""
 
     index: int
     """The compaction index S."""
     log_time: int
     ledger: Ledger
     records: dict[RecordKey, bytes | None]
-    """Records that are new or changed since the last freeze; None: there is none any more."""
+    """Records that were added or changed since the previous freeze. None marks a deletion."""
     trim: Trim
-    """May be called from another thread."""
+    """Removes dead items from an entry. It may be called from another thread."""
     minimize: bool = False
     """Also rewrite files with few dead entries, because a snapshot transfer lacks space."""
 
@@ -171,21 +170,21 @@ class Items:
     sessions: Sequence[int]
     resources: Sequence[int]
     operations: Sequence[list[Any]]
-    """[name, arguments] each."""
+    """The [name, arguments] of each entry."""
     ordinals: Mapping[int, Sequence[int]]
-    """Position -> the ordinals that live, rising; for every position that is not in here, ONE."""
+    """The live ordinals, ascending, by list position. An absent position has only ordinal 0."""
 
 
 class SnapshotSource(Protocol):
-    """A snapshot that is read back. Both raise StorageCorrupt for bytes that do not verify.
+    """A reader of a stored snapshot. Both methods raise StorageCorrupt for damaged data.
 
-    Each step of an iteration is bounded, so that a server can do something else in between.
+    Each iteration step does a bounded amount of work, so that a server can interleave other work.
     """
 
     def records(self) -> Iterator[tuple[int, int, bytes]]:
-        """Yield (kind, id, bytes): the core first, then resources, then sessions; ids rise."""
+        """Yield (kind, ID, bytes) for the core, then resources, then sessions, by ascending ID."""
         ...
 
     def items(self) -> Iterator[Items]:
-        """Yield the live entries, in order of index over all. After `records` is exhausted."""
+        """Yield the live entries in index order. Call this after `records` is exhausted."""
         ...

@@ -1,12 +1,12 @@
-"""The parts of a snapshot: points, files, and the table that describes them to others.
+"""Descriptions of the files that make up a snapshot.
 
-Pure: no I/O, no clock, no randomness. MANIFEST lists these files
-(core/storage/metadata/manifest.py); an archive of them (core/storage/snapshots/archive.py) is told
-to a follower, and stands in a backup, by its table.
+Pure: no I/O, no clock, no randomness. MANIFEST lists these files locally
+(core/storage/metadata/manifest.py). For a follower or a backup, they form an *archive*
+(core/storage/snapshots/archive.py), whose contents an `ArchiveTable` lists.
 
-The id of an archive is a hash of its table, which names every file by who made it, its number
-there, its size and its chain. So equal ids mean equal bytes, and a file with the same line in two
-tables need not be sent again.
+The table identifies each file by the node that created it, its file ID on that node, its size and
+its chained checksum. An archive's ID is a hash of its table, so equal IDs imply equal contents. A
+file that appears in two tables need not be transferred twice.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from folkmoot.core.protocol.log_write import LogPoint
 from folkmoot.transport.codec import pack, unpack
 
 FILE_HEADER_BYTES = 128
-"""No snapshot file is shorter (core/storage/snapshots/snapshot_file.py)."""
+"""The size of a snapshot file's header (core/storage/snapshots/snapshot_file.py)."""
 FILES_MAX = 1 << 16
 """More files than this in one table are refused when it is decoded."""
 _NUMBER_MAX = (1 << 64) - 1
@@ -40,23 +40,22 @@ class FileKind(enum.IntEnum):
 
 @lazy_attrs.frozen
 class SnapshotFileEntry:
-    """One file of the snapshot: what lives of the entries `first_index`..`last_index`."""
+    """One snapshot file, which holds the live data of entries `first_index`..`last_index`."""
 
     kind: FileKind
     file_id: int
     first_index: int
     last_index: int
     end: int
-    """Its size in bytes."""
+    """The file's size in bytes. `chain` is its chained checksum at that offset."""
     chain: int
 
 
 def check_files(index: int, files: Sequence[SnapshotFileEntry]) -> str:
-    """Return why these cannot be the files of a snapshot that speaks for `index`; empty if they
-    can.
+    """Return why `files` is not a valid snapshot at `index`, or "" if it is.
 
-    The state file is first, of exactly that index; the others are items files in order of index, at
-    or below it, without overlap. Index 0 is that of no snapshot.
+    The state file must come first, and end at `index`. Items files follow in index order, without
+    overlapping or passing `index`. An index of 0 means that there is no snapshot.
     """
     if not index:
         return f"snapshot files {files} without a snapshot" if files else ""
@@ -79,18 +78,18 @@ def check_files(index: int, files: Sequence[SnapshotFileEntry]) -> str:
 
 @lazy_attrs.frozen
 class ArchiveFile:
-    """One file, by the name that it has everywhere."""
+    """A snapshot file, identified in the same way on every member."""
 
     origin: int
-    """The node that made it."""
+    """The ID of the node that created the file."""
     entry: SnapshotFileEntry
-    """Its `file_id` is the origin's."""
+    """The file's description, with the `file_id` that it has on the `origin` node."""
 
     @property
     def identity(self) -> tuple[int, int, int]:
-        """What no two files share: who made it, its number there, and its chain.
+        """A unique key for the file: its origin, its file ID there, and its chained checksum.
 
-        The numbers of a node may come again in a cluster that was restored from a backup.
+        The checksum is needed because file IDs can repeat after a restore from a backup.
         """
         return self.origin, self.entry.file_id, self.entry.chain
 
@@ -122,17 +121,17 @@ class ArchiveTable:
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of all files."""
+        """The total size of all files."""
         return sum(one.entry.end for one in self.files)
 
     def encode(self) -> bytes:
-        """Return its bytes, from which `archive_id` is made."""
+        """Return the encoded table, which `archive_id` hashes."""
         point = list(attrs.astuple(self.point))
         return pack([self.cluster_id, self.epoch, point, [one.encode() for one in self.files]])
 
     @classmethod
     def decode(cls, data: bytes) -> ArchiveTable:
-        """Rebuild it. Raises RemoteProtocolError for bytes that are no table."""
+        """Decode and validate a table. Raises RemoteProtocolError if it is invalid."""
         fields: Any = unpack(data)
         try:
             cluster_id, epoch, point, files = fields
@@ -155,7 +154,7 @@ class ArchiveTable:
         return table
 
     def check(self) -> str:
-        """Return why no MANIFEST could list these files; empty if one could."""
+        """Return why these files are not a valid snapshot, or "" if they are."""
         if not self.files:
             return f"no files for index {self.point.index}"
         if len({one.identity for one in self.files}) != len(self.files):
@@ -167,7 +166,7 @@ class ArchiveTable:
 
 
 def _numbers(fields: Sequence[object]) -> list[int]:
-    """Return fields that are numbers as MANIFEST holds them. Raises ValueError or TypeError."""
+    """Return `fields` if all are unsigned 64-bit integers. Raises ValueError or TypeError."""
     numbers = [field for field in fields if type(field) is int and 0 <= field <= _NUMBER_MAX]
     if len(numbers) != len(fields):
         raise ValueError(f"{fields!r:.80} are not all numbers")

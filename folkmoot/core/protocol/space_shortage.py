@@ -1,6 +1,6 @@
-"""A shortage of disk or memory: which server has it, and what clients are told.
+"""Reports that a server is low on disk space or memory, and the errors that clients get.
 
-Pure: no I/O, no clock, no randomness. When there is one is decided in core/budget/.
+Pure: no I/O, no clock, no randomness. core/budget/ detects shortages.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from folkmoot.core.protocol.client_frames import DIRECTORY
 from folkmoot.core.types import NodeId
 
 CLEAR_FACTOR = 1.25
-"""What is low stays so until this many times the reserve is free, lest it flutter."""
+"""A shortage ends only when this multiple of the reserve is free, which prevents flapping."""
 
 
 class Supply(enum.IntEnum):
-    """A supply that may run low. The numbers are in the log and in frames of members."""
+    """The resource that is running low. The values appear in the log and in peer frames."""
 
     DISK = 1
     MEMORY = 2
@@ -42,25 +42,25 @@ _MESSAGES = {
 
 @lazy_attrs.frozen
 class Shortage:
-    """A disk or memory that is low, as the last look found it."""
+    """A server's shortage of disk space or memory, as last measured."""
 
     node_id: int
     free_bytes: int
     reserve_bytes: int
     supply: Supply = Supply.DISK
     is_spent: bool = attrs.field(default=False, eq=False)
-    """The disk is full. Only the leader is told this."""
+    """Whether the disk is full, rather than just low. Only the leader receives this field."""
     command_bytes_per_s: float = attrs.field(default=math.inf, eq=False)
-    """The rate at which the leader may propose commands. Only the leader is told this."""
+    """The rate at which the leader may propose commands. Only the leader receives this field."""
 
     def message(self) -> str:
-        """What a client is told whose command is refused."""
+        """Return the error message for a rejected command. It is replicated, so must not change."""
         return _MESSAGES[self.supply].format(
             free=self.free_bytes, server=self.node_id, reserve=self.reserve_bytes
         )
 
     def marker(self) -> list[object]:
-        """The operation that stands in the log for one that was refused."""
+        """Return the operation that replaces a rejected command in the log."""
         return [DIRECTORY, "no_room", [*attrs.astuple(self)[:3], int(self.supply)]]
 
 
@@ -70,11 +70,11 @@ class SpaceReport:
 
     node_id: NodeId
     allowance_bytes: int
-    """How much more log it can store before it is full. Negative beyond that point."""
+    """How many more log bytes the member can store before it is full. Negative after that."""
     free_bytes: int
     shortage: Shortage | None = None
 
     @property
     def is_full(self) -> bool:
-        """Whether it stores only entries that the cluster cannot commit without it."""
+        """Whether the disk is full, so the member stores only entries that need it to commit."""
         return self.shortage is not None and self.shortage.is_spent

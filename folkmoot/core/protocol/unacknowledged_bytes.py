@@ -1,7 +1,7 @@
-"""The bytes that all sessions together keep for their clients, and the share of each.
+"""Accounting for the results and events that sessions retain until clients acknowledge them.
 
-Pure: no I/O, no clock, no randomness. Part of the replicated state, so equal on every server where
-the index is: what is kept is weighed by fixed numbers, not by what one server's memory says.
+Pure: no I/O, no clock, no randomness. The totals are replicated state, and must be equal on all
+servers at a given index. Sizes are therefore estimated with constants instead of measured.
 """
 
 from __future__ import annotations
@@ -11,24 +11,24 @@ from collections.abc import Sequence
 from folkmoot.core import lazy_attrs
 
 EVENT_BYTES = 100
-"""What an event takes in memory beside its own bytes."""
+"""The estimated memory overhead of one event."""
 RESULTS_BYTES = 280
-"""What the answers to the commands of one frame take beside the answers."""
+"""The estimated memory overhead of the results of one COMMANDS frame."""
 ANSWER_BYTES = 40
-"""What the smallest answer takes."""
+"""The estimated memory use of the smallest result."""
 
 
 def weight_of_events(events: Sequence[bytes]) -> int:
-    """Return what events take in memory, about. One that many sessions have is weighed in each."""
+    """Estimate the memory that events use. A shared event counts in full for each session."""
     return EVENT_BYTES * len(events) + sum(map(len, events))
 
 
 @lazy_attrs.define(eq=False)
 class KeptTotal:
-    """Bytes of answers and events that clients have not acknowledged, of all sessions.
+    """The total size of all sessions' unacknowledged results and events.
 
-    Each session has bounds of its own. Only while all together keep more than `bytes_max`, none may
-    keep more than its share of that: who keeps little goes on as before.
+    Each session has its own limits. While the total exceeds `bytes_max`, a session is also limited
+    to an equal share of `bytes_max`, so sessions that retain little are unaffected.
     """
 
     bytes_max: int = 1 << 62
@@ -37,16 +37,16 @@ class KeptTotal:
 
     @property
     def is_much(self) -> bool:
-        """Whether who keeps most should give way, before who comes next has no room."""
+        """Whether over 75% of the limit is used, so the largest users should free some space."""
         return self.size_bytes > self.bytes_max // 4 * 3
 
     @property
     def share(self) -> int:
-        """What each session may keep when all keep as much as they may."""
+        """Each session's equal share of `bytes_max`."""
         return self.bytes_max // max(self.sessions, 1)
 
     def bound(self, most: int) -> int:
-        """Return how many bytes a session may keep now that may keep `most` otherwise."""
+        """Return a session's current byte limit, given its normal limit `most`."""
         if self.size_bytes <= self.bytes_max:
             return most
         return min(most, self.share)

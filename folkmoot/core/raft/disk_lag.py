@@ -1,15 +1,16 @@
-"""Whether a leader's own disk is so far behind the others that another member should lead.
+"""Detects when the leader's disk lags so far that another member should lead.
 
-Pure: no I/O, no clock, no randomness. The leader (leader.py) asks at each heartbeat.
+Pure: no I/O, no clock, no randomness. The leader (leader.py) checks at each heartbeat.
 
-Writes go on beside the heartbeats, so no election removes a leader whose disk hangs (bug F8):
+Disk writes do not block heartbeats, so no election replaces a leader whose disk hangs (bug F8):
 
-    1. the leader's disk stops; its followers are a majority, and entries are still committed
-    2. the leader applies only what its own disk has (bug B9), so its state stands still
-    3. it ends sessions and fires deadlines by that state: the lock of a dead client is never freed
+    1. The leader's disk stalls. Its followers form a majority, so entries still commit.
+    2. The leader applies only entries that are durable locally (bug B9), so its state stalls too.
+    3. Session expiry and deadlines depend on that state, so a dead client's lock is never released.
 
-Only the time after an entry was committed without this disk counts. A majority that has stored the
-entry by itself can also elect and serve by itself; without one, handing over would not help.
+Lag is measured only from the time when an entry commits without the leader's disk. A majority that
+stored the entry can also elect a leader and serve. Without such a majority, a transfer would not
+help.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ from __future__ import annotations
 from folkmoot.core.raft.state import State
 
 PATIENCE_TIMEOUTS = 2
-"""So many election timeouts of lag are borne: one slow sync is not worth a change of leader."""
+"""The lag to tolerate, in election timeouts. One slow sync is not worth a leader change."""
 
 
 class DiskLag:
-    """Follows one entry at a time to the own disk. All times are log time, in ms."""
+    """Tracks one entry at a time until it is durable locally. Times are log time, in ms."""
 
     __slots__ = ("_appended_at", "_index", "_lag_from", "_state")
 
@@ -30,9 +31,9 @@ class DiskLag:
         self._index = self._appended_at = self._lag_from = 0
 
     def overdue_ms(self, now: int) -> int:
-        """Return for how long the own disk has lacked a committed entry, if too long; else 0.
+        """Return how long the local disk has lacked a committed entry, or 0 if that is tolerable.
 
-        While the entry stays missing this is repeated at growing intervals.
+        Each report restarts the measurement, so reports about one entry come at growing intervals.
         """
         state = self._state
         if state.effects.durable_index >= self._index:
@@ -40,7 +41,8 @@ class DiskLag:
             self._lag_from = now
         elif state.commit_index < self._index:
             self._lag_from = now
-        # Where all disks are equally slow, any of them may be one whole sync behind the others.
+        # If all disks are equally slow, any of them may trail by a whole sync. The tolerance
+        # therefore grows with the time that the other members took.
         others_ms = self._lag_from - self._appended_at
         lag_ms = now - self._lag_from
         if lag_ms <= PATIENCE_TIMEOUTS * state.config.election_timeout_s * 1000 + 2 * others_ms:

@@ -1,35 +1,30 @@
-"""Effects of consensus: messages, writes, reads, trace; and the gate before the messages.
+"""Collects Raft's outputs, and holds each message until the state that it reports is durable.
 
-Pure: no I/O, no clock, no randomness. Not the disk: a `Write` is a wish with a number, and
-`durable(number)` is the driver's word that every wish up to that number is on disk.
+Pure: no I/O, no clock, no randomness. A `Write` is a numbered request to the storage. The driver
+calls `durable(number)` once every write up to that number is on disk.
 
-PERSIST BEFORE YOU SPEAK (§3.8) lives here and nowhere else. A message leaves only when the writes
-that it reveals are durable:
+This is the only module that enforces "persist before sending" (§3.8):
 
-    send                every message reveals the term, and a vote request the vote: it waits for
-                        the newest write of the hard state
-    send_when_stored    an append's reply reveals that entries are stored: it waits for every write
-                        so far
+- `send` waits for the latest write of the term and vote, because every message carries the term.
+- `send_when_stored` waits for all writes so far, because the reply acknowledges stored entries.
 
-A leader's appends take the first road and, since its term was durable before it could win, leave at
-once, before its own disk has the entries (§10.2.1). What it may not do is count itself; for that
-`durable_index` is asked.
+A leader's appends use `send`. Its term was durable before it won, so they leave at once, before its
+own disk has the entries (§10.2.1). It counts itself towards a quorum only up to `durable_index`.
 
-Two appends that a disk confirms together need one reply: the later says more than the earlier.
+If two successful replies wait for the same write, only the later one is sent. A truncation drops
+held replies that acknowledge truncated entries:
 
-    1. leader of term 5 appends 8..10; the write has number 4, the reply that says "10" is held
-    2. leader of term 6 appends 8..9; write 5 cuts after 7 and appends; the held reply is dropped
-    3. durable(5) comes, covering both: were the reply still there, it would claim an index 10 that
-       this disk does not hold
+    1. The leader of term 5 appends 8..10. The reply that acknowledges 10 waits for write 4.
+    2. The leader of term 6 appends 8..9. Write 5 truncates after 7, and the held reply is dropped.
+    3. `durable(5)` covers both writes. The reply would now claim an entry that the disk lacks.
 
-The reply of step 1 could not cause harm (a candidate that counts it needs a majority that voted for
-the leader of term 6 as well), but "what is acknowledged is durable at that moment" then holds
-without an argument, and can be checked from outside.
+Raft would be safe even with that reply, because the old leader needs a majority, which overlaps the
+one that elected its successor. Dropping it gives a simpler invariant that tests can observe: an
+entry is durable at the moment when it is acknowledged.
 
-An INSTALL puts the snapshot in the place of the whole log (§5.1). The disk has the old log
-until it is done, and afterwards nothing of it. What both have in common is what was committed and
-told, so until then nothing above that counts as durable: neither what is discarded, nor the
-snapshot.
+Installing a snapshot replaces the whole log (§5.1). Until that write completes, the disk may hold
+either the old log or the snapshot. Both contain the entries already reported to the driver as
+committed, so only those count as durable in the meantime.
 """
 
 from __future__ import annotations
@@ -54,7 +49,7 @@ class ReadState:
 
 @lazy_attrs.define
 class LogRead:
-    """Batches that `peer` needs and memory no longer has; answer with `Raft.log_read`."""
+    """A request to load uncached batches for `peer`. Pass the result to `Raft.log_read`."""
 
     peer: NodeId
     first_index: int
@@ -63,21 +58,21 @@ class LogRead:
 
 @lazy_attrs.define
 class Ready:
-    """Everything that should happen now; true when there is anything to do, as `is_news` says.
+    """The work that the driver should do now. It is falsy if there is none.
 
-    The order in which a driver handles the parts does not matter for safety, save that writes reach
-    the disk in order and `durable` is only told about what is.
+    The driver may handle the fields in any order. It must perform the writes in order, and call
+    `Raft.durable` only for writes that are on disk.
     """
 
     messages: list[tuple[NodeId, Message]]
     writes: list[Write]
     commit_index: int
-    """Apply up to here: committed, and durable on this server (bug B9)."""
+    """The index to apply up to. It is both committed and durable on this server (bug B9)."""
     advanced: bool
-    """`commit_index` rose since the last time."""
+    """Whether `commit_index` has risen since the previous `Ready`."""
     reads: list[ReadState]
     reads_lost: list[int]
-    """Tokens of reads that will get no index: leadership moved, or the leader refused."""
+    """Tokens of failed reads: the leader is unknown, changed, refused or did not reply."""
     log_reads: list[LogRead]
     trace: list[TraceEvent]
     is_news: bool = True
@@ -87,12 +82,13 @@ class Ready:
 
 
 class Effects:
-    """Collects the effects of a turn.
+    """Accumulates outputs until the next call of `Raft.ready`.
 
-    - Writes are numbered 1, 2, 3, ...; a held message leaves when its write's number is durable.
-    - `durable_index` is the end of the log's durable part; a cut lowers it at once (bug B7), and so
-      does an install.
-    - An entry never becomes durable before the term that it belongs to: one ordered queue (bug A2).
+    - Writes are numbered from 1. A held message is released once the write that it awaits is
+      durable.
+    - `durable_index` is the last durable log index. Queuing a truncation or a snapshot install
+      lowers it immediately (bug B7).
+    - An entry never becomes durable before its term, because all writes share one queue (bug A2).
     """
 
     __slots__ = (
@@ -125,7 +121,7 @@ class Effects:
         self.log_reads: list[LogRead] = []
         self.trace: list[TraceEvent] = []
         self.is_watched = False
-        """Whether commits are traced, too: there are as many as writes."""
+        """Whether to trace commits too. They are as frequent as writes, so this is optional."""
         self._nothing = Ready([], [], 0, False, [], [], [], [], is_news=False)
         self._open: Write | None = None
         self._written = 0
@@ -137,7 +133,7 @@ class Effects:
         self._durable = 0
         self._held: list[tuple[int, NodeId, Message]] = []
         self._unstored: deque[list[int]] = deque()
-        """[write number, end of the log as far as that write settles it], for pending writes."""
+        """For each pending log write: [write number, `durable_index` once it completes]."""
 
     @property
     def is_term_durable(self) -> bool:
@@ -167,7 +163,7 @@ class Effects:
     def _is_covered(
         earlier: tuple[int, NodeId, Message], later: tuple[int, NodeId, AppendReply]
     ) -> bool:
-        """Return whether both wait for one write and say the same, the later one more of it."""
+        """Return whether both replies await the same write, and the later implies the earlier."""
         message, reply = earlier[2], later[2]
         return (
             earlier[:2] == later[:2]
@@ -180,7 +176,7 @@ class Effects:
     # -- writes --------------------------------------------------------------------------------
 
     def write_hard_state(self, hard_state: HardState) -> None:
-        """Wish for a new term or vote. It stands first in its write."""
+        """Queue a new term or vote. A `Write` stores these before it changes the log."""
         write = self._open
         if write is None or write.install or write.truncate_after is not None or write.batches:
             write = self._begin()
@@ -188,37 +184,37 @@ class Effects:
         self._term_write = write.number
 
     def write_batch(self, batch: Batch) -> None:
-        """Wish for `batch` at the end of the log."""
+        """Queue `batch` to be appended to the log on disk."""
         write = self._open or self._begin()
         write.batches.append(batch)
-        if self._unstored and self._unstored[-1][0] == self._written:  # as `_settles`
+        if self._unstored and self._unstored[-1][0] == self._written:  # `_settles`, inlined
             self._unstored[-1][1] = batch.last_index
         else:
             self._unstored.append([self._written, batch.last_index])
 
     def write_truncation(self, index: int) -> None:
-        """Wish for the log to end at `index`; the durable snapshot is that much shorter at once."""
+        """Queue a truncation after `index`. Later entries stop counting as durable at once."""
         write = self._open
         if write is None or write.truncate_after is not None or write.batches:
             write = self._begin()
         write.truncate_after = index
-        # §3.8, bug B7: never report as stored what is about to be cut.
+        # Entries that are about to be truncated must not be acknowledged (§3.8, bug B7).
         self._disclaim_beyond(index)
         self._settles(index)
 
     def write_install(self, point: LogPoint) -> None:
-        """Wish for the log to start anew behind `point`.
+        """Queue the replacement of the log with a snapshot that ends at `point`.
 
-        Until that is durable no more than what was told as committed is: on either side of it that
-        is the same.
+        Until the write completes, only entries already reported as committed count as durable. The
+        old log and the snapshot agree on those.
         """
         self._begin().install = point
-        # §3.8: neither what is discarded nor what takes its place is stored until it is done.
+        # After a crash, the disk could hold either the old log or the snapshot (§3.8).
         self._disclaim_beyond(self.commit_told)
         self._settles(point.index)
 
     def _disclaim_beyond(self, index: int) -> None:
-        """Take back that, or when, anything above `index` is durable, and what would say so."""
+        """Stop counting entries above `index` as durable, and drop their held acknowledgements."""
         self.durable_index = min(self.durable_index, index)
         for pending in self._unstored:
             pending[1] = min(pending[1], index)
@@ -237,7 +233,7 @@ class Effects:
             self._unstored.append([self._written, last_index])
 
     def durable(self, number: int) -> None:
-        """Believe that every write up to `number` is on disk; release what waited for it."""
+        """Record that all writes up to `number` are on disk, and release the waiting messages."""
         assert self._durable <= number <= self._handed, (
             f"write {number} durable after {self._durable}, of {self._handed} handed out"
         )
@@ -253,11 +249,11 @@ class Effects:
                     waiting.append(entry)
             self._held = waiting
 
-    # -- handing over --------------------------------------------------------------------------
+    # -- output --------------------------------------------------------------------------------
 
     def take(self, commit_index: int) -> Ready:
-        """Return everything collected, and start anew."""
-        # Bug B9: what is applied is never ahead of the own disk.
+        """Return the accumulated effects and clear them."""
+        # A server applies only entries that are durable on its own disk (bug B9).
         told = min(commit_index, self.durable_index)
         assert told >= self.commit_told, f"{told} to apply after {self.commit_told}"
         if not (

@@ -1,37 +1,37 @@
-"""Elections: the timer, the questions, the answers, the count.
+"""The election timer, and the rules for requesting, granting and counting votes.
 
-Pure: no I/O, no clock; randomness is the injected generator. It decides about votes and reports how
-an election stands; changing the role is the node's business.
+Pure: no I/O, no clock; randomness is the injected generator. This module reports the result of an
+election, and node.py changes the role.
 
-Three things together keep elections both live and quiet (any one alone loses liveness when servers
-are partially connected: Cloudflare, 2020; bug A8):
+Three mechanisms prevent needless elections. All are needed to stay available in a partially
+connected network (Cloudflare's outage of 2020; bug A8):
 
-- PRE-VOTE (§9.6). Before raising its term a server asks whether it would win. Nothing durable
-  changes on either side, so a server that comes back from a partition disturbs no leader (bug A7).
-- LEADER STICKINESS (§4.2.3). Who heard a leader within the minimum election timeout refuses both
-  kinds of votes, whatever the term, except when the old leader itself asked for the election.
-- CHECK QUORUM (§6.2), which is the leader's part: see leader.py.
+- Pre-vote (§9.6): a server asks whether it would win before it raises its term. No durable state
+  changes, so a server that returns from a partition does not disrupt the leader (bug A7).
+- Leader stickiness (§4.2.3): a server that has heard from a leader within the minimum election
+  timeout rejects votes and pre-votes of any term, unless that leader initiated the election.
+- Check quorum (§6.2): a leader steps down when it loses contact with a majority. See leader.py.
 
-What stickiness would block for ever is let out elsewhere: a server at a higher term answers an old
-leader with its own term, and the leader steps down and catches up (bug A9).
+Stickiness could shut out a server whose term is higher than the leader's. That server therefore
+rejects appends with its own term, which makes the leader adopt the term and step down (bug A9).
 
-A restart forgets when a leader was last heard, and leases count on that memory, so a server with a
-term stays silent for one minimum election timeout (bug C7):
+The leader lease relies on followers remembering their last heartbeat, which a restart erases. A
+restarted server therefore grants no votes for one minimum election timeout (bug C7). Otherwise:
 
-    1. leader L holds a lease from a heartbeat that F acknowledged; the third server is away
-    2. F restarts within 5 ms and has forgotten the heartbeat; L is cut off
-    3. the third server comes back and asks F: were F to grant, a new leader could write while L
-       still serves reads from its lease
+    1. Leader L holds a lease because F acknowledged a heartbeat. The third server is down.
+    2. F restarts within 5 ms and forgets the heartbeat. L is partitioned.
+    3. The third server returns, wins F's vote and writes, while L still serves reads from its
+       lease.
 
-Time runs from the disk, not from the decision: while a term or vote is not yet durable the timer
-stands still, and it is drawn anew when it is (bug A12: a 200 ms fsync under a 150 ms timeout).
+The timer is suspended while a term or vote is being written, and restarts once that is durable.
+Otherwise a 200 ms fsync would always outlast a 150 ms timeout (bug A12).
 
 Random timers alone split the vote whenever two fire within one message delay, which is common
 between regions. Pre-votes therefore also choose the candidate (`give_way`):
 
-    1. A and B time out together, with equal logs, and their pre-vote requests cross
-    2. both grant, but B, which has the higher ID, also withdraws and restarts its timer
-    3. A's grant follows its request on the same link, so B ignores it and only A raises its term
+    1. A and B time out together, with equal logs, and their pre-vote requests cross.
+    2. Both grant, but B, which has the higher ID, also withdraws and restarts its timer.
+    3. A's grant follows its request on the same link, so B ignores it and only A raises its term.
 
 Source: §3.4, §3.6.1, §3.8, §4.2.3, §9.6; §3.10 for transfers.
 """
@@ -47,18 +47,18 @@ from folkmoot.core.raft.trace import VoteAnswered
 from folkmoot.core.types import NodeId
 
 _HEAD_START = 0.1
-"""After so much of a heartbeat the first of new servers campaigns; the others have begun, too."""
+"""The delay of a new cluster's first campaign, in heartbeats. It lets the other servers start."""
 _GOLDEN_RATIO = 0.6180339887498949
 """Its multiples spread evenly over [0, 1) when taken modulo 1."""
 
 
 class Elections:
-    """One server's side of all elections.
+    """One server's election state, as both candidate and voter.
 
-    - A vote counts only for exactly the term and kind of the election that is under way, once per
-      voter (bug A3), and only voters of the configuration count.
-    - The own real vote counts when it is durable, like those of others.
-    - At most one candidate per term gets this server's vote (§3.4).
+    - A vote counts only if its term and pre-vote flag match the current election. Each voter of the
+      configuration counts once (bug A3), and other servers do not count.
+    - A candidate's vote for itself counts only once it is durable, like any other vote.
+    - This server votes for at most one candidate per term (§3.4).
     """
 
     __slots__ = (
@@ -75,16 +75,16 @@ class Elections:
         self._state = state
         self._votes: dict[NodeId, bool] = {}
         self._asked = (0, False)
-        """(term, pre) of the last election that this server asked for votes in."""
+        """The term and pre-vote flag of this server's latest campaign."""
         self._heard_leader = -math.inf
         self._gave_way_in: tuple[int, float] | None = None
-        """The term and the last leader contact when this server last gave way."""
+        """(term, last leader contact) when this server last yielded to another candidate."""
         self.begin()
 
     # -- the timer -----------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """Wait for a leader, or campaign at once where there is no other member."""
+        """Start the election timer. A sole voter campaigns immediately."""
         state = self._state
         voters = state.configuration.voters
         alone = state.configuration.is_alone(state.node_id)
@@ -93,12 +93,14 @@ class Elections:
             self._silent_until = state.now + state.config.election_timeout_s
         self._deadline = state.now if alone else state.now + self._draw()
         if state.term == 0 and not alone and state.node_id == min(voters, default=0):
-            # One of those that begin together goes first, so that a new cluster leads at once.
+            # In a new cluster, the lowest ID campaigns early so that a leader is elected quickly.
             self._deadline = state.now + state.config.heartbeat_s * _HEAD_START
 
     @property
     def deadline(self) -> float:
-        """When to campaign; never for who may not lead, leads, or waits for its own disk."""
+        """When to campaign. Infinite while this server leads, cannot lead or is syncing a term or
+        vote.
+        """
         state = self._state
         if (
             state.role is Role.LEADER
@@ -109,11 +111,11 @@ class Elections:
         return self._deadline
 
     def reset_timer(self) -> None:
-        """Draw a new timeout (§3.4: a fresh one each time keeps votes from splitting for ever)."""
+        """Restart the timer with a new random timeout, so that split votes do not recur (§3.4)."""
         self._deadline = self._state.now + self._draw()
 
     def heard_leader(self) -> None:
-        """Note a sign of life from the leader of this term."""
+        """Record contact with the current leader, and restart the election timer."""
         self._heard_leader = self._state.now
         self._deadline = self._state.now + self._draw()
 
@@ -124,18 +126,18 @@ class Elections:
         return state.role is Role.LEADER or now < self._heard_leader + timeout_s
 
     def _draw(self) -> float:
-        """Return a timeout; two servers differ even where their generators do not (bug A12)."""
+        """Return a random timeout. It differs between servers with equal seeds too (bug A12)."""
         state = self._state
         spread = (state.rng.random() + state.node_id * _GOLDEN_RATIO) % 1.0
         if state.term == 0:
-            # There never was a leader to be patient with, only others who also start.
+            # A new cluster has no leader to wait for, so a short timeout is enough.
             return state.config.heartbeat_s * (0.5 + spread)
         return state.config.election_timeout_s * (1.0 + spread)
 
-    # -- asking --------------------------------------------------------------------------------
+    # -- requesting votes ----------------------------------------------------------------------
 
     def campaign(self, term: int, *, pre: bool, transfer: bool = False) -> VoteResult:
-        """Ask every other voter for its (pre-)vote in `term`, and return how it stands."""
+        """Request a vote or pre-vote for `term` from the other voters. Return the result so far."""
         state = self._state
         self._votes = {state.node_id: True} if pre else {}
         self._asked = (term, pre)
@@ -155,18 +157,18 @@ class Elections:
             state.effects.send(voter, request)
 
     def has_asked(self, reply: VoteReply) -> bool:
-        """Whether `reply` is about the last election here, be it over or not."""
+        """Return whether `reply` belongs to this server's latest campaign, even a finished one."""
         return self._asked == (reply.election_term, reply.pre)
 
     def own_vote_durable(self) -> VoteResult:
-        """Count the vote for itself, now that it survives a crash (§3.8, bug A13)."""
+        """Count this server's vote for itself, now that the vote is durable (§3.8, bug A13)."""
         state = self._state
         assert state.voted_for == state.node_id, f"own vote counted, given to {state.voted_for}"
         self._votes[state.node_id] = True
         return self.result()
 
     def count(self, sender: NodeId, reply: VoteReply) -> VoteResult:
-        """Count one reply. Stale ones, of another term or kind, change nothing (bug A3)."""
+        """Count a vote, unless its term or pre-vote flag is from another election (bug A3)."""
         state = self._state
         expected = {
             Role.PRE_CANDIDATE: (state.term + 1, True),
@@ -174,41 +176,42 @@ class Elections:
         }.get(state.role)
         if expected != (reply.election_term, reply.pre):
             return VoteResult.PENDING
-        # A late refusal of an earlier round of questions does not take a grant back.
+        # A delayed rejection of an earlier request must not cancel a granted vote.
         self._votes[sender] = reply.granted or self._votes.get(sender, False)
         return self.result()
 
     def result(self) -> VoteResult:
-        """Return how the present election stands."""
+        """Return whether the current election is won, lost or pending."""
         return vote_result(self._votes, self._state.configuration.quorums)
 
-    # -- answering -----------------------------------------------------------------------------
+    # -- granting votes ------------------------------------------------------------------------
 
     def refusal(self, sender: NodeId, request: VoteRequest) -> str:
-        """Return why `request` is refused whatever its term, or "" when it must be considered."""
+        """Return a reason to reject `request` without adopting its term, or "" if there is none."""
         state = self._state
         if request.term < state.term:
             return "old term"
         if state.now < self._silent_until:
             return "restarted"  # bug C7
-        # §4.2.3, except for §3.10. A leader is its own sign of life; check-quorum ends that.
-        # A leader that campaigns for a later term has stepped down, and holds no lease. After an
-        # outage, its request arrives right behind its last, delayed heartbeats.
+        # Leader stickiness (§4.2.3) does not apply to a transfer (§3.10). A leader counts itself as
+        # alive until check quorum deposes it. A leader that campaigns for a later term has stepped
+        # down and holds no lease, so it is exempt too. After an outage, its request arrives right
+        # after its last, delayed heartbeats.
         has_resigned = sender == state.leader and request.term > state.term
         if self.is_led(state.now) and not (request.transfer or has_resigned):
             return "leader is alive"
         return ""
 
     def consider(self, sender: NodeId, request: VoteRequest) -> bool:
-        """Grant or refuse by term, vote and log (§3.4, §3.6.1), and return whether it is granted.
+        """Reply to a vote request (§3.4, §3.6.1), and return whether the vote was granted.
 
-        The term is already adopted.
+        Unless this is a pre-vote, the caller has already adopted the request's term.
         """
         state = self._state
         if not state.is_up_to_date(request.last_index, request.last_term):
             reason = "log is behind"
         elif request.pre:
-            # §9.6: would it be granted? Only an election above this server's term could be.
+            # A pre-vote is granted only for a term above this server's (§9.6).
             reason = "" if request.term > state.term else "old term"
         elif state.voted_for not in (None, sender):
             reason = f"voted for {state.voted_for}"
@@ -223,10 +226,10 @@ class Elections:
         return not reason
 
     def give_way(self, sender: NodeId, request: VoteRequest) -> bool:
-        """Return whether to postpone the own campaign for one whose pre-vote was just granted.
+        """Return whether to postpone this server's campaign after granting `sender` a pre-vote.
 
-        A server gives way only once per term and loss of the leader. Otherwise a sender that can
-        never win, for example because it receives nothing, could postpone all others forever.
+        A server yields only once per term and loss of the leader. Otherwise a sender that can never
+        win, for example because it receives nothing, could postpone all others forever.
         """
         state = self._state
         own_log = (state.log.last_term, state.log.last_index)
@@ -239,7 +242,7 @@ class Elections:
         return True
 
     def answer(self, sender: NodeId, request: VoteRequest, reason: str) -> None:
-        """Reply; an empty reason grants. The reply waits until the vote is durable."""
+        """Send the vote once it is durable. It is granted if `reason` is empty."""
         state = self._state
         granted = not reason
         state.effects.send(sender, VoteReply(state.term, request.term, request.pre, granted))

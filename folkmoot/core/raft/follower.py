@@ -1,27 +1,26 @@
-"""A follower's side of replication: verify an append, cut what conflicts, store, acknowledge.
+"""The follower's handling of AppendEntries: validate, truncate conflicts, store and acknowledge.
 
-Pure: no I/O, no clock, no randomness. The node has already settled terms and roles: what arrives
-here is from the leader of the present term.
+Pure: no I/O, no clock, no randomness. node.py handles terms and role changes.
 
-An append is judged completely before anything changes, so one that is refused leaves no trace:
+An append is fully validated before any state changes. If the log has no entry at `prev_index` with
+`prev_term`, the follower rejects the append and suggests where to retry (§3.5). Otherwise it
+compares each batch with its log:
 
-    prev_index known, and of prev_term?   no: refuse, and say where to try next (§3.5)
-    then batch by batch:
-        at or below commit       it is there: committed entries are in every leader's log
-        same term at its start   it is there: the same index and term mean the same batch
-        another term             a real conflict: cut here, store this and all that follow
-        beyond the end           store this and all that follow
+    at or below the commit index   skip it, because every leader has the committed entries
+    same index and term            skip it, because it is the same batch
+    same index, different term     truncate here, then store this batch and the rest
+    past the end of the log        store this batch and the rest
 
-Cutting only at a real conflict is what keeps a late duplicate harmless (bug B4):
+Truncating only at a term conflict makes delayed duplicates harmless (bug B4):
 
-    1. the leader sends A = {5}, then B = {5, 6}; B overtakes A, 6 is stored and acknowledged
-    2. A arrives: had it cut everything behind its own last entry, the acknowledged 6 would be gone
+    1. The leader sends A = {5}, then B = {5, 6}. B arrives first, and 6 is acknowledged.
+    2. A arrives. Truncating after its last entry would lose the acknowledged entry 6.
 
-And the commit index follows only what THIS append verified (bug B3):
+The commit index advances only over entries that the current append has verified (bug B3):
 
-    1. this server holds 1..5, where 4 and 5 came from a deposed leader and never committed
-    2. the new leader, whose log is 1..3, 4', 5', sends a heartbeat with prev_index 3, commit 5
-    3. min(5, own last index) would commit the foreign 4 and 5; min(5, verified 3) is right
+    1. This server holds 1..5, where 4 and 5 came from a deposed leader and never committed.
+    2. The new leader has other entries at 4 and 5. Its heartbeat has prev_index 3 and commit 5.
+    3. The follower must commit only up to 3. Its own last index would include the stale entries.
 
 Source: §3.5, §3.6; figure 3.1, AppendEntries.
 """
@@ -39,11 +38,11 @@ from folkmoot.core.types import NodeId
 
 _KINDS = frozenset(map(int, Kind))
 REFUSED = -1
-"""The verdict on an append whose predecessor is not in this log."""
+"""The result of `Follower.judge` if the log does not match `prev_index` and `prev_term`."""
 
 
 def check_append(message: Append) -> None:
-    """Refuse an append that no leader could have sent (bug B12). Raises RemoteProtocolError."""
+    """Raise RemoteProtocolError for an append that no correct leader could send (bug B12)."""
     index, term, log_time = message.prev_index, message.prev_term, 0
     if term > message.term:
         raise RemoteProtocolError(f"append of term {message.term} after an entry of term {term}")
@@ -58,12 +57,12 @@ def check_append(message: Append) -> None:
             raise RemoteProtocolError(f"append: log time {batch.log_time} after {log_time}")
         _check_groups(batch)
         if batch.flags & FLAG_CONFIGURATION:
-            from_batch(batch)  # it takes effect the moment it is stored (§4.1)
+            from_batch(batch)  # validate now: a configuration is active once appended (§4.1)
         index, term, log_time = batch.last_index, batch.term, batch.log_time
 
 
 def _check_groups(batch: Batch) -> None:
-    """Refuse a batch that could not be applied: once it is committed there is no way back."""
+    """Reject a batch that could not be applied, because it cannot be removed once committed."""
     try:
         groups = batch.groups
     except StorageCorrupt as error:
@@ -83,11 +82,11 @@ def _check_groups(batch: Batch) -> None:
 
 
 class Follower:
-    """Takes appends.
+    """Handles appends from the leader.
 
-    - Acknowledges only what one request verified and this disk holds (bug B7).
-    - Cuts only at the first real term conflict, never at or below the commit index (bugs B4, B5).
-    - commit_index never passes what the request at hand verified (bug B3).
+    - It acknowledges only entries that are durable here and known to match the leader's (bug B7).
+    - It truncates only at the first term conflict, and never a committed entry (bugs B4, B5).
+    - It never advances the commit index past the entries that the append verified (bug B3).
     """
 
     __slots__ = ("_state", "wants_commit")
@@ -95,19 +94,19 @@ class Follower:
     def __init__(self, state: State) -> None:
         self._state = state
         self.wants_commit = False
-        """Clients wait on this server: commits should be told at once."""
+        """Whether local clients are waiting, so the leader should announce commits at once."""
 
     def judge(self, message: Append) -> int:
         """Return the position of the first batch to store, or REFUSED. Changes nothing.
 
-        Raises RemoteProtocolError when no leader of this cluster can have sent it, and when it
-        contradicts what is committed here (bug B5).
+        Raises RemoteProtocolError if no correct leader could have sent the append, or if it
+        conflicts with a committed entry (bug B5).
         """
         check_append(message)
         log, prev = self._state.log, message.prev_index
         if prev > log.last_index:
             return REFUSED
-        # Bug B6: what lies before the log is committed, so it is known and cannot conflict.
+        # Entries before the log's start are committed, so they cannot conflict (bug B6).
         if prev >= log.start_index:
             if log.term_at(prev) != message.prev_term:
                 self._check_committed(prev, message.prev_term)
@@ -118,7 +117,7 @@ class Follower:
         return self._first_new(message)
 
     def accept(self, leader: NodeId, message: Append, first_new: int) -> None:
-        """Do what was judged, and answer."""
+        """Store or reject the append, and reply. `first_new` is the result of `judge`."""
         state = self._state
         if first_new == REFUSED:
             self._refuse_mismatch(leader, message)
@@ -130,20 +129,20 @@ class Follower:
             state.effects.send_when_stored(leader, self._success(message, verified))
         else:
             self._advance_commit(message, verified)
-            # Known before, so nothing new to wait for: say what of it is durable now (bug B7).
-            # A committed snapshot needs no request to verify it: every leader has it (§3.6.3).
+            # There is nothing new to write, so acknowledge the durable part at once (bug B7).
+            # Committed entries need no verification, because every leader has them (§3.6.3).
             match = min(max(verified, state.commit_index), state.effects.durable_index)
             state.effects.send(leader, self._success(message, match))
 
     def refuse_old_term(self, sender: NodeId, message: Append) -> None:
-        """Answer a leader of an older term with the present one, so that it steps down (bug A9).
+        """Reject a stale leader's append with the current term, so that it steps down (bug A9).
 
-        The answer names no round. It carries the present term, which the sender may meanwhile lead:
+        The reply omits the round number, because the sender may lead the current term by now:
 
-            1. A leads term 5, sends its round 9, which is delayed; A restarts, and counts from 1
-            2. A wins term 6 with the vote of B; now the append of step 1 reaches B
-            3. B's refusal has term 6: with round 9 in it, A would take it for B's answer to its own
-               round 9 of term 6, which a read or a lease may be waiting for
+            1. A leads term 5 and sends round 9, which is delayed. A restarts and counts from 1.
+            2. A wins term 6 with B's vote. Then the delayed append reaches B.
+            3. B's rejection has term 6. If it echoed round 9, A would mistake it for a reply to
+               round 9 of term 6, and could wrongly confirm a read or extend its lease.
         """
         no_round = evolve(message, round=NO_ROUND, prev_index=0, batches=())
         self._refuse(sender, no_round, 0, 0)
@@ -170,9 +169,9 @@ class Follower:
         return len(message.batches)
 
     def _check_commit_index(self, message: Append) -> None:
-        """Refuse a commit index inside a batch, which is applied as a whole.
+        """Reject a commit index that lies inside a batch, because batches are applied whole.
 
-        Up to prev_index this log is the sender's (§3.5).
+        The local log matches the sender's up to `prev_index` (§3.5), so its boundaries apply there.
         """
         index = message.commit_index
         if index <= self._state.commit_index:
@@ -187,7 +186,7 @@ class Follower:
             raise RemoteProtocolError(f"append: commit index {index} lies inside a batch")
 
     def _check_committed(self, index: int, term: int) -> None:
-        """Refuse what contradicts what is committed (bug B5): data was lost somewhere."""
+        """Raise if the sender contradicts a committed entry, which implies data loss (bug B5)."""
         log = self._state.log
         is_known = log.start_index <= index <= self._state.commit_index
         if is_known and log.term_at(index) != term:
@@ -206,7 +205,8 @@ class Follower:
             state.append(batch)
 
     def _advance_commit(self, message: Append, verified: int) -> None:
-        # Figure 3.1, AppendEntries 5, with "last new entry" meant as written (bug B3).
+        # Commit only up to the last entry that this append verified, which may be before the end of
+        # the log (figure 3.1, AppendEntries step 5; bug B3).
         index = min(message.commit_index, verified)
         if index > self._state.commit_index:
             self._state.commit_to(index)
@@ -226,7 +226,7 @@ class Follower:
         )
 
     def _refuse_mismatch(self, leader: NodeId, message: Append) -> None:
-        """Name the conflicting term and where it starts, so that one round trip skips it (§3.5)."""
+        """Reject an append, with a hint that lets the leader skip a conflicting term (§3.5)."""
         state, prev = self._state, message.prev_index
         if prev > state.log.last_index:
             self._refuse(leader, message, state.log.last_index + 1, 0)

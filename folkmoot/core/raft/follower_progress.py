@@ -1,24 +1,22 @@
-"""A leader's view of one follower: what that has, and what it may be sent next.
+"""The leader's record of one follower's log, and flow control for that follower.
 
-Pure: no I/O, no clock, no randomness. It builds no messages and decides nothing about commitment.
+Pure: no I/O, no clock, no randomness. A follower is in one of three states:
 
-    PROBE      where do the logs meet? One append at a time: with batches when the position is new,
-               without at each heartbeat after that. A success leads to PIPELINE.
-    PIPELINE   they meet at match_index; appends go out optimistically, up to the window. A genuine
-               refusal, or an election timeout without any reply, leads back to PROBE.
-    SNAPSHOT   the follower needs batches that are compacted away. Heartbeats still go out, and ask
-               where the log starts; a success there leads to PIPELINE. Who transfers the snapshot,
-               and how, is not consensus' business.
+- `PROBE`: the leader is searching for the last matching index. It sends one append with batches for
+  each new position, and then only heartbeats. A success leads to `PIPELINE`.
+- `PIPELINE`: the logs match up to `match_index`, and appends are sent optimistically within a
+  window. A rejection that is not stale, or an election timeout of silence, leads to `PROBE`.
+- `SNAPSHOT`: the follower needs batches that were compacted. Heartbeats probe at the start of the
+  leader's log, and a success leads to `PIPELINE`. `core/snapshot` transfers the snapshot.
 
-A refusal is believed only while it answers the present position (bug B10), and nothing is ever sent
-because a reply arrived, only because there is something to say (bug B11):
+Stale rejections are ignored (bug B10), and a reply by itself never triggers an append (bug B11):
 
-    1. pipeline: appends after 10, 20 and 30 are in flight, the first is lost
-    2. the follower refuses 20 and 30, both saying "try 11"
-    3. the first refusal leads to PROBE at 11 with the batches; the second names prev_index 30,
-       which is not the probe's 10: ignored. Answering both would double the traffic at every loss.
+    1. Appends with prev_index 10, 20 and 30 are in flight, and the first is lost.
+    2. The follower rejects the other two, and suggests index 11 each time.
+    3. The first rejection starts a probe with prev_index 10. The second has prev_index 30, so it is
+       ignored. Acting on both would double the traffic after every loss.
 
-Source: §3.5, §10.2.1; the states' names are the ones of the field.
+Source: §3.5, §10.2.1.
 """
 
 from __future__ import annotations
@@ -34,7 +32,7 @@ from folkmoot.core.types import NodeId
 
 
 class ProgressState(enum.StrEnum):
-    """The way in which a follower is being replicated to."""
+    """How the leader currently replicates to a follower."""
 
     PROBE = "probe"
     PIPELINE = "pipeline"
@@ -42,12 +40,12 @@ class ProgressState(enum.StrEnum):
 
 
 class FollowerProgress:
-    """One follower, as its leader sees it; made anew for each term and each time it joins.
+    """Replication state of one follower, recreated in each term and whenever the follower joins.
 
-    - match_index < next_index; match_index never falls (bug B10).
-    - Replies to rounds before `first_round` are from an earlier membership of the same peer and are
-      never counted (bug B14); older terms do not get here.
-    - What is in flight is bounded in batches and bytes; one batch may always go (bug B13).
+    - match_index < next_index, and match_index never decreases (bug B10).
+    - Replies to rounds before `first_round` date from the peer's earlier membership, and are
+      ignored (bug B14). The caller filters out older terms.
+    - Data in flight is limited in batches and bytes, but no batch is too large to send (bug B13).
     """
 
     __slots__ = (
@@ -78,29 +76,31 @@ class FollowerProgress:
         self.state = ProgressState.PROBE
         self.match_index = 0
         self.matched_round = first_round
-        """The newest round when match_index rose: who answers a later one has all of that."""
+        """The latest round when `match_index` last rose. A reply to a later round that reports a
+        shorter log proves that the follower has lost data.
+        """
         self.next_index = next_index
         self.first_round = first_round
         self.acked_round = 0
-        """The newest round that it has acknowledged."""
+        """The latest heartbeat round that the follower has acknowledged."""
         self.acked_sent_at = -math.inf
-        """When that round was SENT: leases count from there (bug C4)."""
+        """When `acked_round` started. The leader lease is measured from this time (bug C4)."""
         self.round_trip_s: float | None = None
-        """How long it took to answer the last round that needed no sync. Only for reports."""
+        """The latest round-trip time that included no disk sync. Used only in status reports."""
         self.contact_at = now
-        """When its newest reply arrived; a new leader gives each follower a full timeout."""
+        """When the latest reply arrived. It starts at `now`, to allow a full timeout."""
         self.due = True
         """An append must go out at the next ready(), whether or not it carries batches."""
         self.probe_sent = False
         self.appends_max: int | None = None
-        """While its disk is full: how many appends may be in flight. Probes are not limited."""
+        """The limit on pipelined appends while the follower's disk is full, or None."""
         self.wants_commit = False
         self.sent_commit = 0
-        """The highest commit index that it can have learnt from what was sent."""
+        """The highest commit index that the follower can derive from the appends sent so far."""
         self.reading = False
-        """Its next batches are being read back from storage."""
+        """Whether the follower's next batches are being read from storage."""
         self.loaded: Sequence[Batch] = ()
-        """Batches that were read back, from next_index on, not yet sent."""
+        """Batches from `next_index` on that were read from storage but not sent yet."""
         self.inflight_batches = 0
         self.inflight_bytes = 0
         self._inflight: deque[tuple[int, int, int]] = deque()
@@ -117,9 +117,9 @@ class FollowerProgress:
         return self.state is ProgressState.PROBE and not self.probe_sent
 
     def sent(self, batches: Sequence[Batch]) -> None:
-        """Note that `batches`, which start at next_index, went out."""
+        """Record that `batches`, which start at `next_index`, were sent."""
         if self.state is not ProgressState.PIPELINE:
-            return  # a probe does not move on before it is answered
+            return  # a probe advances `next_index` only when it is acknowledged
         assert batches[0].first_index == self.next_index, (
             f"sent {batches[0].first_index}, next is {self.next_index}"
         )
@@ -131,17 +131,17 @@ class FollowerProgress:
         self.inflight_batches += len(batches)
         self.inflight_bytes += size_bytes
 
-    # -- learning ------------------------------------------------------------------------------
+    # -- replies -------------------------------------------------------------------------------
 
     def matched(self, index: int, verified: int) -> bool:
-        """Note that the follower has `index` durable and agrees up to `verified`.
+        """Record that the follower's log is durable up to `index` and matches up to `verified`.
 
-        Returns whether `index` is news.
+        Returns whether `match_index` advanced.
         """
         if self.state is not ProgressState.PIPELINE:
             self._become(ProgressState.PIPELINE, max(index, verified, self.match_index) + 1)
         elif index <= self.match_index:
-            return False  # late or repeated
+            return False  # a delayed or duplicate reply
         is_news = index > self.match_index
         self.match_index = max(index, self.match_index)
         self.next_index = max(self.next_index, self.match_index + 1)
@@ -153,18 +153,18 @@ class FollowerProgress:
         return is_news
 
     def is_genuine_refusal(self, reply: AppendReply) -> bool:
-        """Return whether a refusal answers the present position (bug B10)."""
+        """Return whether a rejection refers to an outstanding append, not a stale one (bug B10)."""
         if self.state is ProgressState.PIPELINE:
             return self.match_index < reply.prev_index < self.next_index
         return reply.prev_index == self.next_index - 1
 
     def become_probe(self, next_index: int, *, paced: bool = False) -> None:
-        """Find out anew where the logs meet; `paced` waits for the next heartbeat to ask."""
+        """Start probing at `next_index`. If `paced`, probe only with heartbeats."""
         self._become(ProgressState.PROBE, next_index)
         self.probe_sent = paced
 
     def become_snapshot(self, next_index: int) -> None:
-        """Its next batches are gone here: only the snapshot can help it."""
+        """Record that the follower needs a snapshot, because its next batches were compacted."""
         self._become(ProgressState.SNAPSHOT, next_index)
 
     def _become(self, state: ProgressState, next_index: int) -> None:

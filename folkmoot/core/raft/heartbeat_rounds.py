@@ -1,21 +1,20 @@
-"""Rounds: numbered moments at which a leader asks its followers "am I still the leader?".
+"""Numbered heartbeat rounds, with which a leader confirms that it still leads.
 
 Pure: no I/O, no clock, no randomness.
 
-Every append carries the newest round's number and every reply echoes it. A reply to round r proves
-that its sender still followed this leader at some time AFTER r started. Reads (§6.4) and the lease
-(§6.4.1) both rest on that one sentence:
+Every append carries the latest round number, and the reply echoes it. A reply to round r proves
+that its sender still followed this leader at some time after r started. Two features rely on this:
 
-- a read that arrived before round r started may be answered once a quorum has acknowledged r;
-- a lease counts from the START of the newest round that a quorum has acknowledged, never from the
-  arrival of the replies (bug C4):
+- A read that arrived before round r started is confirmed once a quorum acknowledges r (§6.4).
+- The leader lease runs from the start of the latest round that a quorum has acknowledged (§6.4.1).
 
-    1. at 0.00 the leader sends a heartbeat; the followers get it at once and keep quiet until 0.50
-    2. their replies take 0.20; counted from arrival, a lease of 0.40 would reach to 0.60
-    3. at 0.51 a new leader is elected and writes; at 0.55 the old one would still serve reads
+Measuring the lease from the arrival of the replies would be unsafe (bug C4):
 
-Numbers rise over the life of the process and replies are bound to a term, so a number never comes
-to mean two rounds.
+    1. At 0.00 the followers receive a heartbeat, and refuse to vote until 0.50.
+    2. Their replies arrive at 0.20, so a lease of 0.40 would last until 0.60.
+    3. At 0.51 a new leader is elected and writes. At 0.55 the old one would still serve reads.
+
+Numbers increase for the life of the process, and replies carry a term, so rounds are unambiguous.
 """
 
 from __future__ import annotations
@@ -24,10 +23,10 @@ import math
 
 
 class Rounds:
-    """The rounds of one leadership that can still matter, with their start times.
+    """The start times of a leader's recent heartbeat rounds.
 
-    - Start times rise with the numbers.
-    - A round older than `horizon_s` is forgotten: no lease reaches that far.
+    - A later round never has an earlier start time.
+    - Rounds older than `horizon_s` are discarded, because no lease lasts that long.
     """
 
     __slots__ = ("_horizon_s", "_started", "newest")
@@ -50,5 +49,5 @@ class Rounds:
         return self.newest
 
     def sent_at(self, number: int) -> float:
-        """Return when round `number` started; longest ago for one that is forgotten."""
+        """Return when round `number` started, or -inf if it was discarded."""
         return self._started.get(number, -math.inf)

@@ -1,22 +1,23 @@
-"""A leader's time in office: what it proposes, commits and confirms, and when it steps down.
+"""Leader state for one term: proposals, commitment, read confirmation and stepping down.
 
-Pure: no I/O, no clock, no randomness. One `LeaderState` exists while this server leads and is
-thrown away whole when it does not, so nothing of one term can leak into the next (bug A6). Who gets
-which batches is replication's business (replication.py).
+Pure: no I/O, no clock, no randomness. The `LeaderState` is discarded when the server steps down, so
+no state leaks into a later term (bug A6). replication.py decides what to send to each follower.
 
-A leader never counts copies of an entry of an earlier term (§3.6.2). Figure 8, bug B1:
+A leader never commits an entry of an earlier term by counting its replicas (§3.6.2, bug B1). Figure
+8 of the Raft paper shows why:
 
-    1. S1 leads term 2, stores entry 2 on S1 and S2; S5 leads term 3, stores another entry 2 on S5
-    2. S1 leads term 4 and brings its old entry to S3: a majority holds it, yet S5 may still win
-       term 5 with the votes of S2, S3, S4 (its last term 3 is above 2) and replace it
-    3. so it counts only from the first entry of term 4 on: with that on a majority S5 cannot win
+    1. S1 leads term 2 and stores entry 2 on S1 and S2. S5 leads term 3 and stores a different entry
+       2 on itself.
+    2. S1 leads term 4 and copies its old entry to S3. A majority now has it, but S5 can still win
+       term 5 and overwrite it, because S5's last term is higher than that of S2, S3 and S4.
+    3. Only when an entry of term 4 is on a majority can S5 no longer win.
 
-A change of members outlives its leader: whoever leads next finds the joint configuration in its log
-and goes on with it. A leader that is no voter any more finishes the change, without counting
-itself, and only then hands over (bug D5).
+A new leader that finds a joint configuration in its log completes the membership change. A leader
+that the change removes from the voters finishes it without counting itself, and only then transfers
+leadership (bug D5).
 
-Source: §3.6, §4.3 (members), §6.2 (check quorum), §6.4 (reads, lease), §10.2.1 (writing in
-parallel).
+Source: §3.6, §4.3 (membership), §6.2 (check quorum), §6.4 (reads, lease), §10.2.1 (parallel
+writes).
 """
 
 from __future__ import annotations
@@ -43,13 +44,14 @@ from folkmoot.core.types import NodeId
 
 
 class LeaderState:
-    """One leadership.
+    """The state of this server while it leads one term.
 
-    - Its own log is only appended to (leader append-only, §3.2).
-    - It counts itself when its own disk has the entry, not before (bug B8), and only as a voter.
-    - commit_index rises only to an entry of its own term (§3.6.2).
-    - Log time rises with its own clock from where the log left it, or from `State.time_origin`,
-      never with a wall clock.
+    - The leader only appends to its log (§3.2).
+    - The leader counts towards a quorum only if it is a voter, and only once the entry is durable
+      on its own disk (bug B8).
+    - The commit index advances only to an entry of the leader's term (§3.6.2).
+    - Log time continues from the last entry, or from `State.time_origin`. It follows the leader's
+      monotonic clock, never a wall clock.
     """
 
     __slots__ = (
@@ -85,22 +87,25 @@ class LeaderState:
         self.reads = LeaderReads(state)
         self._heartbeat_at = state.now + config.heartbeat_s
         self._quorum_check_at = state.now + config.election_timeout_s
-        # Bug C5: even the fastest follower's clock must not end its silence before this lease ends.
+        # Shorten the lease so that it ends before a follower with a fast clock may vote (bug C5).
         drift = config.clock_drift
         self._lease_share = (1 - drift) / (1 + drift)
         self._uncommitted: deque[tuple[int, int]] = deque()
         """(last index, bytes) of each batch proposed in this term and not yet committed."""
         self._uncommitted_bytes = 0
         self._is_changing = True
-        """The members may be in a change that is to be gone on with; a new leader looks once."""
-        # §6.4, bug B2: an entry of the own term, without which nothing earlier can commit.
+        """Whether a membership change may be unfinished. A new leader always checks."""
+        # Earlier entries can commit only through an entry of this term (§6.4, bug B2).
         told = state.node_id.to_bytes(8) + state.unix_ms().to_bytes(8)
         self.initialize_index = self._append([Group(Kind.INITIALIZE, 1, told)]).last_index
 
     # -- proposing and committing --------------------------------------------------------------
 
     def propose(self, groups: Sequence[Group], flags: int = 0) -> Batch:
-        """Append one batch. Raises Unavailable during a transfer, Overloaded beyond the limit."""
+        """Append one batch.
+
+        Raises Unavailable during a leadership transfer, and Overloaded at `uncommitted_bytes_max`.
+        """
         if self._transfer.target is not None:
             self._check_no_transfer()
         limit = self._state.config.uncommitted_bytes_max
@@ -117,7 +122,8 @@ class LeaderState:
 
     def _append(self, groups: Sequence[Group], flags: int = 0) -> Batch:
         state = self._state
-        log_time = self._base_log_time + int((state.now - self._since) * 1000)  # `log_time`
+        # `log_time`, inlined for speed.
+        log_time = self._base_log_time + int((state.now - self._since) * 1000)
         batch = encode_batch(state.term, state.log.last_index + 1, log_time, groups, flags)
         state.append(batch)
         self._uncommitted.append((batch.last_index, len(batch.data)))
@@ -125,18 +131,18 @@ class LeaderState:
         return batch
 
     def log_time(self) -> int:
-        """Return the log time of an entry made now, in ms: the term's first plus time since."""
+        """Return the current log time in ms: its value at the election, plus the time since."""
         return self._base_log_time + int((self._state.now - self._since) * 1000)
 
     def advance_commit(self) -> None:
-        """Commit what a quorum has stored, if it is of this term (§3.6.2)."""
+        """Commit the highest index that a quorum has stored, if it is from this term (§3.6.2)."""
         state = self._state
-        # §10.2.1, bug B8: the own copy counts when the own disk has it.
+        # The leader's copy counts only once it is durable (§10.2.1, bug B8).
         match = {state.node_id: state.effects.durable_index}
         for peer, progress in self._replication.progress.items():
             match[peer] = progress.match_index
         index = committed(match, state.configuration.quorums)
-        # §3.6.2, bug B1: only an entry of the own term commits by counting; the rest follow it.
+        # Entries of earlier terms commit only together with one of this term (§3.6.2, bug B1).
         if index <= state.commit_index or index < self.initialize_index:
             return
         state.commit_to(index)
@@ -149,10 +155,11 @@ class LeaderState:
     # -- members -------------------------------------------------------------------------------
 
     def change_members(self, target: Configuration, expected_index: int) -> Batch:
-        """Begin the change to `target`, all of it in one request. Nothing changed if it raises.
+        """Start a membership change to `target`. Nothing changes if this raises.
 
-        Raises ConditionFailed if another change than that of entry `expected_index` was the last,
-        Unavailable while one is under way and during a transfer, UsageError for a wrong target.
+        Raises ConditionFailed if the active configuration is not that of entry `expected_index`,
+        and UsageError for an invalid target. Raises Unavailable during another change or a
+        transfer, and before this leader's first commit.
         """
         state, present = self._state, self._state.configuration
         self._check_no_transfer()
@@ -166,16 +173,17 @@ class LeaderState:
         return self._take_effect(present.towards(target))
 
     def _take_effect(self, configuration: Configuration) -> Batch:
-        """Append a configuration, which is in force from then on (§4.1)."""
+        """Append a configuration, which becomes active immediately (§4.1)."""
         group = Group(Kind.CONFIGURATION, 1, configuration.to_payload())
         batch = self._append([group], FLAG_CONFIGURATION)
         self._is_changing = True
-        self._rounds.start(self._state.now)  # bug B14: answers to earlier ones count for nobody new
+        # A new round lets the leader ignore replies from a peer's earlier membership (bug B14).
+        self._rounds.start(self._state.now)
         self._replication.members_changed()
         return batch
 
     def _go_on_with_change(self) -> None:
-        """Do what follows, once the configuration in force is committed."""
+        """Take the next step of a membership change, if the active configuration is committed."""
         state, present = self._state, self._state.configuration
         if (
             state.commit_index < max(present.index, self.initialize_index)
@@ -187,14 +195,15 @@ class LeaderState:
         elif present.is_voter(state.node_id):
             self._is_changing = False
         else:
-            # §4.2.2, bug D5. Where nobody can take over yet, the next heartbeat tries again.
+            # The leader is no longer a voter, so it transfers leadership (§4.2.2, bug D5). If no
+            # voter can take over yet, the next heartbeat tries again.
             with suppress(Unavailable):
                 self._transfer.start(None)
 
     # -- replies -------------------------------------------------------------------------------
 
     def handle_reply(self, sender: NodeId, reply: AppendReply) -> None:
-        """Take a follower's answer of this term. Raises RemoteProtocolError on a forged one."""
+        """Handle an append reply of this term. Raises RemoteProtocolError if it is invalid."""
         replication = self._replication
         progress = replication.recognize(sender, reply)
         if progress is None:
@@ -208,17 +217,17 @@ class LeaderState:
                 self._transfer.advance(progress)
 
     def log_read(self, peer: NodeId, batches: Sequence[Batch]) -> None:
-        """Take batches for `peer` that were read back from storage."""
+        """Accept batches that were read from storage for `peer`."""
         self._replication.log_read(peer, batches)
 
     # -- the snapshot ------------------------------------------------------------------
 
     def log_compacted(self) -> None:
-        """Learn that the log starts later than before."""
+        """Update the followers' progress after a log compaction."""
         self._replication.log_compacted()
 
     def followers_below_log(self) -> list[NodeId]:
-        """Return whom only the snapshot can help, of those heard from in an election timeout."""
+        """Return the followers that need a snapshot and replied within an election timeout."""
         progress = self._replication.progress.values()
         below = [one for one in progress if one.state is ProgressState.SNAPSHOT]
         if not below:
@@ -227,7 +236,7 @@ class LeaderState:
         return [one.peer for one in below if one in reachable]
 
     def followers_awaited(self) -> list[NodeId]:
-        """Return the voters that need the snapshot, if no majority takes entries without them."""
+        """Return the reachable voters that need a snapshot, if there is no quorum without them."""
         state, below = self._state, self.followers_below_log()
         if not below:
             return []
@@ -237,14 +246,14 @@ class LeaderState:
         return [peer for peer in below if state.configuration.is_voter(peer)]
 
     def needs_snapshot(self, peer: NodeId) -> bool:
-        """Return whether only the snapshot can help `peer`, heard from or not."""
+        """Return whether `peer` needs a snapshot, even if it is unreachable."""
         progress = self._replication.progress.get(peer)
         return progress is not None and progress.state is ProgressState.SNAPSHOT
 
     def reachable_match(self, now: float) -> int | None:
-        """Return the lowest match index of those heard from within an election timeout, if any.
+        """Return the lowest match index among reachable followers, or None if there are none.
 
-        Whom only the snapshot can help does not count: the log can do nothing for him.
+        Followers that need a snapshot are excluded, because the log cannot bring them up to date.
         """
         matches = [
             p.match_index for p in self._reachable(now) if p.state is not ProgressState.SNAPSHOT
@@ -261,7 +270,10 @@ class LeaderState:
         return self._uncommitted_bytes
 
     def set_full_followers(self, full: Set[NodeId], backlog_bytes: int) -> None:
-        """Send these followers one append at a time, or none if they lack more than the backlog."""
+        """Limit followers with full disks to one append in flight.
+
+        Pipelining stops altogether for those that lag by more than `backlog_bytes`.
+        """
         log = self._state.log
         for peer, progress in self._replication.progress.items():
             progress.appends_max = None
@@ -277,11 +289,11 @@ class LeaderState:
 
     @property
     def newest_round(self) -> int:
-        """The newest round's number: the next leadership of this process counts on from it."""
+        """The latest round number. Numbering continues from it if this process leads again."""
         return self._rounds.newest
 
     def lease_until(self) -> float:
-        """Return when the lease ends (§6.4.1); longest ago when there is none."""
+        """Return when the leader lease ends (§6.4.1), or -inf if there is no lease."""
         state = self._state
         if (
             self._transfer.target is not None
@@ -289,15 +301,15 @@ class LeaderState:
             or not state.configuration.is_voter(state.node_id)
             or state.applied_index < max(self.initialize_index, state.commit_index)
         ):
-            # No voter: those that stay elect another without it, and at once where one is left.
-            # Not applied: what a follower has applied and answered, this server must have applied,
-            # too, though its own disk may be the slowest.
+            # A leader that is no longer a voter has no lease: the remaining voters can elect
+            # another, and a sole voter does so at once. The leader must also have applied all
+            # committed entries, because a follower with a faster disk may have served them.
             return -math.inf
         own_s, told = state.config.election_timeout_s, state.timeouts
         until = {state.node_id: math.inf}
         for peer, progress in self._replication.progress.items():
-            # Bug C4: from when its newest acknowledged round was SENT; for as long as it keeps
-            # silent then, as its timeout may be shorter than this server's.
+            # A follower withholds its vote for its own election timeout, which may be shorter than
+            # the leader's. Measure from when its acknowledged round started (bug C4).
             patience_s = min(told.get(peer, own_s), own_s)
             until[peer] = progress.acked_sent_at + patience_s * self._lease_share
         return quorum_contact(until, state.configuration.quorums)
@@ -323,7 +335,8 @@ class LeaderState:
         for asker, index in self.reads.confirm(number):
             progress = self._replication.progress.get(asker)
             if progress is not None and progress.sent_commit < index:
-                progress.due = True  # or it would wait for the next heartbeat to apply that far
+                # Send the commit index now, so the read need not wait for a heartbeat.
+                progress.due = True
 
     # -- time ----------------------------------------------------------------------------------
 
@@ -333,7 +346,7 @@ class LeaderState:
         return min(self._heartbeat_at, self._quorum_check_at, self._transfer.deadline)
 
     def tick(self) -> None:
-        """Start a heartbeat when one is due, and give a transfer up that took too long."""
+        """Send a heartbeat if one is due, and abort a transfer that has timed out."""
         state = self._state
         self._transfer.tick()
         if state.now >= self._heartbeat_at:
@@ -347,31 +360,31 @@ class LeaderState:
             self._hand_over_if_disk_lags()
 
     def _hand_over_if_disk_lags(self) -> None:
-        """Bug F8: heartbeats would keep a leader in office that can apply nothing."""
+        """Transfer leadership if a slow disk keeps this leader from applying entries (bug F8)."""
         lag_ms = self._disk_lag.overdue_ms(self.log_time())
         if lag_ms:
             self._state.effects.trace.append(DiskBehind(lag_ms))
-            with suppress(Unavailable):  # nobody can take over now: it is tried again later
+            with suppress(Unavailable):  # no voter can take over now; a later report retries
                 self._transfer.start(None)
 
     def transfer(self, target: NodeId | None) -> None:
-        """Start to hand over (§3.10). Raises UsageError or Unavailable when that cannot be."""
+        """Start a leadership transfer (§3.10). Raises UsageError or Unavailable if impossible."""
         self._transfer.start(target)
 
     def flush(self) -> None:
-        """Build the messages of this turn."""
+        """Start a round for waiting reads, and build the appends for the next `Ready`."""
         state = self._state
-        # §6.4, bug C1: reads wait until an entry of the own term is committed.
+        # The commit index may be stale until an entry of this term commits (§6.4, bug C1).
         if self.reads.waiting and state.commit_index >= self.initialize_index:
             self.reads.begin(self._rounds.start(state.now))
             self._replication.ask_everybody()
-            self._confirm_reads()  # at once, where this server is a quorum by itself
+            self._confirm_reads()  # a sole voter needs no replies
         self._replication.flush()
 
     # -- for operators -------------------------------------------------------------------------
 
     def status(self) -> dict[str, object]:
-        """Return what an operator wants to know of this leadership, as plain data."""
+        """Return the leader's part of the status report."""
         left_s = min(self.lease_until() - self._state.now, self._state.config.election_timeout_s)
         target = self._transfer.target
         return {

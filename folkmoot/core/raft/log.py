@@ -1,20 +1,19 @@
-"""The log as consensus sees it: which index has which term, where batches end, recent bytes.
+"""The in-memory view of the log: terms, batch boundaries and a cache of recent batches.
 
-Pure: no I/O, no clock, no randomness. Not the storage: nothing here is durable, and old batches are
-known only by their last index, term and log time. The core writes through this view and the server
-reads from it what it applies; whatever is not in memory, the storage has.
+Pure: no I/O, no clock, no randomness. Nothing here is durable. For older batches, the view keeps
+only the last index, term and log time, and their contents must be read from storage.
 
-A batch is never split or joined, so every index that consensus compares, acknowledges, commits or
-cuts at is the last index of a batch: a BOUNDARY. Where the log starts is one, too.
+Batches are never split or merged. Raft therefore compares, acknowledges, commits and truncates only
+at a *boundary*, which is the last index of a batch, or `start_index`.
 
-    gone                      known by number                 in memory
+    compacted                 metadata only                   in memory
     .................... | [=====][==][=====][===][=====] ... [==][====][=]
              start_index ^   ^ first_index            cached batches   last_index ^
 
-What is gone is in the snapshot, which may reach further than `start_index`: batches that it
-holds already stay in the log for followers that lag (core/storage says how long).
+The snapshot covers all compacted entries. It may extend past `start_index`, because the storage
+keeps some batches for lagging followers.
 
-Source: §3.5 (log matching); §5.1 (what remains of what is gone: its last index and term).
+Source: §3.5 (log matching); §5.1 (keeping the index and term of the last compacted entry).
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from folkmoot.core.protocol.batch import FLAG_CONFIGURATION, Batch
 
 CACHE_BYTES = 32 << 20
 BATCH_OVERHEAD_BYTES = 256
-"""What Python needs for a batch beside its data. For one small write it is most of the cost."""
+"""The memory that a cached batch uses beyond its data. It dominates for small writes."""
 _DROPPED = Batch(0, 0, 0, 0, 0, b"")
 
 TAIL_BATCHES_MAX = 512
@@ -35,12 +34,12 @@ TAIL_BATCHES_MAX = 512
 
 
 class LogView:
-    """Boundaries, terms and log times of the whole log behind its start; bytes of its end.
+    """Metadata of all batches after `start_index`, and the contents of the most recent ones.
 
-    - Indexes above `start_index` are contiguous (bug E8); terms and log times never fall.
-    - Cached batches are a suffix of the log, and everything that is not yet applied here is among
-      them, except after a restart: so a server rarely reads what it just wrote.
-    - `term_at` is known from `start_index` on: the last entry before the log stays comparable.
+    - Indexes above `start_index` are contiguous (bug E8). Terms and log times never decrease.
+    - The cache is a suffix of the log. Except after a restart, it includes every unapplied batch,
+      so a server rarely reads back what it has just written.
+    - `term_at(start_index)` is known, so the last compacted entry can still be matched.
     """
 
     __slots__ = (
@@ -62,7 +61,7 @@ class LogView:
     )
 
     start_index: int
-    """What stands before the first entry that the log still has: index, term, log time in ms."""
+    """The index just before the log's first entry. Its term and log time (ms) follow."""
     start_term: int
     start_log_time: int
     last_index: int
@@ -70,7 +69,7 @@ class LogView:
     configuration_batches: list[Batch]
     """The batches in the log that hold a configuration, in order. Few, and kept in memory."""
     _ends: array[int]
-    """Last index of each batch; the position in here is the batch's POSITION."""
+    """The last index of each batch. A batch's *position* is its offset in this array."""
     _times: array[int]
     _run_starts: list[int]
     """First index of each run of equal terms."""
@@ -102,7 +101,7 @@ class LogView:
         start_log_time: int = 0,
         cache_bytes: int = CACHE_BYTES,
     ) -> LogView:
-        """Build the view of what storage holds: the batches behind `start_index`, in order."""
+        """Build the view from the stored batches that follow `start_index`, given in order."""
         log = cls(
             start_index=start_index,
             start_term=start_term,
@@ -117,7 +116,7 @@ class LogView:
 
     @property
     def first_index(self) -> int:
-        """The first index that the log can still give away as an entry."""
+        """The first index that has not been compacted."""
         return self.start_index + 1
 
     @property
@@ -167,7 +166,7 @@ class LogView:
         self.last_term = self._run_terms[-1] if self._run_terms else self.start_term
 
     def compact_to(self, index: int) -> None:
-        """Forget every batch up to `index`, a boundary. Costs in proportion to what goes."""
+        """Discard the batches up to the boundary `index`, at amortized constant cost each."""
         assert self.is_boundary(index), f"start at {index}, which is no boundary of the log"
         count = bisect_right(self._ends, index)
         for position in range(self._cache_first, count):
@@ -177,7 +176,7 @@ class LogView:
         runs = bisect_right(self._run_starts, index)
         if runs and self._last_of_run(runs - 1) > index:
             runs -= 1
-            self._run_starts[runs] = index + 1  # what stays of a run that reaches over `index`
+            self._run_starts[runs] = index + 1  # this run of equal terms continues past `index`
         del self._run_starts[:runs]
         del self._run_terms[:runs]
         kept = [batch for batch in self.configuration_batches if batch.last_index > index]
@@ -187,10 +186,10 @@ class LogView:
             self._remove_gone(count)
 
     def _remove_gone(self, count: int) -> None:
-        """Move what stays to the front of the arrays, once it is no more than what is gone.
+        """Remove the first `count` positions, which are compacted, from the arrays.
 
-        Until then the ends of what is gone stay before the others. They lie below every index that
-        is looked up, so nothing that is found depends on them.
+        This is deferred until they fill half of the arrays. They do no harm meanwhile, because
+        their indexes are below those of all remaining entries.
         """
         del self._cache[:count]
         del self._ends[:count]
@@ -198,7 +197,7 @@ class LogView:
         self._cache_first -= count
 
     def reset(self, index: int, term: int, log_time: int) -> None:
-        """Forget everything: the log is empty, and starts behind `index`."""
+        """Empty the log, so that its next entry follows `index`."""
         self.start_index = self.last_index = index
         self.start_term = self.last_term = term
         self.start_log_time = log_time
@@ -209,7 +208,7 @@ class LogView:
         self._keep_after = index
 
     def applied(self, index: int) -> None:
-        """Let go of the bytes up to `index` when the cache is full."""
+        """Allow batches up to `index` to be evicted from the cache."""
         self._keep_after = index
 
     def limit_cache(self, cache_bytes: int) -> None:
@@ -243,7 +242,7 @@ class LogView:
         return self._run_terms[bisect_right(self._run_starts, index) - 1]
 
     def is_boundary(self, index: int) -> bool:
-        """Return whether a batch ends at `index`, or the log starts behind it."""
+        """Return whether `index` is the last index of a batch, or is `start_index`."""
         if index in (self.last_index, self.start_index):
             return True
         if not self.start_index < index < self.last_index:
@@ -266,7 +265,7 @@ class LogView:
         return self._run_starts[bisect_right(self._run_starts, index) - 1]
 
     def last_of_term(self, term: int) -> int:
-        """Return the last index known to have `term`, be it `start_index`; 0 when none is."""
+        """Return the last index with `term`, which may be `start_index`, or 0 if none is known."""
         run = bisect_left(self._run_terms, term)
         if run == len(self._run_terms) or self._run_terms[run] != term:
             return self.start_index if term == self.start_term else 0
@@ -278,7 +277,7 @@ class LogView:
         return self.last_index
 
     def log_time_at(self, index: int) -> int:
-        """Return the log time of the batch that holds `index`, or of what the log starts behind."""
+        """Return the log time of entry `index`, or `start_log_time` if it was compacted."""
         if index <= self.start_index:
             return self.start_log_time
         return self._times[bisect_left(self._ends, index)]
@@ -286,9 +285,9 @@ class LogView:
     # -- bytes ---------------------------------------------------------------------------------
 
     def batches_from(self, index: int, bytes_max: int, count_max: int) -> list[Batch] | None:
-        """Return batches from `index` on, which starts one; None when they are not in memory.
+        """Return consecutive batches starting exactly at `index`, or None if they are not cached.
 
-        At least one batch comes, however large it is; more come only within both limits.
+        The first batch is returned whatever its size. Others are added only within both limits.
         """
         position = bisect_left(self._ends, index)
         if position < self._cache_first:
@@ -307,7 +306,7 @@ class LogView:
         return found
 
     def is_tail_within(self, index: int, bytes_max: int) -> bool:
-        """Return whether the batches after `index` are few, in memory, and within that size."""
+        """Return whether the batches after `index` are cached, few, and fit in `bytes_max`."""
         position = bisect_left(self._ends, index + 1)
         if index < self.start_index or position < self._cache_first:
             return False

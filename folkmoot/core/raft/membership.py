@@ -1,28 +1,26 @@
-"""The configuration: who votes, who learns, who only witnesses, and where each listens.
+"""The cluster configuration: its voters, learners and witnesses, and their addresses.
 
 Pure: no I/O, no clock, no randomness.
 
-A `Configuration` is a value. It comes from the bootstrap list (index 0), from the snapshot,
-or from a CONFIGURATION entry of the log, and then takes effect as soon as that entry is appended
-(§4.1), committed or not. `effective` is the whole rule: the last configuration in the log, else the
-base. A truncation that cuts a configuration out of the log thereby brings the one before back. When
-entries leave the log at its start, the last configuration among them becomes the base (bug D4).
+A `Configuration` is immutable. The active one is the last in the log, whether committed or not
+(§4.1), so truncating its entry restores the previous one. If the log has none, the *base* applies.
+The base comes from the bootstrap list (index 0) or the snapshot. Compaction makes the last
+compacted configuration the new base (bug D4).
 
-A CHANGE OF VOTERS is two configurations, one after the other (joint consensus, §4.3). The JOINT one
-has the new voters beside those that are being left, and a decision needs a majority of each. Only
-when it is committed does the SETTLED one follow, in which the new voters decide alone. So any set
-can become any other, and at no moment can two majorities decide without one another. There is no
-shorter way for a single server, as that one has a hole (bug D1):
+Every change of voters uses joint consensus (§4.3). The leader first appends a *joint*
+configuration, in which decisions need majorities of both the old and the new voters. Once that
+commits, it appends the *settled* one, with only the new voters. Any set of voters can thus replace
+any other, and two disjoint majorities can never decide independently.
 
-    1. S1 leads S1..S4, stores "S5 joins" on itself and S5 only, and is cut off
-    2. S2 is elected by S3 and S4, and removes S1: committed by S2 and S3, a majority of S2..S4
-    3. S1 is back, and S4, which has neither entry, votes for it: with S1 and S5 three of S1..S5.
-       It overwrites what was committed in step 2
+The shortcut for single-server changes is not used, because it has a known flaw (bug D1):
 
-`leader.py` proposes the one and the other.
+    1. S1 leads S1..S4, stores "add S5" only on itself and S5, and is partitioned.
+    2. S3 and S4 elect S2, which removes S1. S2 and S3, a majority of S2..S4, commit that.
+    3. S1 returns. S4 has neither entry and votes for it, as does S5. With three of five votes, S1
+       overwrites the entry that was committed in step 2.
 
-The entry's payload is `encode()` in the codec's bytes. Addresses ride along so that every member
-can find every other, but no arithmetic looks at them.
+A CONFIGURATION entry's payload is `encode()` in msgpack. It includes the addresses so that members
+can find each other, but they play no part in quorums.
 """
 
 from __future__ import annotations
@@ -50,64 +48,64 @@ from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import is_dict_of, pack, unpack
 
 MEMBERS_MAX = 1024
-"""More members than this in one configuration are refused when it is decoded."""
+"""The most members that a configuration may have. Decoding enforces it."""
 
 LEVELS_MAX = 4096
-"""The same for levels: one for each type of machine."""
+"""The most levels that a configuration may have. Each machine type has one."""
 
 ABANDONED_MAX = 64
-"""The latest abandoned joins that are remembered. An older one counts as a removal."""
+"""How many abandoned joins are remembered. An older one is treated as a removal."""
 ABANDONED_LEVEL = 4
-"""The program level from which they are recorded."""
+"""The feature level from which abandoned joins are recorded."""
 
 _SETS = ("voters", "outgoing", "learners", "witnesses")
 
 
 @lazy_attrs.frozen
 class MemberInfo:
-    """What all members know of one."""
+    """The replicated description of one member."""
 
     peer_address: str
     """host:port where the other members reach it."""
     client_address: str
     """host:port where clients reach it."""
     directory_id: bytes = b""
-    """Names its data directory, so that no other one is taken for it. Empty: not known."""
+    """The ID of the member's data directory, to detect a substitute. Empty if unknown."""
     is_new: bool = False
-    """It has joined, and was never up to date yet."""
+    """Whether the member has yet to catch up for the first time since it joined."""
     will_vote: bool = False
-    """Of a learner: it is to become a voter once it is close to the leader (§4.2.1)."""
+    """Whether this learner is to be promoted to a voter once it has caught up (§4.2.1)."""
     replaces: int = 0
-    """Whose place it takes then; 0: nobody's."""
+    """The member that this one replaces when it is promoted, or 0."""
 
     priority: int = 1
-    """Leadership goes to one of those that have the highest; 0: only where nobody else can lead."""
+    """The highest priority is preferred as leader. With 0, a member leads only as a last resort."""
     zone: str = ""
-    """Where it is, as its operator calls that."""
+    """The operator's label for the member's location."""
     is_drained: bool = False
-    """It is to be stopped: it leads only where no other can."""
+    """Whether the member is about to be stopped, and so leads only as a last resort."""
     certificate: str = ""
-    """Whose certificate it has, "node/NAME": no other speaks for it. Empty: none is known."""
+    """The certificate subject, "node/NAME", that the member must present. Empty if unknown."""
 
     def __attrs_post_init__(self) -> None:
-        """Raise ValueError for what `decode` would refuse: nobody could start on such a log."""
+        """Reject values that `decode` would reject, because no server could load such a log."""
         for name, kind in _MORE.items():
             if type(getattr(self, name)) is not kind:
                 raise ValueError(f"{name} of a member is {getattr(self, name)!r:.80}")
 
     @property
     def rank(self) -> int:
-        """Leadership goes to who has the highest."""
+        """The member's effective leadership priority. Higher ranks are preferred."""
         return -1 if self.is_drained else self.priority
 
     def saying(self, told: MemberInfo) -> MemberInfo:
-        """Return this member with what it says of itself now; the rest the cluster has decided."""
+        """Return the member's reported description, but keep the fields that the leader sets."""
         if self.certificate and told.certificate not in ("", self.certificate):
-            return self  # another has said that, before this member's certificate was known
+            return self  # reported under another certificate, before this one was recorded
         return evolve(told, **{name: getattr(self, name) for name in _DECIDED})
 
     def encode(self) -> list[object]:
-        """Return plain data: the addresses, and by name what else there is."""
+        """Return the two addresses, followed by a dict of any non-default fields."""
         more = {
             field.name: value
             for field in attrs.fields(MemberInfo)[2:]
@@ -125,46 +123,45 @@ class MemberInfo:
 
 
 _DECIDED = ("directory_id", "is_new", "will_vote", "replaces")
-"""Fields of a member that it does not say of itself: the leader writes them."""
+"""The fields of `MemberInfo` that the leader sets. The member reports the others itself."""
 _MORE = {field.name: type(field.default) for field in attrs.fields(MemberInfo)[2:]}
 
 
 @lazy_attrs.frozen(kw_only=True)
 class Configuration:
-    """The members and their parts, from one entry of the log on.
+    """The members and their roles, as of one log entry.
 
-    - A decision needs a majority of `voters`, and of `outgoing` too while that is not empty (§4.3).
-    - A learner is in neither: it is replicated to and counts for nothing (§4.2.1).
-    - A witness is a voter that keeps no machines, so it never leads.
-    - `demoted` are being left as voters, and learn from the end of the change on.
-    - `voters` is empty only on a server that waits to be added: it knows no other member, and never
-      campaigns.
+    - A decision needs a majority of `voters`, and also of `outgoing` unless that is empty (§4.3).
+    - A learner is in neither set. It receives the log, but counts towards no quorum (§4.2.1).
+    - A witness is a voter that runs no state machines, so it never leads.
+    - `demoted` members are outgoing voters that become learners when the change completes.
+    - `voters` is empty only on a server that is waiting to be added. Such a server knows no other
+      member, and never campaigns.
     """
 
     voters: frozenset[NodeId] = frozenset()
     outgoing: frozenset[NodeId] = frozenset()
-    """The voters of the configuration that is being left; empty when not joint."""
+    """The old voters of a joint configuration. Empty otherwise."""
     learners: frozenset[NodeId] = frozenset()
     witnesses: frozenset[NodeId] = frozenset()
     demoted: frozenset[NodeId] = frozenset()
     members: Mapping[NodeId, MemberInfo] = attrs.field(factory=dict)
     last_id: int = 0
-    """The highest id that any member has had: none is given twice."""
+    """The highest member ID ever assigned. IDs are never reused."""
     former: Mapping[NodeId, str] = attrs.field(factory=dict)
-    """The certificates of members that have left, in that order; the last MEMBERS_MAX are kept."""
+    """The certificate subjects of the last `MEMBERS_MAX` members that left, oldest first."""
     abandoned: tuple[NodeId, ...] = ()
     """Former members whose join was abandoned. Unlike removed ones, they may join again."""
     levels: Levels = attrs.field(factory=dict)
-    """What all members know (core/protocol/levels.py). It never falls."""
+    """The active feature level and machine versions (protocol/levels.py). They never decrease."""
     calls: Calls = attrs.field(factory=dict, repr=False)
-    """The commands that all members have (core/protocol/levels.py). Empty: they were never listed.
-    """
+    """The command signatures that all members support. Empty if they were never recorded."""
     index: int = 0
-    """The entry that it came from; 0 for the bootstrap list."""
+    """The log index of this configuration, or 0 for the bootstrap list."""
     quorums: tuple[frozenset[NodeId], ...] = attrs.field(init=False, repr=False, eq=False)
     """The voter sets, each of which must agree."""
     everyone: tuple[NodeId, ...] = attrs.field(init=False, repr=False, eq=False)
-    """All that are replicated to, in ascending order."""
+    """The IDs of all voters, outgoing voters and learners, in ascending order."""
 
     def __attrs_post_init__(self) -> None:
         voting = self.voters | self.outgoing
@@ -184,20 +181,20 @@ class Configuration:
 
     @property
     def is_joint(self) -> bool:
-        """True between the two halves of a change (§4.3)."""
+        """Whether this is a joint configuration, with both old and new voters (§4.3)."""
         return bool(self.outgoing)
 
     def is_voter(self, node_id: NodeId) -> bool:
-        """Return whether `node_id` has a vote in either half."""
+        """Return whether `node_id` is a current or outgoing voter."""
         return node_id in self.voters or node_id in self.outgoing
 
     def has_left(self, node_id: NodeId) -> bool:
-        """Return whether `node_id` was a member once. One with a higher id may be one later on."""
-        is_known = bool(self.everyone)  # who waits to be added knows nothing
+        """Return whether `node_id` is a former member. IDs above `last_id` may still join."""
+        is_known = bool(self.everyone)  # false on a server that is waiting to be added
         return is_known and node_id not in self.members and node_id <= self.last_id
 
     def certificate_of(self, node_id: NodeId) -> str:
-        """Return the certificate that a member has, or had when it left; empty: none is known."""
+        """Return the certificate subject of a current or former member, or "" if unknown."""
         known = self.members.get(node_id)
         return self.former.get(node_id, "") if known is None else known.certificate
 
@@ -208,7 +205,10 @@ class Configuration:
         )
 
     def _former(self, staying: Container[NodeId]) -> dict[NodeId, str]:
-        """Return `former` with those that leave. A newcomer that is given up may try again."""
+        """Return `former` plus the departing members.
+
+        Members that never caught up are omitted, so that they can rejoin with the same certificate.
+        """
         leaving = [
             (node_id, one.certificate)
             for node_id, one in sorted(self.members.items())
@@ -217,13 +217,13 @@ class Configuration:
         return dict([*self.former.items(), *leaving][-MEMBERS_MAX:])
 
     def abandoning(self, node_ids: Iterable[NodeId]) -> Configuration:
-        """Return it with these members' joins recorded as abandoned, if the level allows that."""
+        """Return a copy that records these joins as abandoned, if the feature level allows."""
         if level_of(self.levels, PROGRAM) < ABANDONED_LEVEL:
             return self
         return evolve(self, abandoned=(*self.abandoned, *node_ids)[-ABANDONED_MAX:])
 
     def may_lead(self, node_id: NodeId) -> bool:
-        """Return whether `node_id` may campaign: a voter that keeps machines."""
+        """Return whether `node_id` may campaign, which any voter except a witness may."""
         return self.is_voter(node_id) and node_id not in self.witnesses
 
     def is_alone(self, node_id: NodeId) -> bool:
@@ -231,9 +231,9 @@ class Configuration:
         return self.voters | self.outgoing == {node_id}
 
     def towards(self, target: Configuration) -> Configuration:
-        """Return the first configuration of a change to `target`: a joint one if voters differ.
+        """Return the first configuration of a change to `target`. It is joint if voters change.
 
-        Raises UsageError for a target that could decide nothing, or that no change leads to.
+        Raises UsageError if the target is invalid or cannot be reached in one change.
         """
         if not target.voters - target.witnesses:
             raise UsageError("no member would be left that votes and may lead")
@@ -264,7 +264,7 @@ class Configuration:
         )
 
     def settled(self) -> Configuration:
-        """Return the configuration in which the change ends that this joint one has begun."""
+        """Return the final configuration that follows this joint one."""
         assert self.is_joint, f"{self} is in no change"
         learners = self.learners | self.demoted
         return evolve(
@@ -278,7 +278,7 @@ class Configuration:
         )
 
     def encode(self) -> dict[str, object]:
-        """Return plain data, without `index`: that is the index of the entry which carries it."""
+        """Return plain data. `index` is omitted, because the enclosing entry supplies it."""
         data: dict[str, object] = {name: sorted(getattr(self, name)) for name in _SETS}
         if self.demoted:
             data["demoted"] = sorted(self.demoted)
@@ -297,14 +297,16 @@ class Configuration:
 
     @classmethod
     def decode(cls, data: Any, index: int) -> Configuration:
-        """Rebuild from `encode`'s data. Raises RemoteProtocolError when it is not that, and
-        ConfigError when a later release is in force: a server cannot go on then.
+        """Rebuild a configuration from the result of `encode`.
+
+        Raises RemoteProtocolError if the data is malformed, and ConfigError if it needs a later
+        release. The server cannot continue after a ConfigError.
         """
         try:
             if type(data) is not dict:
                 raise ValueError(f"{data!r:.80}")
             levels = _levels(data.get("levels", {}))
-            # First of all, or it would be said what this release does not understand of it.
+            # Check the level first, so that data from a later release is not reported as malformed.
             own = {PROGRAM: level_of(levels, PROGRAM)}
             check_known(own, {PROGRAM: PROGRAM_LEVEL}, f"the configuration of entry {index}")
             names = [*_SETS, "demoted"] if "demoted" in data else _SETS
@@ -352,7 +354,7 @@ def from_batch(batch: Batch) -> Configuration:
         raise RemoteProtocolError(f"batch from {batch.first_index}: {error}") from error
     for group in groups:
         if group.kind == Kind.CONFIGURATION:
-            found = group.decoded  # it is asked for again and again: by every look at a deadline
+            found = group.decoded  # cached, because each election deadline check may need it
             if found is None or found.index != index:
                 found = group.decoded = Configuration.from_payload(group.payload, index)
         index += group.count
@@ -365,12 +367,12 @@ def from_batch(batch: Batch) -> Configuration:
 
 
 def effective(base: Configuration, configuration_batches: Sequence[Batch]) -> Configuration:
-    """Return the configuration in force: the last one in the log, committed or not (§4.1)."""
+    """Return the last configuration in the log, committed or not (§4.1), or else `base`."""
     return from_batch(configuration_batches[-1]) if configuration_batches else base
 
 
 def as_of(index: int, base: Configuration, configuration_batches: Sequence[Batch]) -> Configuration:
-    """Return the last configuration at or below `index`, a boundary of the log, else the base."""
+    """Return the last configuration at or below the batch boundary `index`, or else `base`."""
     return effective(base, [b for b in configuration_batches if b.last_index <= index])
 
 

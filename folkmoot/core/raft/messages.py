@@ -1,15 +1,14 @@
-"""The messages of consensus, and their bytes.
+"""Raft's messages and their wire encoding.
 
-Pure: no I/O, no clock, no randomness. Not the frame: length, type and flags around these bytes
-belong to the transport; the type number here is the number in that frame.
+Pure: no I/O, no clock, no randomness. This module encodes frame bodies. The transport adds the
+length, type and flags.
 
-An `Append` is a fixed header and then the batches' own bytes as the leader made them: nothing is
-encoded again on the way, and what a follower verifies is what it stores. The others are small
-structs. All integers are little-endian and below 2**62, so that sums stay within 64 bits.
+An `Append` is a fixed header followed by the batches, exactly as the leader encoded them, so a
+follower stores the same bytes that it verifies. The other messages are small structs. Integers are
+little-endian and below 2**62, so that sums fit in 64 bits.
 
-Every message carries a `term`; what a receiver does about a higher or lower one is the node's
-business. `decode_message` trusts nothing: sizes, flags, ranges and batches are checked, and only
-RemoteProtocolError comes out.
+Every message carries a term, which node.py compares with its own. `decode_message` treats its input
+as untrusted. It checks sizes, flags, ranges and batches, and raises only RemoteProtocolError.
 
 Source: figure 3.1 (§3), §9.6 (pre-vote), §6.4 (read index), §3.10 (TimeoutNow).
 """
@@ -25,52 +24,54 @@ from folkmoot.core.errors import RemoteProtocolError, StorageCorrupt
 from folkmoot.core.protocol.batch import Batch, decode_batch
 
 INTEGER_MAX = (1 << 62) - 1
-"""Terms, indexes, rounds and questions on the wire lie below this."""
+"""The largest term, index, round or request ID that a message may carry."""
 NO_ROUND = 0
-"""Rounds are counted from 1; this one is never asked and never awaited."""
+"""A round number that acknowledges nothing. Real rounds start at 1."""
 
 
 @lazy_attrs.define
 class Append:
-    """Leader to follower: what follows `prev_index` (§3.5). Without batches it is a heartbeat."""
+    """AppendEntries: the batches after `prev_index` (§3.5). A heartbeat has no batches."""
 
     term: int
     prev_index: int
     prev_term: int
     commit_index: int
     round: int
-    """The leader's newest round when this was sent; echoed. Reads and leases count on it (§6.4)."""
+    """The leader's latest heartbeat round. The reply echoes it, for reads and leases (§6.4)."""
     batches: Sequence[Batch] = ()
 
 
 @lazy_attrs.define
 class AppendReply:
-    """Follower to leader: what of that very request is verified and durable, or where it failed."""
+    """A follower's acknowledgement or rejection of an `Append`."""
 
     term: int
     round: int
-    """The request's; NO_ROUND when an older term was refused."""
+    """The round of the append, or `NO_ROUND` if the append had a stale term."""
     success: bool
     prev_index: int
-    """The request's: a refusal counts only while it answers the leader's present position."""
+    """Copied from the append, so that the leader can recognize a stale rejection."""
     match_index: int
-    """On success, the last index verified by that request and durable here; else 0."""
+    """On success, the last index that is durable and known to match the leader's. Otherwise 0."""
     last_index: int
-    """The end of the follower's log: a hint for people and for the snapshot transfer."""
+    """The follower's last log index. The leader uses it to detect a follower that lost data."""
     conflict_index: int
-    """On refusal, where to try next: the conflicting term's first index (§3.5), or the end + 1."""
+    """On rejection, where to retry: the conflicting term's first uncommitted index (§3.5), or
+    `last_index + 1` if the log is too short.
+    """
     conflict_term: int
     """On refusal, the term found at `prev_index`; 0 when the log is too short to have one."""
     wants_commit: bool
-    """Clients wait on this follower: tell it about commits at once."""
+    """Whether clients are waiting on this follower, so commits should be announced at once."""
 
 
 @lazy_attrs.define
 class VoteRequest:
-    """Candidate to voter (§3.4); with `pre` only asks whether it would be granted (§9.6)."""
+    """A candidate's request for a vote (§3.4), or for a pre-vote if `pre` is set (§9.6)."""
 
     term: int
-    """The term to be elected for. A pre-candidate has not entered it."""
+    """The term of the election. For a pre-vote, the sender has not entered this term yet."""
     last_index: int
     last_term: int
     pre: bool
@@ -80,7 +81,7 @@ class VoteRequest:
 
 @lazy_attrs.define
 class VoteReply:
-    """Voter to candidate. It counts only for exactly (election_term, pre)."""
+    """A voter's reply. It counts only in the election that matches `election_term` and `pre`."""
 
     term: int
     """The voter's own term."""
@@ -98,16 +99,16 @@ class TimeoutNow:
 
 @lazy_attrs.define
 class ReadIndexRequest:
-    """Follower to leader: up to where must I have applied to answer my reads (§6.4)?"""
+    """A follower's request for the index that it must apply before serving its reads (§6.4)."""
 
     term: int
     question: int
-    """The asker's number for it, never used twice, not even after a restart."""
+    """The request ID. The follower does not reuse it, even after a restart."""
 
 
 @lazy_attrs.define
 class ReadIndexReply:
-    """Leader to follower. `index` 0 refuses: not the leader, or too many reads wait."""
+    """The read index. An `index` of 0 means that the sender is overloaded or is not the leader."""
 
     term: int
     question: int
@@ -133,7 +134,7 @@ def encode_message(message: Message) -> bytes:
 
 
 def decode_message(number: int, data: bytes) -> Message:
-    """Rebuild a message from its type number and body. Raises RemoteProtocolError, only that."""
+    """Decode a message from its type number and body. Raises only RemoteProtocolError."""
     decoder = DECODERS.get(number)
     if decoder is None:
         raise RemoteProtocolError(
@@ -284,7 +285,7 @@ ENCODERS: dict[type, Callable[..., bytes]] = {
     ReadIndexRequest: _encode_read_request,
     ReadIndexReply: _encode_read_reply,
 }
-"""Class -> what makes the body of its frame."""
+"""The function that encodes the frame body, by message class."""
 
 DECODERS: dict[int, Callable[[bytes], Message]] = {
     1: _decode_append,
@@ -295,4 +296,4 @@ DECODERS: dict[int, Callable[[bytes], Message]] = {
     6: _decode_read_request,
     7: _decode_read_reply,
 }
-"""Type number -> what reads such a body. Raises RemoteProtocolError, only that."""
+"""The decoder of the frame body, by type number. Each raises only RemoteProtocolError."""

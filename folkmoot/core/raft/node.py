@@ -1,25 +1,25 @@
-"""`Raft`: one server's consensus, driven from outside. Inputs in, `Ready` out.
+"""`Raft`, the entry point of one server's consensus module.
 
-Pure: no I/O, no clock, no randomness of its own, no logging. It neither listens on a socket nor
-stores anything. The driver (the server's loop, or a simulation) does this once per turn:
+Pure: no I/O, no clock, no randomness of its own, no logging. The driver, which is the server or the
+simulator, does the following in each iteration of its loop:
 
-    for every input:  step(sender, message) | propose(groups) | read_index(token) | tick | ...
-    ready = raft.ready()
-    send ready.messages; hand ready.writes to the disk, in order; later durable(number)
-    apply batches up to ready.commit_index, then applied(index); answer ready.reads once applied
+    1. Pass in each input, with `step`, `propose`, `read_index`, `tick` and so on.
+    2. Call `ready()`, and send its messages.
+    3. Start its writes in order, and call `durable(number)` as they complete.
+    4. Apply batches up to its `commit_index`, and call `applied(index)`.
+    5. Serve each of its reads once the read's index is applied.
 
-This class dispatches and changes roles; the work is done by parts that share one `State`:
+`Raft` dispatches inputs and changes roles. Its read-only methods are in `RaftQueries` (queries.py).
+The rest of the work is done by components that share one `State`:
 
-    Elections       timer, votes              always
-    Follower        taking appends            while another leads
-    ForwardedReads  asking the leader         while another leads
-    LeaderState     replicating, committing   exists exactly while this server leads
+    Elections        runs the election timer, and handles votes
+    Follower         handles appends from the leader
+    ForwardedReads   requests read indexes from the leader
+    LeaderState      replicates and commits; exists only while this server leads
 
-What can be asked of it without changing anything is in its base, `RaftQueries` (queries.py).
-
-Terms come first (§3.3): who sees a higher term follows it, then handles the message; what comes
-from a lower term is refused with the present one, or dropped when it is only an answer (bugs A5,
-A6, A9). Vote requests are the exception: stickiness says whether their term is adopted at all.
+A server adopts a higher term before it acts on the message (§3.3). It rejects appends and vote
+requests of a lower term, and drops other stale messages (bugs A5, A6, A9). Vote requests are an
+exception: the term is not adopted for a pre-vote, or if leader stickiness rejects the request.
 
 Source: figure 3.1.
 """
@@ -58,17 +58,18 @@ from folkmoot.core.raft.trace import MessageIgnored
 from folkmoot.core.types import NodeId
 
 TERM_JUMP_MAX = 1 << 30
-"""So far ahead may the term of a message be: ten elections a second take three years for it. The
-highest term there is, in one message, would make every later election impossible.
+"""How far a message's term may exceed this server's: three years of ten elections a second.
+
+Without a limit, one message with the largest possible term would prevent all later elections.
 """
 
 
 class Raft(RaftQueries):
-    """One member's consensus. See the module for how it is driven.
+    """One member's consensus module. The module docstring explains how to drive it.
 
-    - At most one leader per term (§3.4); a leader's log is only appended to (§3.5).
-    - A message leaves only when what it reveals is durable (§3.8).
-    - Time is the caller's monotonic clock in seconds and never runs backwards.
+    - Each term has at most one leader (§3.4), which only appends to its log (§3.5).
+    - A message is sent only once the term, vote or acknowledgement in it is durable (§3.8).
+    - Time is the caller's monotonic clock, in seconds, and never runs backwards.
     """
 
     def __init__(
@@ -83,12 +84,12 @@ class Raft(RaftQueries):
         now: float,
         committed_index: int = 0,
     ) -> None:
-        """Start, or restart, from what is durable.
+        """Start or restart from the durable state.
 
-        `configuration` is the base: the bootstrap list or the snapshot's; one in the log
-        overrides it. `committed_index` is the end of that snapshot, where the log may have started
-        earlier: what is known to be committed, and is applied. A hard state with a term means a
-        restart, which is followed by a silence of one minimum election timeout.
+        `configuration` comes from the bootstrap list or the snapshot, and any configuration in the
+        log overrides it. `committed_index` is the snapshot's last index, which counts as committed
+        and applied. The log may start before it. A nonzero term means a restart, after which the
+        server grants no votes for one minimum election timeout.
         """
         log.limit_cache(config.cache_bytes)
         self.state = State(
@@ -114,7 +115,7 @@ class Raft(RaftQueries):
             ReadIndexReply: self._on_read_reply,
         }
 
-    # -- asking by the clock -------------------------------------------------------------------
+    # -- queries that depend on the time -------------------------------------------------------
 
     def is_led(self, now: float) -> bool:
         """Whether this server leads, or has heard a leader within an election timeout."""
@@ -128,8 +129,8 @@ class Raft(RaftQueries):
     def lease_valid(self, now: float) -> bool:
         """Return whether a read of the applied state is linearizable right now (§6.4.1).
 
-        Ask AFTER the state was read: a pause between asking and reading would void the answer
-        (bug C6).
+        Call this after reading the state. Otherwise the lease could expire during a pause between
+        the check and the read (bug C6).
         """
         self._advance(now)
         return self._leader is not None and self.state.now < self._leader.lease_until()
@@ -137,7 +138,7 @@ class Raft(RaftQueries):
     # -- inputs --------------------------------------------------------------------------------
 
     def step(self, sender: NodeId, message: Message, now: float) -> None:
-        """Handle a message. Raises RemoteProtocolError when it is refused; nothing changed then."""
+        """Handle a message. An invalid one raises RemoteProtocolError and has no effect."""
         if now > self.state.now:
             self.state.now = now
         if message.term > self.state.term + TERM_JUMP_MAX:
@@ -160,7 +161,7 @@ class Raft(RaftQueries):
             return
         term = self.state.term
         if message.term > term:
-            # §3.3: a higher term is followed first, and only then the message handled.
+            # Adopt a higher term before handling the message (§3.3).
             self._become_follower(message.term)
         elif message.term < term:
             name, reason = type(message).__name__, f"old term {message.term}"
@@ -169,10 +170,10 @@ class Raft(RaftQueries):
         self._handlers[type(message)](sender, message)
 
     def propose(self, groups: Sequence[Group], now: float, flags: int = 0) -> Batch:
-        """Append `groups` as one batch of this term, and return it; the outcome is not yet known.
+        """Append `groups` as one batch and return it. The batch may or may not commit later.
 
-        Raises NotLeader, Overloaded (uncommitted_bytes_max), Unavailable (leadership is being
-        transferred): certainly not applied then.
+        Raises NotLeader, Overloaded (at `uncommitted_bytes_max`) or Unavailable (during a
+        leadership transfer). In those cases nothing was appended.
         """
         if now > self.state.now:
             self.state.now = now
@@ -180,23 +181,23 @@ class Raft(RaftQueries):
         return leader.propose(groups, flags)
 
     def begin(self, configuration: Configuration, now: float) -> None:
-        """Go on as one of the first members, now that there is a cluster."""
+        """Adopt a newly bootstrapped cluster's configuration, and start the election timer."""
         self._advance(now)
         self.state.begin(configuration)
         self._election.begin()
 
     def change_members(self, target: Configuration, expected_index: int, now: float) -> Batch:
-        """Begin a change of members to `target`, from the configuration of entry `expected_index`.
+        """Start changing the configuration of entry `expected_index` to `target`.
 
-        The first entry of the change is returned. The last follows by itself, under the next leader
-        if need be: the change is over once `configuration` is not joint, and committed. Raises
-        NotLeader, and what `LeaderState.change_members` does.
+        Returns the change's first entry. This leader or its successor completes the change, which
+        is done once `configuration` is committed and not joint. Raises NotLeader, or the errors of
+        `LeaderState.change_members`.
         """
         self._advance(now)
         return self._office().change_members(target, expected_index)
 
     def tick(self, now: float) -> None:
-        """Do what has become due; cheap when nothing has."""
+        """Handle expired timers. This is cheap if none has expired."""
         self._advance(now)
         if self.state.now < self.deadline():
             return
@@ -210,31 +211,32 @@ class Raft(RaftQueries):
             self._become_pre_candidate()
 
     def deadline(self) -> float:
-        """Return when `tick` must be called at the latest; infinity when time changes nothing."""
+        """Return when `tick` must next be called, or infinity if no timer is running."""
         if self._leader is not None:
             return self._leader.deadline
         return min(self._election.deadline, self._forwarded.deadline)
 
     def durable(self, number: int, now: float) -> None:
-        """Learn that every write up to `number` is on disk."""
+        """Record that every write up to `number` is on disk."""
         if now > self.state.now:
             self.state.now = now
-        if self._leader is not None:  # its term was durable before it could win
+        if self._leader is not None:  # a leader's term and vote are already durable
             self._effects.durable(number)
             self._leader.advance_commit()
             return
         was_pending = not self._effects.is_term_durable
         self._effects.durable(number)
         if was_pending and self._effects.is_term_durable:
-            # Bug A12: the time that the disk took is not the other servers' fault.
+            # Time spent on the disk must not count towards the election timeout (bug A12).
             self._election.reset_timer()
             if self.state.role is Role.CANDIDATE:
                 self._continue_election(self._election.own_vote_durable())
 
     def read_index(self, token: int, now: float) -> None:
-        """Ask up to where this server must have applied to serve a linearizable read (§6.4).
+        """Request the index that this server must apply before a linearizable read (§6.4).
 
-        The answer comes as Ready.reads or Ready.reads_lost. Raises Overloaded (pending_reads_max).
+        `token` later appears in `Ready.reads` or `Ready.reads_lost`. Raises Overloaded at
+        `pending_reads_max`.
         """
         if now > self.state.now:
             self.state.now = now
@@ -244,7 +246,7 @@ class Raft(RaftQueries):
             self._forwarded.add(token)
 
     def applied(self, index: int) -> None:
-        """Learn that the driver has applied everything up to `index`."""
+        """Record that the driver has applied all entries up to `index`."""
         state = self.state
         limit = min(state.commit_index, self._effects.durable_index)
         assert state.applied_index <= index <= limit, (
@@ -254,10 +256,10 @@ class Raft(RaftQueries):
         state.log.applied(index)
 
     def compact(self, index: int, now: float) -> None:
-        """Let go of the log up to `index`, a boundary that is applied here and in the snapshot.
+        """Discard the log up to `index`, a batch boundary that is applied and in the snapshot.
 
-        Call it before the storage gives those batches up. Nothing happens where the log starts
-        later already.
+        Call this before the storage deletes those batches. It does nothing if they are already
+        compacted.
         """
         self._advance(now)
         if index > self.state.log.start_index:
@@ -268,11 +270,11 @@ class Raft(RaftQueries):
     def install(
         self, index: int, term: int, log_time: int, configuration: Configuration, now: float
     ) -> None:
-        """Discard the log, and go on behind the snapshot that ends with `index` (figure 5.3).
+        """Replace the log with a snapshot that ends at `index` (figure 5.3).
 
-        Only after `may_install`. It is one write among the others; once that is durable, Ready says
-        "apply up to `index`", which here means: restore the snapshot. No timer is touched (bug
-        A15): the leader, who is there, goes on sending heartbeats.
+        `may_install` must be true. The install is queued like any other write. Once it is durable,
+        `Ready.commit_index` reaches `index`, and the driver must restore the snapshot. The election
+        timer is left alone, because the leader's heartbeats keep resetting it (bug A15).
         """
         self._advance(now)
         assert self.may_install(index, term), (
@@ -281,39 +283,39 @@ class Raft(RaftQueries):
         self.state.install(LogPoint(index, term, log_time), configuration)
 
     def transfer_leadership(self, target: NodeId | None, now: float) -> None:
-        """Start to hand leadership to `target`, or to the best follower (§3.10).
+        """Start transferring leadership to `target`, or to the most up-to-date voter (§3.10).
 
-        Proposals are refused until it is over, at most an election timeout. Raises NotLeader,
-        UsageError (the target cannot lead), Unavailable (no member can take it over, or one is
-        under way).
+        Proposals are rejected during the transfer, for at most an election timeout. Raises
+        NotLeader, UsageError if the target cannot lead, or Unavailable if no voter can take over or
+        a transfer to another target is in progress.
         """
         self._advance(now)
         self._office().transfer(target)
 
     def peer_connected(self, peer: NodeId) -> None:
-        """Learn of a new link to or from a member. Earlier messages may have been lost."""
+        """Handle a new connection to or from `peer`. Earlier messages may have been lost."""
         self._election.repeat_pre_vote(peer)
 
     def set_commit_interest(self, interested: bool) -> None:
-        """Say whether clients wait on this server; its leader learns it by the next reply."""
+        """Set whether local clients are waiting for commits. Append replies report this."""
         self._follower.wants_commit = interested
 
     def set_may_lead(self, has_log_space: bool) -> None:
-        """Say whether the disk has space for a leader's first entries. Without it, no campaign."""
+        """Set whether the disk has space for a new leader's entries, which a campaign requires."""
         self.state.has_log_space = has_log_space
 
     def set_full_followers(self, full: Set[NodeId], backlog_bytes: int) -> None:
-        """Name the followers whose disks are full, and the largest backlog that they are sent."""
+        """Throttle followers whose disks are full. See `LeaderState.set_full_followers`."""
         if self._leader is not None:
             self._leader.set_full_followers(full, backlog_bytes)
 
     def log_read(self, peer: NodeId, batches: Sequence[Batch]) -> None:
-        """Answer a Ready.log_reads: batches from its first_index on, or none if reading failed."""
+        """Deliver the result of a `LogRead`. `batches` is empty if the read failed."""
         if self._leader is not None:
             self._leader.log_read(peer, batches)
 
     def ready(self) -> Ready:
-        """Take all effects since the last call."""
+        """Return all effects since the previous call."""
         if self._leader is not None:
             self._leader.flush()
         else:
@@ -331,12 +333,12 @@ class Raft(RaftQueries):
         if message.term > state.term:
             self._become_follower(message.term, sender)
         elif state.role is Role.LEADER or state.leader not in (None, sender):
-            # §3.2, election safety: the sender was not elected.
+            # A term has only one leader (§3.2), so the sender cannot have been elected.
             raise RemoteProtocolError(
                 f"append of node {sender} in term {state.term}, which node {state.leader} leads"
             )
         elif state.leader is None:
-            # §3.4, bug A5: a candidate of this term has lost the election.
+            # The sender won this term, so a candidate must step down (§3.4, bug A5).
             self._become_follower(state.term, sender)
         self._election.heard_leader()
         self._follower.accept(sender, message, first_new)
@@ -350,7 +352,7 @@ class Raft(RaftQueries):
         if refusal:
             self._election.answer(sender, request, refusal)
             return
-        # §9.6: a question changes nothing; a request's term is adopted (§3.3).
+        # Adopt the term of a real vote request (§3.3), but not that of a pre-vote (§9.6).
         if request.term > self.state.term and not request.pre:
             self._become_follower(request.term)
         is_granted = self._election.consider(sender, request)
@@ -368,7 +370,7 @@ class Raft(RaftQueries):
         state = self.state
         may_lead = state.has_log_space and state.configuration.may_lead(state.node_id)
         if sender == state.leader and may_lead:
-            # §3.10: the leader has checked that this log is complete; no pre-vote, no waiting.
+            # The leader has verified that this log is complete, so skip the pre-vote (§3.10).
             state.transferred_at = state.now
             self._become_candidate(transfer=True)
         else:
@@ -392,7 +394,7 @@ class Raft(RaftQueries):
     # -- roles ---------------------------------------------------------------------------------
 
     def _become_follower(self, term: int, leader: NodeId | None = None) -> None:
-        """Follow `leader` in `term`, or wait for one. The vote of a term survives this."""
+        """Follow `leader` in `term`, or wait for one. The vote is kept unless the term rises."""
         state = self.state
         self._leave_office()
         if term > state.term or leader != state.leader:
@@ -404,7 +406,7 @@ class Raft(RaftQueries):
         self._election.reset_timer()
 
     def _become_pre_candidate(self) -> None:
-        """Ask whether an election would be won, changing nothing that lasts (§9.6)."""
+        """Start a pre-vote, which changes no durable state (§9.6)."""
         state = self.state
         self._forwarded.lose()
         state.set_role(Role.PRE_CANDIDATE)
@@ -412,7 +414,7 @@ class Raft(RaftQueries):
         self._continue_election(self._election.campaign(state.term + 1, pre=True))
 
     def _become_candidate(self, *, transfer: bool = False) -> None:
-        """Raise the term, vote for itself, and ask for votes once that is durable (§3.4, §3.8)."""
+        """Start an election. Requests wait until the term and vote are durable (§3.4, §3.8)."""
         state = self.state
         self._forwarded.lose()
         state.raise_term(state.term + 1, state.node_id)
@@ -438,13 +440,13 @@ class Raft(RaftQueries):
         self._leader = LeaderState(state, self._newest_round)
 
     def _leave_office(self) -> None:
-        """Forget everything about leading; what was proposed may still be committed by others."""
+        """Discard the leader state. A later leader may still commit its pending proposals."""
         if self._leader is not None:
             self._newest_round = self._leader.newest_round
             self._leader.reads.lose()
             self._leader = None
 
-    # -- small ---------------------------------------------------------------------------------
+    # -- helpers -------------------------------------------------------------------------------
 
     def _advance(self, now: float) -> None:
         if now > self.state.now:

@@ -1,7 +1,7 @@
-"""Questions that consensus answers at any time: its role, its log's ends, its followers.
+"""Read-only access to Raft's role, log indexes and follower progress.
 
-Pure: no I/O, no clock, no randomness. Nothing here changes anything; `Raft` (node.py), which does,
-is the only subclass.
+Pure: no I/O, no clock, no randomness. `Raft` (node.py) is the only subclass, and adds the methods
+that change state.
 """
 
 from __future__ import annotations
@@ -17,67 +17,67 @@ from folkmoot.core.types import NodeId
 
 
 class RaftQueries:
-    """The readable side of one member's consensus."""
+    """The read-only methods of `Raft`."""
 
     state: State
-    """What all parts of consensus share. Others only read it, and only where a call is too much."""
+    """The state that Raft's components share. Hot paths elsewhere read it to save a call."""
     _effects: Effects
     _leader: LeaderState | None
     """Exists exactly while this server leads."""
 
     @property
     def node_id(self) -> NodeId:
-        """This server."""
+        """This server's member ID."""
         return self.state.node_id
 
     @property
     def role(self) -> Role:
-        """What this server is at the moment."""
+        """This server's current role."""
         return self.state.role
 
     @property
     def term(self) -> int:
-        """The present term."""
+        """The current term."""
         return self.state.term
 
     @property
     def leader(self) -> NodeId | None:
-        """Who leads this term, as far as is known here."""
+        """The leader of the current term, or None if it is unknown."""
         return self.state.leader
 
     @property
     def transferred_at(self) -> float:
-        """When this server last began to hand leadership over, or was handed it."""
+        """When this server last started a leadership transfer, or campaigned because of one."""
         return self.state.transferred_at
 
     @property
     def log(self) -> LogView:
-        """The log; drivers read from it what they apply."""
+        """The log, from which the driver reads the batches to apply."""
         return self.state.log
 
     @property
     def commit_index(self) -> int:
-        """The highest index known to be committed; it may be ahead of the own disk."""
+        """The highest index known to be committed. It may exceed `durable_index`."""
         return self.state.commit_index
 
     @property
     def durable_index(self) -> int:
-        """The end of the log's durable part."""
+        """The last index that is durable on this server."""
         return self._effects.durable_index
 
     @property
     def last_index(self) -> int:
-        """The end of the log."""
+        """The last index in the log, whether durable or not."""
         return self.state.log.last_index
 
     @property
     def log_time(self) -> int:
-        """The log's last time, in milliseconds."""
+        """The log time of the last entry, in milliseconds."""
         return self.state.log.last_log_time
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force: the last in the log, committed or not (§4.1)."""
+        """The active configuration, which is the last in the log, committed or not (§4.1)."""
         return self.state.configuration
 
     @property
@@ -88,14 +88,12 @@ class RaftQueries:
 
     @property
     def is_leader_ready(self) -> bool:
-        """True when this server leads and has applied the `Initialize` of its term."""
+        """Whether this server leads and has applied the first entry of its term."""
         leader = self._leader
         return leader is not None and self.state.applied_index >= leader.initialize_index
 
     def configuration_at(self, index: int) -> Configuration:
-        """Return the last configuration at or below `index`, a boundary: what a snapshot up to
-        there has to remember.
-        """
+        """Return the configuration to store in a snapshot that ends at the boundary `index`."""
         log = self.state.log
         assert log.is_boundary(index), (
             f"configuration at {index}, no boundary of a log {log.start_index}..{log.last_index}"
@@ -105,11 +103,11 @@ class RaftQueries:
     # -- the snapshot ------------------------------------------------------------------
 
     def may_install(self, index: int, term: int) -> bool:
-        """Return whether a snapshot that ends with `index` of `term` is of use here (figure 5.3).
+        """Return whether to install a snapshot that ends at `index` and `term` (figure 5.3).
 
-        It is not when it is older than what is committed here (bug E3), nor when the log holds its
-        last entry: then all entries up to there are the same (§3.5), and appends will do. And it
-        must have come from a leader of this very term.
+        The server must be following a leader, in a term no older than the snapshot's. It needs no
+        snapshot if it has committed `index` (bug E3), or if its log has that entry. In the latter
+        case all earlier entries match too (§3.5), and appends are enough.
         """
         state = self.state
         if state.leader in (None, state.node_id) or term > state.term:
@@ -117,8 +115,9 @@ class RaftQueries:
         return not self.has_entry(index, term)
 
     def has_entry(self, index: int, term: int) -> bool:
-        """Return whether everything up to the entry `index` of `term` is here: no snapshot that
-        ends with it will ever be of use again.
+        """Return whether `index` is committed here, or is in the log with `term`.
+
+        If so, this server has no use for a snapshot that ends there.
         """
         state, log = self.state, self.state.log
         if index <= state.commit_index:
@@ -126,27 +125,27 @@ class RaftQueries:
         return index <= log.last_index and log.term_at(index) == term
 
     def followers_below_log(self) -> list[NodeId]:
-        """Return whom only the snapshot can help, of those heard from in an election timeout."""
+        """Return the followers that need a snapshot and replied within an election timeout."""
         return [] if self._leader is None else self._leader.followers_below_log()
 
     def followers_awaited(self) -> list[NodeId]:
-        """Return the voters that need the snapshot, if nothing is committed without them."""
+        """Return the reachable voters that need a snapshot, if there is no quorum without them."""
         return [] if self._leader is None else self._leader.followers_awaited()
 
     def needs_snapshot(self, peer: NodeId) -> bool:
-        """Return whether this server leads, and only the snapshot can help `peer`."""
+        """Return whether this server leads, and `peer` needs a snapshot to catch up."""
         return self._leader is not None and self._leader.needs_snapshot(peer)
 
     def reachable_match(self, now: float) -> int | None:
-        """Return up to where all others heard from within an election timeout have the log.
+        """Return the lowest match index among followers that replied within an election timeout.
 
-        What lies behind it is still of use to one of them. None when this server does not lead, or
-        nobody else is heard from. A new leader knows nothing yet, and says 0.
+        Some follower still needs the entries after it. Followers that need a snapshot are excluded.
+        Returns None if no follower qualifies or this server does not lead. A new leader returns 0.
         """
         return None if self._leader is None else self._leader.reachable_match(now)
 
     def reachable_matches(self, now: float) -> dict[NodeId, int]:
-        """Return the match index of each member that this leader hears. Empty on a follower."""
+        """Return the match index of each reachable follower. Empty unless this server leads."""
         return {} if self._leader is None else self._leader.reachable_matches(now)
 
     @property
@@ -157,7 +156,7 @@ class RaftQueries:
     # -- for operators -------------------------------------------------------------------------
 
     def status(self) -> dict[str, Any]:
-        """Return what an operator wants to know, as plain data."""
+        """Return Raft's part of the status report, as plain data."""
         state = self.state
         status = {
             "node_id": int(state.node_id),

@@ -1,13 +1,13 @@
-"""Quorum arithmetic: which index is committed, who won, how recent a majority's contact is.
+"""Quorum arithmetic for commitment, elections and leader contact.
 
 Pure: no I/O, no clock, no randomness, no state.
 
-A quorum system is given as `quorums`: one set of voters, or two while a joint configuration is in
-force (§4.3). A decision needs a majority of EACH set. Learners appear in none of them, so they can
-never be counted by mistake; a server that is not in a set has no say, whatever a mapping holds.
+`quorums` holds one set of voters, or two during a joint configuration (§4.3). A decision needs a
+majority of each set. Servers outside the sets, such as learners, are never counted, even if the
+caller supplies values for them.
 
-Two of the three questions are the same one: "which is the largest value that a majority has
-reached?" It is answered in `_reached`, once.
+Commitment and leader contact both need the largest value that a majority has reached, which
+`_reached` computes.
 
 Source: §3.6.2 (commitment), §3.4 (votes), §4.3 (joint consensus), §6.2 and §6.4 (leader contact).
 """
@@ -56,7 +56,7 @@ def quorum_contact(contact: Mapping[NodeId, float], quorums: Quorums) -> float:
 
 
 def vote_result(votes: Mapping[NodeId, bool], quorums: Quorums) -> VoteResult:
-    """Return how the election stands: lost as soon as some voter set can no longer be won."""
+    """Return the result so far. An election is lost once any voter set can no longer be won."""
     result = VoteResult.WON
     for voters in quorums:
         assert voters, "an election without voters"
@@ -74,4 +74,4 @@ def _reached(values: Mapping[NodeId, _Value], voters: Set[NodeId], missing: _Val
     """Return the largest value that a majority of `voters` has reached."""
     assert voters, "a quorum of no voters"
     ascending = sorted(map(values.get, voters, repeat(missing)))
-    return ascending[(len(ascending) - 1) // 2]  # as many lie at or above it as are a majority
+    return ascending[(len(ascending) - 1) // 2]  # a majority is at or above this position

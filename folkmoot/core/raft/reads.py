@@ -1,32 +1,28 @@
-"""Linearizable reads by read index (§6.4): the leader's half, and the followers'.
+"""Linearizable reads with the ReadIndex protocol (§6.4), on the leader and on followers.
 
-Pure: no I/O, no clock, no randomness. It reads no state machine: a token goes in, and comes out
-with the index that must be applied before the read may be answered, or comes out as lost.
+Pure: no I/O, no clock, no randomness. The caller identifies each read by a token. The token comes
+back either with the index to apply before serving the read, or as lost.
 
-The leader: all reads that wait at ready() share ONE round, which starts after they arrived, and
-take the commit index of that moment. When a quorum has acknowledged the round, no other leader can
-have committed anything before the round started, so the index is recent enough. Nothing starts
-before an entry of the leader's own term is committed: until then its commit index may lag (§6.4,
-bug C1).
+On the leader, all reads that are waiting at `ready()` share one new heartbeat round, and use the
+commit index of that moment. A quorum's acknowledgement proves that no later leader had committed
+anything when the round started. Reads wait until an entry of the leader's term has committed,
+because its commit index may be stale before that (bug C1).
 
-A follower asks its leader, one question for all reads of a turn. Both halves live
-and die with one leader in one term:
+A follower sends the leader one request for all its waiting reads. A request is valid only for that
+leader and term (bug C3):
 
-    1. follower F takes a read of its client and asks leader A of term 5
-    2. A is deposed; B leads term 6 and commits a write, which another client sees acknowledged
-    3. A's delayed answer of term 5 arrives: its index lies before that write (bug C3)
+    1. Follower F requests a read index from A, the leader of term 5.
+    2. A is deposed. B leads term 6, and commits and acknowledges a write.
+    3. A's delayed reply arrives, with an index from before that write.
 
-The term check drops the answer of step 3, and F gave the read up when it learnt of term 6. The term
-alone is not enough where F forgets what it asked, so questions are numbered from a random start:
+F fails the read when it learns of term 6, and the term check drops the reply. Terms do not protect
+against a restart, so request IDs start at a random number:
 
-    1. F asks question 1 in term 5 and crashes; A's answer, index 10, is on its way
-    2. index 11 is written and acknowledged; F is back, still in term 5, and takes a new read
-    3. were that question 1 again, the answer of step 1 would fit it
+    1. F sends request 1 in term 5 and crashes. A's reply, index 10, is delayed.
+    2. Entry 11 is committed and acknowledged. F restarts in term 5, and receives a new read.
+    3. If F used ID 1 again, it would accept the old reply and miss entry 11.
 
-A forwarded question is not forwarded again (bug K5): a server that is asked and does not lead
-refuses.
-
-Source: §6.4.
+A server that is not the leader rejects a request instead of forwarding it again (bug K5).
 """
 
 from __future__ import annotations
@@ -48,14 +44,14 @@ class _Round:
     number: int
     index: int
     reads: list[tuple[NodeId | None, int]]
-    """(None, token) for this server's own, (who asked, question) for another's."""
+    """(None, token) for a local read, or (follower, request ID) for a forwarded one."""
 
 
 class LeaderReads:
-    """The leader's reads: waiting for a round, or waiting for their round's acknowledgement.
+    """Reads that are waiting for a heartbeat round to start, or to be acknowledged.
 
-    - A read's round starts after the read arrived; its index is the commit index at that moment.
-    - Rounds are confirmed in order; a later one confirms all before it.
+    - A read's round starts after the read arrives. Its index is the commit index at that start.
+    - Confirming a round also confirms all earlier rounds.
     """
 
     __slots__ = ("_state", "count", "rounds", "waiting")
@@ -63,16 +59,16 @@ class LeaderReads:
     def __init__(self, state: State) -> None:
         self._state = state
         self.waiting: list[tuple[NodeId | None, int]] = []
-        """For a round to start."""
+        """Reads that have not been assigned to a round yet."""
         self.rounds: deque[_Round] = deque()
-        """Those that wait for a quorum."""
+        """Rounds that a quorum has yet to acknowledge, oldest first."""
         self.count = 0
-        """Reads that have no answer yet."""
+        """The total number of unconfirmed reads."""
 
     def add(self, asker: NodeId | None, number: int) -> None:
-        """Take an own read's token (asker None) or another server's question in.
+        """Queue a follower's request ID, or a local read's token if `asker` is None.
 
-        Raises Overloaded beyond pending_reads_max; nothing changed then.
+        Raises Overloaded at `pending_reads_max`, without queuing the read.
         """
         limit = self._state.config.pending_reads_max
         if self.count >= limit:
@@ -81,15 +77,15 @@ class LeaderReads:
         self.waiting.append((asker, number))
 
     def begin(self, number: int) -> None:
-        """Put all waiting reads on the round that starts now."""
+        """Assign all waiting reads to round `number`, which starts now."""
         self.rounds.append(_Round(number, self._state.commit_index, self.waiting))
         self.waiting = []
 
     def confirm(self, acknowledged: int) -> list[tuple[NodeId, int]]:
-        """Answer the reads of every round up to the one that a quorum has acknowledged.
+        """Confirm the reads of all rounds up to `acknowledged`.
 
-        Returns (who asked, index) for those that other servers asked for: they must also be able to
-        learn that the index is committed.
+        Returns (follower, index) for each forwarded read. The caller must make sure that those
+        followers learn that the index is committed.
         """
         told: list[tuple[NodeId, int]] = []
         while self.rounds and self.rounds[0].number <= acknowledged:
@@ -105,7 +101,7 @@ class LeaderReads:
         return told
 
     def lose(self) -> None:
-        """Give up every read: this server no longer leads. Other servers notice that themselves."""
+        """Fail all reads when the leader steps down. Followers fail their own forwarded reads."""
         everything = [*self.waiting, *[read for r in self.rounds for read in r.reads]]
         own = [token for asker, token in everything if asker is None]
         if own:
@@ -116,13 +112,13 @@ class LeaderReads:
 
 
 class ForwardedReads:
-    """The reads that this server, not leading, has asked its leader about.
+    """A follower's reads that are waiting for a read index from the leader.
 
-    - Bound to one leader in one term: when either changes, all of them are lost (bug C3).
-    - A question without an answer after an election timeout is lost: messages can be.
-    - After a refusal nothing is asked for a heartbeat's time: the server that refuses has too many
-      reads, or has started again and leads no more, and would be asked as fast as it answers.
-    - No question's number is used again, not even by this server's next life.
+    - All reads fail when the leader or the term changes (bug C3).
+    - A request fails after an election timeout without a reply, because messages can be lost.
+    - After a rejection, no request is sent for one heartbeat interval. The other server is
+      overloaded or has restarted as a follower, and immediate retries would be a busy loop.
+    - Request IDs are not reused, even after a restart.
     """
 
     __slots__ = ("_asked", "_count", "_question", "_rests_until", "_state", "_waiting")
@@ -130,15 +126,15 @@ class ForwardedReads:
     def __init__(self, state: State) -> None:
         self._state = state
         self._waiting: list[int] = []
-        """Tokens that go into the next question."""
+        """Tokens of the reads that the next request will cover."""
         self._asked: dict[int, tuple[float, list[int]]] = {}
-        """Question -> (when it was asked, the tokens that it is for), in that order."""
+        """(time sent, read tokens) by request ID, oldest first."""
         self._question = state.rng.getrandbits(60)
         self._rests_until: float | None = None
         self._count = 0
 
     def add(self, token: int) -> None:
-        """Take a read in; it is lost at once when no leader is known. Raises Overloaded."""
+        """Queue a read, or fail it if no leader is known. Raises Overloaded at the limit."""
         limit = self._state.config.pending_reads_max
         if self._state.leader is None:
             self._lost([token], "no leader is known")
@@ -150,14 +146,14 @@ class ForwardedReads:
 
     @property
     def deadline(self) -> float:
-        """When the oldest question has waited too long, or the next one may be asked."""
+        """When the oldest request times out or the backoff ends, whichever is earlier."""
         due = math.inf if self._rests_until is None else self._rests_until
         for asked_at, _ in self._asked.values():
             return min(due, asked_at + self._state.config.election_timeout_s)
         return due
 
     def flush(self) -> None:
-        """Ask the leader one question for everything that waits."""
+        """Send the leader one request for all waiting reads, unless backing off."""
         if not self._waiting or self._rests_until is not None:
             return
         state = self._state
@@ -168,7 +164,7 @@ class ForwardedReads:
         state.effects.send(state.leader, ReadIndexRequest(state.term, self._question))
 
     def answered(self, reply: ReadIndexReply) -> None:
-        """Take the leader's answer of this term; one to an unknown question is ignored."""
+        """Handle the current leader's reply. A reply with an unknown request ID is ignored."""
         _, tokens = self._asked.pop(reply.question, (0.0, []))
         self._count -= len(tokens)
         if reply.index > 0:
@@ -179,7 +175,7 @@ class ForwardedReads:
             self._lost(tokens, "refused by the leader")
 
     def expire(self) -> None:
-        """Give up the questions that have waited for an election timeout."""
+        """End an elapsed backoff, and fail requests that have waited for an election timeout."""
         if self._rests_until is not None and self._state.now >= self._rests_until:
             self._rests_until = None
         timeout_s = self._state.config.election_timeout_s
@@ -192,7 +188,7 @@ class ForwardedReads:
             self._lost(tokens, "no answer from the leader")
 
     def lose(self) -> None:
-        """Give up everything: the leader or the term changed."""
+        """Fail all reads, because the leader or the term has changed."""
         tokens = [token for _, asked in self._asked.values() for token in asked]
         tokens += self._waiting
         self._asked, self._waiting, self._count, self._rests_until = {}, [], 0, None

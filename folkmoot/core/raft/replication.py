@@ -1,22 +1,21 @@
-"""A leader's replication: which follower gets which batches when, and what its replies teach.
+"""Sends the leader's log to its followers, and tracks their replies.
 
-Pure: no I/O, no clock, no randomness. It decides nothing about commitment; the leader (leader.py)
-reads the match indexes and rounds that are kept here. Per follower, see follower_progress.py.
+Pure: no I/O, no clock, no randomness. follower_progress.py has the state of each follower, from
+which leader.py derives the commit index.
 
-Appends are built LAZILY, in `flush`: all that was proposed and learnt in one turn leaves as one
-append per follower. What makes an append leave is only that there is something to say:
+Appends are built lazily in `flush`, so that all proposals since the last `Ready` can share one
+append per follower. An append is sent only for one of these reasons:
 
-    batches      there are new ones, and the follower's window has room
-    heartbeat    every heartbeat_s, to all: a new round
-    reads        some wait, so a new round goes out at once (§6.4)
-    commit       it rose, and the follower said that clients wait for it there
+- There are new batches, and the follower's window is not full.
+- A heartbeat is due, which happens every `heartbeat_s`.
+- Reads are waiting for a new heartbeat round (§6.4).
+- The commit index has advanced, and clients are waiting on that follower.
 
-Old batches that memory no longer has are asked for as `LogRead` effects; until they come only
-heartbeats go to that follower, so a slow disk here does not look like a dead leader there.
+Batches that are no longer cached are requested from storage with a `LogRead`. Heartbeats continue
+meanwhile, so that the follower does not mistake a slow disk for a dead leader.
 
-Batches that the log no longer has are another matter: a follower that needs one is in SNAPSHOT from
-the moment that this is known. Its heartbeats ask at the log's start, which succeeds wherever it
-stands between there and the end, by itself or by means of the snapshot.
+A follower that needs compacted batches enters the SNAPSHOT state. Its heartbeats use the log's
+start as `prev_index`, and succeed once the follower has that entry, in its log or in a snapshot.
 
 Source: §3.5, §10.2.1.
 """
@@ -37,20 +36,19 @@ from folkmoot.core.raft.trace import MessageIgnored, ProgressChanged
 from folkmoot.core.types import NodeId
 
 FAREWELL_TIMEOUTS = 2
-"""For so many election timeouts a member that has left is still sent the log: it should learn that
-it has left, or it would ask for votes for ever (bug A11).
+"""How long a removed member still receives the log, in election timeouts.
+
+A member that never learns of its removal would campaign forever (bug A11).
 """
 
 
 class Replication:
-    """All followers of one leadership.
+    """Replication to all followers during one term.
 
-    - There is one `FollowerProgress` for every other member, learners too, and for those that have
-      just left.
-    - Batches go to each follower in order, at most a window of them unacknowledged.
-    - An append is never answered by an append: only by what the answer makes possible (bug B11).
-    - Who is not in SNAPSHOT can be sent what comes next: next_index is in the log, or behind its
-      end.
+    - Every other member has a `FollowerProgress`, including learners and recently removed members.
+    - Each follower receives batches in order, with at most one window unacknowledged.
+    - A reply leads to another append only if there is something new to send (bug B11).
+    - Outside the SNAPSHOT state, `next_index` is in the log or just past its end.
     """
 
     __slots__ = ("_left", "_made", "_rounds", "_state", "progress")
@@ -59,14 +57,14 @@ class Replication:
         self._state = state
         self._rounds = rounds
         self._made: Append | None = None
-        """The last append of this turn. Most often all followers are sent the same."""
+        """The last append built in this flush. It can usually be reused for other followers."""
         self._left: dict[NodeId, float] = {}
-        """Members that have left -> until when they are sent the log."""
+        """For each removed member, the time at which replication to it stops."""
         self.progress: dict[NodeId, FollowerProgress] = {}
         self.members_changed()
 
     def members_changed(self) -> None:
-        """Follow the members of the configuration in force. A round must have begun just now."""
+        """Track the active configuration's members. The caller must have just started a round."""
         state, progress = self._state, self.progress
         next_index, first_round = state.log.last_index + 1, self._rounds.newest
         members = [peer for peer in state.configuration.everyone if peer != state.node_id]
@@ -77,17 +75,17 @@ class Replication:
         for peer in progress.keys() - set(members):
             self._left.setdefault(peer, until)
 
-    # -- learning ------------------------------------------------------------------------------
+    # -- replies -------------------------------------------------------------------------------
 
     def recognize(self, sender: NodeId, reply: AppendReply) -> FollowerProgress | None:
-        """Return the progress that `reply` is about, or None when it is about none.
+        """Validate `reply`, and return the sender's progress, or None to ignore the reply.
 
-        Raises RemoteProtocolError when no follower of this leader can have said it, NotAMember when
-        it has lost what it had acknowledged.
+        Raises RemoteProtocolError if no correct follower could have sent it, and NotAMember if the
+        follower has lost entries that it had acknowledged.
         """
         progress = self.progress.get(sender)
         if progress is None or reply.round < progress.first_round:
-            # Bug B14: not a member, or an answer from before it (again) became one.
+            # The sender is not a member, or replied to an append from before it joined (bug B14).
             event = MessageIgnored(sender, "AppendReply", "not of this membership")
             self._state.effects.trace.append(event)
             return None
@@ -105,7 +103,7 @@ class Replication:
                 "disk loses what was synced. Start it on an empty directory, with --join"
             )
         if reply.success:
-            # Where batches ended before the log starts is no longer known, and no longer matters.
+            # The boundaries of compacted batches are unknown, and no longer matter.
             known = max(progress.match_index, log.start_index - 1)
             for index in (match, reply.prev_index):
                 if known < index != log.last_index and not log.is_boundary(index):
@@ -117,7 +115,7 @@ class Replication:
         return progress
 
     def learn_contact(self, progress: FollowerProgress, reply: AppendReply) -> bool:
-        """Note when and to which round the follower answered; return whether the round is news."""
+        """Record contact with the follower. Return whether it acknowledged a new round."""
         progress.contact_at = self._state.now
         if reply.round < progress.acked_round:
             return False
@@ -131,7 +129,7 @@ class Replication:
         return True
 
     def learn_match(self, progress: FollowerProgress, reply: AppendReply) -> bool:
-        """Note what the follower has stored or refused; return whether its match index rose."""
+        """Handle an acknowledgement or rejection. Return whether the match index advanced."""
         if not reply.success:
             if progress.is_genuine_refusal(reply):
                 self._back_up(progress, reply)
@@ -139,7 +137,7 @@ class Replication:
         verified = max(reply.match_index, reply.prev_index)
         before = progress.state
         if before is not ProgressState.PIPELINE and verified < self._state.log.start_index:
-            return False  # nothing follows it in what is left of the log
+            return False  # the entries that the follower needs next have been compacted
         is_news = progress.matched(reply.match_index, verified)
         if is_news:
             progress.matched_round = self._rounds.newest
@@ -148,14 +146,14 @@ class Replication:
         return is_news
 
     def _back_up(self, progress: FollowerProgress, reply: AppendReply) -> None:
-        """Go back to where the logs may meet: at most one step per term (§3.5)."""
+        """Move `next_index` back after a rejection, skipping a whole term at a time (§3.5)."""
         log = self._state.log
         index = min(reply.conflict_index, reply.prev_index)
         if reply.conflict_term:
-            # Where this log has that term as well, just behind its own last entry of it is better.
+            # If the leader also has the conflicting term, resume after its last entry in it.
             own = min(log.last_of_term(reply.conflict_term) + 1, reply.prev_index)
             index = max(index, own)
-        # A late refusal may name what the follower has stored since then (bug B10).
+        # A delayed rejection may point at entries that were acknowledged since (bug B10).
         index = max(index, progress.match_index + 1)
         if index < log.first_index:
             progress.become_snapshot(index)
@@ -164,13 +162,13 @@ class Replication:
         self._trace(progress)
 
     def log_compacted(self) -> None:
-        """The log starts later: a follower that needs what is gone needs the snapshot.
+        """Move followers whose next entries were just compacted to the SNAPSHOT state.
 
-            1. follower F is to get 11..; they are asked of storage, or read back, or on the wire
-            2. the log is compacted up to 20, and nothing of it is left that F could be sent next
-            3. the batches of step 1 arrive, or F acknowledges 14: neither helps F beyond 20
+        This cannot wait for the next send, because a storage read may be in progress:
 
-        It is said now, not when its turn comes, so what was read back can never be taken for next.
+            1. Batches from index 11 are being read for follower F.
+            2. The log is compacted up to 20.
+            3. The read completes. Its batches are no longer in the log, and must not be sent.
         """
         first_index = self._state.log.first_index
         for progress in self.progress.values():
@@ -191,34 +189,35 @@ class Replication:
             progress.due = True
 
     def pace(self) -> None:
-        """At each heartbeat: stop pipelining to who has not answered for an election timeout."""
+        """Drop removed members whose grace period is over, and probe unresponsive followers."""
         for peer in [peer for peer, until in self._left.items() if self._state.now >= until]:
             del self._left[peer], self.progress[peer]
         silent_since = self._state.now - self._state.config.election_timeout_s
         first_index = self._state.log.first_index
         for progress in self.progress.values():
             if progress.state is ProgressState.PIPELINE and progress.contact_at <= silent_since:
-                # It may have what it did not live to acknowledge, so where the log starts is asked.
+                # The follower may have stored entries without acknowledging them. Even if its match
+                # index was compacted, probe at the log's start before sending a snapshot.
                 progress.become_probe(max(progress.match_index + 1, first_index), paced=True)
                 self._trace(progress)
 
     def flush(self) -> None:
-        """Build the appends of this turn."""
+        """Build the appends for the next `Ready`."""
         last_index, commit_index = self._state.log.last_index, self._state.commit_index
         self._made = None
         for progress in self.progress.values():
             if progress.next_index <= last_index:
                 self._send_batches(progress)
-            # What it cannot verify yet it cannot take as committed: asking would be all (bug B11).
+            # A follower can commit only up to the index that an append verifies. Announcing a
+            # higher commit index would only cause useless appends (bug B11).
             news = min(commit_index, self._asks_at(progress)) if progress.wants_commit else 0
             if progress.due or progress.sent_commit < news:
                 self._send(progress, [])
 
     def _asks_at(self, progress: FollowerProgress) -> int:
-        """Return which index an append names as the one before it.
+        """Return the `prev_index` for the follower's next append.
 
-        In SNAPSHOT that is the one before the log: success there means that the snapshot has
-        arrived.
+        In the SNAPSHOT state this is the log's start, which matches once the snapshot is installed.
         """
         return max(progress.next_index - 1, self._state.log.start_index)
 
@@ -230,7 +229,7 @@ class Replication:
         ):
             made = self._made
             if made and made.prev_index == progress.next_index - 1 and len(made.batches) == 1:
-                batches = made.batches  # as the others: one may always go
+                batches = made.batches  # reuse them: an open window always admits one batch
             else:
                 batches = self._next_batches(progress)
             if not batches:
@@ -238,7 +237,7 @@ class Replication:
             self._send(progress, batches)
 
     def _next_batches(self, progress: FollowerProgress) -> Sequence[Batch]:
-        """Return what follows for `progress`; nothing while it must come from storage."""
+        """Return the follower's next batches, or none while they are being read from storage."""
         log, config = self._state.log, self._state.config
         index = progress.next_index
         if progress.reading:
@@ -247,10 +246,10 @@ class Replication:
         if progress.loaded:
             loaded, progress.loaded = progress.loaded, ()
             if loaded[0].first_index == index:
-                # Storage counts bytes only: of small batches one read fills many windows.
+                # Storage reads are limited only in bytes, so small batches can exceed the window.
                 progress.loaded = loaded[count_max:]
                 return loaded[:count_max]
-            # A late answer has shown meanwhile that the follower has them.
+            # A late acknowledgement has moved `next_index` since the read, so discard the batches.
         assert index >= log.first_index, f"{index} is next, the log starts at {log.first_index}"
         bytes_max = min(config.append_bytes_max, config.window_bytes - progress.inflight_bytes)
         found = log.batches_from(index, bytes_max, count_max)
@@ -273,12 +272,12 @@ class Replication:
         if progress.state is ProgressState.PROBE:
             progress.probe_sent = True
         progress.due = False
-        # What it can learn from this append is bounded by what the append verifies (bug B3).
+        # The follower commits only up to the last entry that this append verifies (bug B3).
         progress.sent_commit = max(progress.sent_commit, min(commit_index, last))
         state.effects.send(progress.peer, append)
 
     def log_read(self, peer: NodeId, batches: Sequence[Batch]) -> None:
-        """Take batches that were read back from storage; ignored when they are no longer next."""
+        """Keep batches that were read from storage, if they still start at `next_index`."""
         progress, log = self.progress.get(peer), self._state.log
         if progress is None or not progress.reading:
             return

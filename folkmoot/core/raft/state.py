@@ -1,10 +1,10 @@
-"""The state that every part of consensus shares: term, vote, role, log, commit index.
+"""The state that all of Raft's components share: term, vote, role, log and commit index.
 
-Pure: no I/O, no clock, no randomness. Not a protocol: nothing here decides anything, it keeps the
-rules that hold in every role. `Raft` (node.py) owns the one instance and hands it to the parts.
+Pure: no I/O, no clock, no randomness. `State` enforces the invariants that hold in every role, but
+makes no protocol decisions. `Raft` (node.py) owns the only instance.
 
-What is durable (term, vote, log) changes only through methods that also record the write, so memory
-and the disk's orders cannot drift apart.
+The methods that change the term, the vote or the log's entries also queue the disk write, so memory
+and storage cannot diverge.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from folkmoot.core.types import NodeId
 
 
 class Role(enum.StrEnum):
-    """A server's present part in elections (§3.3, §9.6). Learner and witness are no roles."""
+    """A server's election role (§3.3, §9.6). Learners and witnesses are followers."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre_candidate"
@@ -50,21 +50,21 @@ class TimeOrigin(NamedTuple):
     clock_s: float
 
     def log_time(self, log: LogView, now: float) -> int:
-        """Return the log time that the term would have reached, unless another has followed it."""
+        """Return the log time at `now`, or the last entry's if the log ends in another term."""
         reached = int(1000 * (now - self.clock_s)) if log.last_term == self.term else 0
         return max(log.last_log_time, reached)
 
 
 class State:
-    """Shared state of one server.
+    """The Raft state of one server.
 
-    - The term never falls; the vote is cleared only when the term rises (bug A1, A6).
-    - commit_index never falls, is a boundary of the log, and what is at or below it is never cut.
+    - The term never decreases. The vote is cleared only when the term rises (bugs A1, A6).
+    - commit_index is a batch boundary and never decreases. Committed entries are never truncated.
     - applied_index <= min(commit_index, durable index) (bug B9).
-    - The log starts at or below applied_index, save from an install until the snapshot is restored.
-    - The configuration in force is the last one in the log, committed or not (§4.1), else `base`:
-      the last one before the log starts.
-    - `now` is the newest time that was given: it never runs backwards.
+    - The log starts at or below applied_index, except between installing and restoring a snapshot.
+    - The active configuration is the last in the log, committed or not (§4.1). If the log has none,
+      it is `base`, the last one before the log's start.
+    - `now` is the latest time that the driver has supplied, and never decreases.
     """
 
     __slots__ = (
@@ -122,13 +122,13 @@ class State:
         self.has_log_space = True
         """Whether the disk could store the entries that a new leader appends."""
         self.transferred_at = -math.inf
-        """When this server last began to hand leadership over, or was handed it (§3.10)."""
+        """When this server last started a leadership transfer, or campaigned in one (§3.10)."""
         self.unix_ms: Callable[[], int] = lambda: 0
-        """The time of day, which a new leader writes down for people: nothing is decided by it."""
+        """The wall clock. A new leader records it in its first entry, but Raft never uses it."""
         self.time_origin: TimeOrigin | None = None
-        """If set, log time does not pause between that term and the next that this server leads."""
+        """If set, log time keeps running between the origin's term and the next one led here."""
         self.timeouts: dict[NodeId, float] = {}
-        """Other members' election timeouts, as they have said: a lease counts on those."""
+        """The election timeouts that other members have reported. They limit the leader lease."""
         self.commit_index = self.applied_index = known
         self.effects = Effects(log.last_index)
         self.effects.commit_told = known
@@ -145,7 +145,7 @@ class State:
         self.effects.trace.append(TermRaised(term))
 
     def vote_for(self, candidate: NodeId) -> None:
-        """Give the vote of this term, once (§3.4)."""
+        """Vote for `candidate`. A server votes for only one candidate per term (§3.4)."""
         assert self.voted_for in (None, candidate), (
             f"a vote for {candidate} in term {self.term} after one for {self.voted_for}"
         )
@@ -154,13 +154,13 @@ class State:
             self.effects.write_hard_state(HardState(self.term, candidate))
 
     def set_role(self, role: Role) -> None:
-        """Change the role, and say so when it differs."""
+        """Set the role, and trace the change if there is one."""
         if role is not self.role:
             self.role = role
             self.effects.trace.append(RoleChanged(role, self.term))
 
     def set_leader(self, leader: NodeId | None) -> None:
-        """Follow another leader, or none; the vote is not touched by that."""
+        """Set or clear the known leader, without changing the vote."""
         if leader != self.leader:
             self.leader = leader
             self.effects.trace.append(LeaderChanged(leader, self.term))
@@ -176,9 +176,9 @@ class State:
             self._refresh_configuration()
 
     def truncate_after(self, index: int) -> None:
-        """Cut a tail that conflicts with the leader's log (§3.5)."""
+        """Remove the entries after `index`, which conflict with the leader's log (§3.5)."""
         if index < self.commit_index:
-            # Bug B5: committed entries are never cut. Whatever led here, going on loses data.
+            # Continuing would lose committed data, so raise even if assertions are off (bug B5).
             raise AssertionError(
                 f"cut after {index} would lose committed entries up to {self.commit_index}"
             )
@@ -198,22 +198,22 @@ class State:
             self.effects.trace.append(Committed(index))
 
     def compact(self, index: int) -> None:
-        """Let go of the log up to `index`, a boundary: the snapshot has it."""
-        # An entry that is not in the state yet would be in no snapshot that is made of the state.
+        """Discard the log up to the batch boundary `index`, which the snapshot covers."""
+        # A snapshot is taken from the applied state, so it cannot cover unapplied entries.
         assert index <= self.applied_index, f"start at {index}, applied is {self.applied_index}"
         self.base = as_of(index, self.base, self.log.configuration_batches)
         self.log.compact_to(index)
         self.effects.trace.append(Compacted(index, self.log.start_term))
 
     def begin(self, configuration: Configuration) -> None:
-        """Learn the first members: until now this server belonged to no cluster."""
+        """Set the initial configuration of a server that had no cluster yet."""
         assert not self.configuration.everyone, f"{self.configuration} is known already"
         self.base = configuration
         self._refresh_configuration()
 
     def install(self, point: LogPoint, configuration: Configuration) -> None:
-        """Discard the log: it starts behind `point`, with `configuration` as the base (§5.1)."""
-        # Figure 5.3, bug E3: what is committed here is never replaced by something older.
+        """Replace the log with a snapshot that ends at `point` and has `configuration` (§5.1)."""
+        # An older snapshot must never replace committed entries (figure 5.3, bug E3).
         assert self.commit_index < point.index, (
             f"install of {point.index}, committed is {self.commit_index}"
         )
@@ -226,16 +226,18 @@ class State:
         self._refresh_configuration()
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Return whether a log that ends so is at least as complete as this (§3.6.1, bug A4)."""
+        """Return whether a candidate's log is at least as up to date as ours (§3.6.1, bug A4)."""
         return (last_term, last_index) >= (self.log.last_term, self.log.last_index)
 
     def may_campaign(self) -> bool:
-        """Whether this server may be needed as a leader: by its configuration, or by an earlier one
-        as long as its own is not known to be committed (§4.2.2).
+        """Return whether this server may campaign.
 
-            1. S1 changes the only voter to S2: the joint entry is stored on both, and committed
-            2. S1 appends the settled one, in which it is no voter, and loses S2 from sight
-            3. S2 cannot win without the vote of S1, whose log is longer: S1 must lead once more
+        A removed voter may still campaign until it knows that its removal has committed (§4.2.2):
+
+            1. S1, the only voter, replaces itself with S2. Both store the joint entry, which
+               commits.
+            2. S1 appends the final configuration, but loses contact with S2 before sending it.
+            3. S2 needs S1's vote, but S1's log is longer. Only S1 can win the next election.
         """
         if self.configuration.may_lead(self.node_id):
             return True

@@ -1,10 +1,9 @@
-"""The events of consensus as data: a server logs them, tests print them.
+"""Diagnostic events that Raft returns as data, for the server to log and for tests to print.
 
-Pure: no I/O, no clock, no randomness. Not the log, and not needed for correctness: a driver may
-throw every event away. The core itself never logs.
+Pure: no I/O, no clock, no randomness. Correctness does not depend on these events, so a driver may
+discard them.
 
-Events are rare beside the work (an election, a conflict, a transfer); only `Committed` comes once a
-turn, so it is the one that must stay small.
+Most events are rare. Only `Committed` can occur in every iteration, so it must stay small.
 """
 
 from __future__ import annotations
@@ -57,7 +56,7 @@ class Committed(TraceEvent):
 
 @lazy_attrs.frozen
 class Truncated(TraceEvent):
-    """Entries after `index`, which were never committed, were cut; the log had ended at `last`."""
+    """The uncommitted entries after `index`, up to `last`, were removed."""
 
     index: int
     last: int
@@ -65,7 +64,7 @@ class Truncated(TraceEvent):
 
 @lazy_attrs.frozen
 class Compacted(TraceEvent):
-    """The log starts behind `index` now; what came before is in the snapshot only."""
+    """The entries up to `index` were removed from the log, and remain only in the snapshot."""
 
     index: int
     term: int
@@ -92,7 +91,7 @@ class ProgressChanged(TraceEvent):
 
 @lazy_attrs.frozen
 class ConfigurationChanged(TraceEvent):
-    """The configuration of entry `index` is in force (0: the base)."""
+    """The configuration of entry `index` became active. Index 0 is the bootstrap list."""
 
     index: int
     voters: tuple[NodeId, ...]
@@ -109,7 +108,7 @@ class QuorumLost(TraceEvent):
 
 @lazy_attrs.frozen
 class DiskBehind(TraceEvent):
-    """The leader's disk lacks what the others committed `lag_ms` ago, so it hands over."""
+    """The leader's disk has lacked a committed entry for `lag_ms`, so it starts a transfer."""
 
     severity = "warning"
 
@@ -132,7 +131,7 @@ class TransferChanged(TraceEvent):
 
 @lazy_attrs.frozen
 class ReadsLost(TraceEvent):
-    """Reads that waited for an index end without one."""
+    """Reads failed without receiving a read index."""
 
     count: int
     reason: str

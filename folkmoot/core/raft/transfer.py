@@ -1,18 +1,18 @@
-"""Leadership transfer (§3.10): stop accepting, bring the target up to date, tell it to campaign.
+"""Leadership transfer (§3.10): pause proposals, let the target catch up, and send TimeoutNow.
 
-Pure: no I/O, no clock, no randomness. The leader (leader.py) asks it whether proposals may come and
-whether its lease may be used.
+Pure: no I/O, no clock, no randomness. leader.py consults this state before it accepts a proposal or
+uses its lease.
 
-The target's election passes over stickiness, on which leases rest, so the lease goes first, and
-once TimeoutNow has left it does not come back in this term, even if the attempt is given up (bug
-A14):
+The target's election bypasses leader stickiness, on which the lease depends. The lease is therefore
+suspended during a transfer. Once TimeoutNow is sent, the lease stays void for the rest of the term,
+even if the transfer is aborted (bug A14):
 
-    1. A leads term 5, sends TimeoutNow to B, hears nothing for an election timeout, gives up
-    2. A accepts proposals again; heartbeats are acknowledged; were the lease to hold again ...
-    3. the delayed TimeoutNow reaches B, which wins term 6 by votes that skip stickiness, and writes
-    4. ... A would serve stale reads until it hears of term 6
+    1. A leads term 5, sends TimeoutNow to B, and aborts after an election timeout.
+    2. A accepts proposals again, and its heartbeats are acknowledged.
+    3. The delayed TimeoutNow reaches B, which wins term 6 and commits a write.
+    4. With a lease, A would serve stale reads until it learned of term 6.
 
-Proposals are safe in step 2, for a commit needs a quorum; default reads are, too.
+Proposals and ReadIndex reads are safe in step 2, because both need a quorum.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from folkmoot.core.types import NodeId
 
 
 class Transfer:
-    """The attempts of one leadership, at most one at a time.
+    """A leader's attempts to transfer leadership, one at a time.
 
-    - While one is under way nothing is proposed, and it ends within an election timeout.
-    - TimeoutNow goes only to a target that has the whole log durable.
+    - Nothing is proposed during an attempt, which ends within an election timeout.
+    - TimeoutNow is sent only once the whole log is durable on the target.
     """
 
     __slots__ = ("_replication", "_state", "_told", "deadline", "lease_is_void", "target")
@@ -41,14 +41,14 @@ class Transfer:
         self._state = state
         self._replication = replication
         self.target: NodeId | None = None
-        """The successor while an attempt is under way."""
+        """The intended successor, or None if no transfer is in progress."""
         self.deadline = math.inf
         self._told = False
         self.lease_is_void = False
-        """An election that passes over stickiness may come at any time, until this term ends."""
+        """Whether TimeoutNow was sent in this term, so an election may bypass stickiness."""
 
     def start(self, target: NodeId | None) -> None:
-        """Begin, unless the same is under way. Raises UsageError or Unavailable."""
+        """Start a transfer, unless it is already in progress. Raises UsageError or Unavailable."""
         state = self._state
         if self.target is not None:
             if target in (None, self.target):
@@ -68,7 +68,7 @@ class Transfer:
         self.advance(self._replication.progress[target])
 
     def _best_target(self) -> NodeId:
-        """Return the voter that is furthest along among those heard of lately."""
+        """Return the reachable voter with the highest match index, excluding witnesses."""
         state = self._state
         silent_since = state.now - state.config.election_timeout_s
         able = [
@@ -81,7 +81,7 @@ class Transfer:
         return max(able, key=lambda progress: progress.match_index).peer
 
     def advance(self, progress: FollowerProgress) -> None:
-        """Tell the target to campaign, once it has everything."""
+        """Send TimeoutNow if this follower is the target and has stored the whole log."""
         state = self._state
         if progress.peer != self.target or progress.match_index < state.log.last_index:
             return
@@ -92,12 +92,12 @@ class Transfer:
         state.effects.send(progress.peer, TimeoutNow(state.term))
 
     def tick(self) -> None:
-        """Give up what took too long; then proposals are accepted again."""
+        """Abort a transfer that has timed out, so that proposals are accepted again."""
         if self.target is not None and self._state.now >= self.deadline:
             self._state.effects.trace.append(TransferChanged(self.target, "given up"))
             self.target, self.deadline = None, math.inf
 
     def repeat(self) -> None:
-        """At each heartbeat: say it again, for messages get lost."""
+        """Resend TimeoutNow at each heartbeat, in case it was lost."""
         if self.target is not None:
             self.advance(self._replication.progress[self.target])
