@@ -201,7 +201,7 @@ class BaseLink(abc.ABC):
 
     - Once `closed` is true, it stays true and no more frames are delivered.
     - `_pending` holds the data for the next write, and `_pending_bytes` is its total size.
-    - `_room` is a lower bound on how large `_pending` can grow before the link is full, so that
+    - `_send_budget` is at most the size that `_pending` can reach before the link is full, so that
       `send` needs only one comparison.
     - `is_full` is set when more than `_full_bytes` are unsent. Clearing it calls `on_room`.
     """
@@ -224,7 +224,7 @@ class BaseLink(abc.ABC):
         self._pending: list[bytes] = []
         self._pending_bytes = 0
         self._full_bytes = min(UNSENT_HIGH_BYTES, owner.send_buffer_bytes_max)
-        self._room = self._full_bytes
+        self._send_budget = self._full_bytes
         self._reason = ""
 
     def __repr__(self) -> str:
@@ -263,8 +263,8 @@ class BaseLink(abc.ABC):
             self._flush_soon()
         self._pending.append(data)
         self._pending_bytes += len(data)
-        if self._pending_bytes > self._room:
-            self._check_room()
+        if self._pending_bytes > self._send_budget:
+            self._check_send_limits()
 
     def pause_reading(self) -> None:
         """Stop delivering frames (see Link.pause_reading)."""
@@ -300,7 +300,7 @@ class BaseLink(abc.ABC):
         """Report the link closed now. Called after the transport's tasks have stopped."""
         self._ended("the transport was closed")
 
-    def _check_room(self) -> None:
+    def _check_send_limits(self) -> None:
         limit = self._owner.send_buffer_bytes_max
         unsent_bytes = self.unsent_bytes
         if unsent_bytes > limit:
@@ -310,14 +310,14 @@ class BaseLink(abc.ABC):
         else:
             if unsent_bytes > self._full_bytes:
                 self.is_full = True
-            self._room = self._full_bytes - self._written_unsent_bytes()
+            self._send_budget = self._full_bytes - self._written_unsent_bytes()
 
-    def look_for_room(self) -> None:
+    def check_drained(self) -> None:
         """Call `on_room` if the link was full and has drained to the low-water mark."""
         if self.is_full and self.unsent_bytes <= UNSENT_LOW_BYTES:
-            self._tell_room()
+            self._notify_drained()
 
-    def _tell_room(self) -> None:
+    def _notify_drained(self) -> None:
         self.is_full = False
         if self.on_room is not None and not self.closed:
             self.on_room()
@@ -354,8 +354,8 @@ class BaseLink(abc.ABC):
 
     def _peer_ended(self) -> None:
         """Close after the peer's EOF. The reason mentions any incomplete frame."""
-        kept = self._reader.kept_bytes
-        inside = f" inside a frame, of which {kept} bytes came" if kept else ""
+        retained = self._reader.kept_bytes
+        inside = f" inside a frame, of which {retained} bytes came" if retained else ""
         self.close(f"closed by the other side{inside}")
 
     def _ended(self, reason: str) -> None:

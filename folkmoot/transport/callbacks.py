@@ -61,7 +61,7 @@ class _TaskTurns:
     def __init__(self) -> None:
         self._ready: deque[Callback] = deque()
         self._timed: list[tuple[float, int, Callback]] = []
-        self._asked = 0  # keeps callbacks with equal times in scheduling order
+        self._sequence = 0  # keeps callbacks with equal times in scheduling order
         self._wake = anyio.Event()
 
     def now(self) -> float:
@@ -72,8 +72,8 @@ class _TaskTurns:
         self._wake.set()
 
     def call_at(self, when: float, callback: Callback) -> None:
-        self._asked += 1
-        heapq.heappush(self._timed, (when, self._asked, callback))
+        self._sequence += 1
+        heapq.heappush(self._timed, (when, self._sequence, callback))
         self._wake.set()
 
     async def run(self) -> None:

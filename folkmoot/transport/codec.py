@@ -54,7 +54,7 @@ _CONTAINER_HEADERS = bytes((*range(0x80, 0xA0), *range(0xDC, 0xE0)))
 _NOT_CONTAINERS = bytes(sorted(set(range(256)) - set(_CONTAINER_HEADERS)))
 _IS_CONTAINER = bytes(byte in _CONTAINER_HEADERS for byte in range(256))
 _EXTENSION_HEADERS = bytes((*range(0xC7, 0xCA), *range(0xD4, 0xD9)))
-_HARMLESS = _NOT_CONTAINERS.translate(None, _EXTENSION_HEADERS)
+_SCALAR_BYTES = _NOT_CONTAINERS.translate(None, _EXTENSION_HEADERS)
 
 _SHORT_BYTES_MAX = 512
 _ANNOUNCED_MAX = 6 << 10
@@ -68,19 +68,19 @@ _NAN_32 = re.compile(rb"\xca[\x7f\xff][\x80-\xff]")
 _NAN = "a float is NaN, which equals nothing, not even itself"
 
 
-def _plainly(value: object) -> Any:
+def _to_plain(value: object) -> Any:
     """Convert a tuple, or an instance of a plain type's subclass, to the exact plain type.
 
     msgpack reads an object's length and contents separately. A subclass could make them disagree,
     which would corrupt the output.
     """
-    for kind, plainly in _PLAINLY:
+    for kind, convert in _CONVERTERS:
         if isinstance(value, kind):
-            return plainly(value)
+            return convert(value)
     raise TypeError(f"can not serialize {type(value).__name__!r} object")
 
 
-_PLAINLY: tuple[tuple[type, Callable[[Any], object]], ...] = (
+_CONVERTERS: tuple[tuple[type, Callable[[Any], object]], ...] = (
     (tuple, list),
     (int, int.__int__),
     (str, str.__str__),
@@ -94,7 +94,7 @@ _PLAINLY: tuple[tuple[type, Callable[[Any], object]], ...] = (
 _packers: list[msgpack.Packer] = []
 """A pool of idle packers. Creating one costs four times as much as packing a typical value.
 
-Each call needs its own, because `_plainly` can run arbitrary code and let other threads run.
+Each call needs its own, because `_to_plain` can run arbitrary code and let other threads run.
 """
 
 
@@ -106,7 +106,7 @@ def pack(value: object) -> bytes:
     try:
         packer = _packers.pop()
     except IndexError:
-        packer = msgpack.Packer(use_bin_type=True, strict_types=True, default=_plainly)
+        packer = msgpack.Packer(use_bin_type=True, strict_types=True, default=_to_plain)
     try:
         data: bytes = packer.pack(value)
     except (TypeError, ValueError, OverflowError) as error:
@@ -115,12 +115,12 @@ def pack(value: object) -> bytes:
     if type(value) is bytes or type(value) is str:
         return data
     if len(data) <= _SHORT_BYTES_MAX:
-        headers = data.translate(None, _HARMLESS)
+        headers = data.translate(None, _SCALAR_BYTES)
         is_plain = len(headers) <= DEPTH_MAX and not headers.strip(_LIST_HEADERS)
         if is_plain and not ((0xCB in data or 0xCA in data) and _may_hold_nan(data)):
             return data
     try:
-        _try(data)
+        _check_decodable(data)
     except RemoteProtocolError as error:
         raise _unreadable(value, error) from None
     return data
@@ -141,7 +141,7 @@ def _unreadable(value: object, error: Exception) -> UsageError:
 def pack_relaxed(value: object, depth_max: int) -> bytes:
     """Like `pack`, but accept NaN, NumPy scalars and `depth_max` levels. Not for frames."""
     try:
-        data: bytes = msgpack.packb(value, strict_types=True, default=_scalar_or_plainly)
+        data: bytes = msgpack.packb(value, strict_types=True, default=_scalar_to_plain)
     except (TypeError, ValueError, OverflowError) as error:
         if "recursion limit" in str(error):
             raise _unreadable(value, ValueError(f"nested more than {depth_max} deep")) from None
@@ -161,9 +161,9 @@ def unpack_relaxed(data: bytes, depth_max: int) -> Any:
         raise _malformed(data, error) from error
 
 
-def _scalar_or_plainly(value: object) -> Any:
+def _scalar_to_plain(value: object) -> Any:
     plain = plain_scalar(value)
-    return _plainly(value) if plain is value else plain
+    return _to_plain(value) if plain is value else plain
 
 
 def _decode_relaxed(data: bytes, depth_max: int) -> Any:
@@ -198,7 +198,7 @@ Sharing one packer is safe, because it runs no Python code in the middle of a va
 """
 
 pack_answer: Callable[[object], bytes] = msgpack.Packer(
-    use_bin_type=True, strict_types=True, default=_plainly
+    use_bin_type=True, strict_types=True, default=_to_plain
 ).pack
 """Like `pack_checked`, but for a machine's results, which may use subclasses of plain types."""
 
@@ -292,7 +292,7 @@ def _malformed(data: bytes, error: ValueError) -> RemoteProtocolError:
     return RemoteProtocolError(f"malformed data of {len(data)} bytes: {_why(error)}")
 
 
-def _try(data: bytes) -> None:
+def _check_decodable(data: bytes) -> None:
     """Raise if `unpack` would reject `data`. Not keeping long results halves the time."""
     if len(data) <= _SHORT_BYTES_MAX or not _FILLER or _KEYS_LEAK or _may_hold_nan(data):
         unpack(data)
@@ -319,10 +319,10 @@ def count_parts(value: Any) -> int:
 class _PartCounter:
     """Decoder hooks that count parts and check for NaN, which saves a second traversal."""
 
-    __slots__ = ("_left", "_may_hold_nan", "_most")
+    __slots__ = ("_left", "_limit", "_may_hold_nan")
 
-    def __init__(self, most: int, may_hold_nan: bool) -> None:
-        self._left = self._most = most
+    def __init__(self, limit: int, may_hold_nan: bool) -> None:
+        self._left = self._limit = limit
         self._may_hold_nan = may_hold_nan
 
     def take_list(self, found: list[object]) -> list[object]:
@@ -338,7 +338,7 @@ class _PartCounter:
         self._left -= count
         if self._left < 0:
             raise ValueError(
-                f"more than {self._most} lists, dicts and pairs of dicts: send them in several "
+                f"more than {self._limit} lists, dicts and pairs of dicts: send them in several "
                 "frames, or encoded as bytes"
             )
         if self._may_hold_nan and any(map(ne, inner, inner)):

@@ -42,9 +42,9 @@ _NAME = r"[A-Za-z0-9][A-Za-z0-9._@-]{0,99}"
 _SUBJECT = re.compile(rf"folkmoot://({_NAME})/((?:node|client)/{_NAME})")
 _HANDSHAKE_STEPS = 10
 _RETRY_S = 60.0
-_STRANGER = "the certificate is not signed by an authority in ca.crt"
+_UNKNOWN_AUTHORITY = "the certificate is not signed by an authority in ca.crt"
 _WRONG_CERTIFICATE = {
-    **dict.fromkeys((7, 18, 19, 20, 21), _STRANGER),
+    **dict.fromkeys((7, 18, 19, 20, 21), _UNKNOWN_AUTHORITY),
     26: "the certificate needs both extended key usages, serverAuth and clientAuth",
 }
 """Clearer replacements for OpenSSL's messages, by X509_V_ERR code."""

@@ -47,8 +47,8 @@ class _History:
         self._dialed_at = -math.inf
 
     def begin(self, name: Name, now: float, *, is_connected: bool) -> None:
-        kept = [*name.addresses, self._good] if now < self._dialed_at + BURST_S else []
-        self._turns = {ip: turn for ip, turn in self._turns.items() if ip in kept}
+        retained = [*name.addresses, self._good] if now < self._dialed_at + BURST_S else []
+        self._turns = {ip: turn for ip, turn in self._turns.items() if ip in retained}
         self._dialed_at = now
         if is_connected:
             self._turns.setdefault(self._good, self._turn)

@@ -48,7 +48,7 @@ class FrameReader:
     limit.
     """
 
-    __slots__ = ("_kept", "_missing", "_refusal", "blocked", "frame_bytes_max")
+    __slots__ = ("_buffer", "_missing", "_refusal", "blocked", "frame_bytes_max")
 
     frame_bytes_max: int
     """Largest acceptable `size_bytes`. May be changed at any time."""
@@ -58,14 +58,14 @@ class FrameReader:
     def __init__(self, frame_bytes_max: int) -> None:
         self.frame_bytes_max = frame_bytes_max
         self.blocked = False
-        self._kept = bytearray()
+        self._buffer = bytearray()
         self._missing = 0  # bytes still needed to complete the header or frame
         self._refusal: str | None = None
 
     @property
     def kept_bytes(self) -> int:
         """How many bytes of an incomplete frame are held: 0 between two frames."""
-        return len(self._kept)
+        return len(self._buffer)
 
     def feed(self, data: bytes) -> list[Frame]:
         """Return the frames that `data` completes, in order.
@@ -74,17 +74,17 @@ class FrameReader:
         small to be one. Frames before it have been returned by an earlier call.
         """
         end = len(data)
-        if end >= _HEADER_BYTES and not self._kept and self._refusal is None:
+        if end >= _HEADER_BYTES and not self._buffer and self._refusal is None:
             size_bytes, frame_type, flags = _unpack_header(data)
             if end - _SIZE_BYTES == size_bytes <= self.frame_bytes_max:  # exactly one frame
                 return [(frame_type, flags, data[_HEADER_BYTES:])]
         if end < self._missing:
             self._missing -= len(data)
-            self._kept += data
+            self._buffer += data
             return []
-        if self._kept:
-            data = b"".join((self._kept, data))
-            self._kept.clear()
+        if self._buffer:
+            data = b"".join((self._buffer, data))
+            self._buffer.clear()
         if self._refusal is not None:
             raise RemoteProtocolError(self._refusal)
         frames: list[Frame] = []
@@ -108,7 +108,7 @@ class FrameReader:
         else:
             self._missing = FRAME_HEADER.size - (end - start)
         if start < end:
-            self._kept += data[start:] if start else data
+            self._buffer += data[start:] if start else data
         return frames
 
     def _refuse(self, size_bytes: int) -> None:

@@ -35,7 +35,7 @@ class Handshakes:
         self._count = 0
         self._refusals = RefusalLog(loggers.transport)
 
-    async def run(self, shake: Callable[[], Awaitable[None]], remote: str) -> None:
+    async def run(self, handshake: Callable[[], Awaitable[None]], remote: str) -> None:
         """Run one handshake, which closes its connection if it raises or is cancelled."""
         if self._count >= HANDSHAKES_MAX:
             crowded, scopes = max(self._by_origin.items(), key=lambda item: len(item[1]))
@@ -48,12 +48,12 @@ class Handshakes:
         self._count += 1
         try:
             with scope:
-                await shake()
+                await handshake()
         except OSError as error:
             self._log(remote, cause_of(error))
         finally:
-            gave_way = not self._remove(origin, scope)
-        if scope.cancelled_caught and gave_way:
+            was_evicted = not self._remove(origin, scope)
+        if scope.cancelled_caught and was_evicted:
             self._log(
                 remote, f"{HANDSHAKES_MAX} TLS handshakes are in progress, which is the limit"
             )

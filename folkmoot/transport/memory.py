@@ -153,7 +153,7 @@ class MemoryNetwork:
         healed, self._healed = self._healed, anyio.Event()
         healed.set()
         for lane in list(self._lanes):
-            lane.move_soon()
+            lane.schedule_delivery()
 
 
 class MemoryTransport(Host):

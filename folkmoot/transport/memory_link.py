@@ -59,8 +59,8 @@ class Lane:
         self.target = target
         self.unsent_bytes = 0
         self._route = route
-        self._under_way: deque[tuple[float, bytes | _Mark]] = deque()
-        self._move_asked = False
+        self._in_flight: deque[tuple[float, bytes | _Mark]] = deque()
+        self._delivery_scheduled = False
         route.enter(self)
 
     @property
@@ -68,61 +68,61 @@ class Lane:
         """The source and target host names."""
         return self.source.owner.host, self.target.owner.host
 
-    def carry(self, thing: bytes | _Mark) -> None:
+    def carry(self, item: bytes | _Mark) -> None:
         """Queue data or an end mark, to be delivered after the current latency."""
         self._route.enter(self)
         due = self.source.owner.turns.now()
         if self._route.is_disturbed:
             due += self._route.delay_of(*self.hosts)
-        self._under_way.append((due, thing))
-        if isinstance(thing, bytes):
-            self.unsent_bytes += len(thing)
-        self.move_soon()
+        self._in_flight.append((due, item))
+        if isinstance(item, bytes):
+            self.unsent_bytes += len(item)
+        self.schedule_delivery()
 
     def lose(self) -> None:
         """Discard everything in flight."""
         self._route.leave(self)
-        self._under_way.clear()
+        self._in_flight.clear()
         self.unsent_bytes = 0
 
-    def move_soon(self) -> None:
+    def schedule_delivery(self) -> None:
         """Schedule the next delivery, unless the lane is empty, blocked or already scheduled."""
-        if not self._under_way or self._move_asked or self.target.is_paused:
+        if not self._in_flight or self._delivery_scheduled or self.target.is_paused:
             return
         if not self._route.is_disturbed or self._can_pass():
-            self._move_asked = True
+            self._delivery_scheduled = True
             turns = self.target.owner.turns
-            due = self._under_way[0][0]
+            due = self._in_flight[0][0]
             if due <= turns.now():
-                turns.call_soon(self._move)
+                turns.call_soon(self._deliver_due)
             else:
-                turns.call_at(due, self._move)
+                turns.call_at(due, self._deliver_due)
 
     def _can_pass(self) -> bool:
         return not self.target.is_paused and self._route.passes(*self.hosts)
 
-    def _move(self) -> None:
-        self._move_asked = False
+    def _deliver_due(self) -> None:
+        self._delivery_scheduled = False
         if self.target.is_paused or (self._route.is_disturbed and not self._can_pass()):
             return
         now = self.target.owner.turns.now()
         arrived: list[bytes] = []
         mark: _Mark | None = None
-        while self._under_way and self._under_way[0][0] <= now:
-            thing = self._under_way.popleft()[1]
-            if isinstance(thing, bytes):
-                arrived.append(thing)
+        while self._in_flight and self._in_flight[0][0] <= now:
+            item = self._in_flight.popleft()[1]
+            if isinstance(item, bytes):
+                arrived.append(item)
             else:
-                mark = thing
+                mark = item
         data = b"".join(arrived)
         self.unsent_bytes -= len(data)
         if self.source.is_full:
-            self.source.look_for_room()
+            self.source.check_drained()
         if data:
             self.target.arrive(data)
         if mark is None:
-            if self._under_way:
-                self.move_soon()
+            if self._in_flight:
+                self.schedule_delivery()
         else:
             self._route.leave(self)
             self.target.arrive_end(reset=mark is _Mark.RESET)
@@ -137,7 +137,7 @@ class MemoryLink(BaseLink):
     def __init__(self, owner: Host, remote: str, frame_bytes_max: int) -> None:
         super().__init__(owner, remote, frame_bytes_max)
         self.owner = owner
-        self._flush_asked = False
+        self._flush_scheduled = False
         self._peer_is_done = False
         self._own_end_arrived = False
 
@@ -184,38 +184,38 @@ class MemoryLink(BaseLink):
             self._flush_now()
         self.writes += 1
         self.lane.carry(data)
-        self._room = self._full_bytes - self.lane.unsent_bytes
-        if self._room < 0:
-            self._check_room()
+        self._send_budget = self._full_bytes - self.lane.unsent_bytes
+        if self._send_budget < 0:
+            self._check_send_limits()
 
     def _flush_soon(self) -> None:
-        if not self._flush_asked:
-            self._flush_asked = True
+        if not self._flush_scheduled:
+            self._flush_scheduled = True
             self.owner.turns.call_soon(self._flush_now)
 
     def _flush_now(self) -> None:
-        self._flush_asked = False
+        self._flush_scheduled = False
         if self._pending:
             self.lane.carry(self._take_pending())
-            self._room = self._full_bytes - self.lane.unsent_bytes
+            self._send_budget = self._full_bytes - self.lane.unsent_bytes
 
     def _pause(self) -> None:
         """Do nothing, because the incoming lane checks `is_paused` itself."""
 
     def _resume(self) -> None:
-        self.lane.target.lane.move_soon()
+        self.lane.target.lane.schedule_delivery()
 
     def _begin_close(self) -> None:
         self._flush_now()
         self.lane.carry(_Mark.END)
         turns = self.owner.turns
-        turns.call_at(turns.now() + self.owner.close_timeout_s, self._give_up)
+        turns.call_at(turns.now() + self.owner.close_timeout_s, self._on_close_timeout)
 
     def _begin_abort(self) -> None:
         self.break_off(self._reason)
         self.lane.carry(_Mark.RESET)
 
-    def _give_up(self) -> None:
+    def _on_close_timeout(self) -> None:
         if self._receiver is not None:
             if self.unsent_bytes:
                 self._reason += f" ({self.unsent_bytes} bytes could not be delivered)"

@@ -44,7 +44,7 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
         self._on_made = on_made
         self._silence_max_s = silence_max_s
         self._transport: asyncio.Transport | None = None
-        self._flush_asked = False
+        self._flush_scheduled = False
         self._deadline: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -82,7 +82,7 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
 
     def resume_writing(self) -> None:
         """Notify the owner that the write buffer has drained (called by the event loop)."""
-        self.look_for_room()
+        self.check_drained()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Report that the link has closed (called once by the event loop)."""
@@ -124,33 +124,33 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
         if not transport.is_closing():
             self.writes += 1
             self._write(transport, data)
-            self._room = self._full_bytes - transport.get_write_buffer_size()
-            if self._room < 0:
-                self._check_room()
+            self._send_budget = self._full_bytes - transport.get_write_buffer_size()
+            if self._send_budget < 0:
+                self._check_send_limits()
 
     def _flush_soon(self) -> None:
-        if not self._flush_asked:
-            self._flush_asked = True
-            self._loop.call_soon(self._flush_turn)
+        if not self._flush_scheduled:
+            self._flush_scheduled = True
+            self._loop.call_soon(self._run_scheduled_flush)
 
-    def _flush_turn(self) -> None:
+    def _run_scheduled_flush(self) -> None:
         self._flush_now()
-        if self.is_full and not self._is_paused():
-            self._tell_room()
+        if self.is_full and not self._is_writing_paused():
+            self._notify_drained()
 
-    def _is_paused(self) -> bool:
+    def _is_writing_paused(self) -> bool:
         """Return whether enough data is still buffered for the loop to call `resume_writing`."""
         return self._written_unsent_bytes() > self._full_bytes
 
     def _flush_now(self) -> None:
-        self._flush_asked = False
+        self._flush_scheduled = False
         transport = self._transport
         if not self._pending or transport is None:
             return
         data = self._take_pending()
         if not transport.is_closing():
             self._write(transport, data)
-            self._room = self._full_bytes - transport.get_write_buffer_size()
+            self._send_budget = self._full_bytes - transport.get_write_buffer_size()
 
     def _write(self, transport: asyncio.Transport, data: bytes) -> None:
         transport.write(data)
@@ -168,7 +168,7 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
         if transport is None or transport.is_closing():
             return
         self._flush_now()
-        self._deadline = self._loop.call_later(self._owner.close_timeout_s, self._give_up)
+        self._deadline = self._loop.call_later(self._owner.close_timeout_s, self._on_close_timeout)
         if not transport.can_write_eof():
             transport.close()
             return
@@ -181,7 +181,7 @@ class ProtocolLink(BaseLink, asyncio.BufferedProtocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def _give_up(self) -> None:
+    def _on_close_timeout(self) -> None:
         unsent_bytes = self.unsent_bytes
         if unsent_bytes:
             self._reason += f" ({unsent_bytes} bytes could not be delivered)"

@@ -23,13 +23,13 @@ class SecureLink(ProtocolLink):
     ) -> None:
         super().__init__(owner, buffer, frame_bytes_max, silence_max_s, lambda link: None)
         self._tls = tls
-        self._shaken = asyncio.Event()
+        self._handshake_done = asyncio.Event()
 
     async def shake_hands(self) -> None:
         """Perform the TLS handshake. A ConnectionError or cancellation closes the link."""
         try:
-            self._shake(b"")
-            await self._shaken.wait()
+            self._advance_handshake(b"")
+            await self._handshake_done.wait()
             if self.closed or self._tls.proof is None:
                 raise ConnectionError(self._tls.failure or CUT_SHORT)
         except BaseException:
@@ -56,7 +56,7 @@ class SecureLink(ProtocolLink):
         """Continue the handshake, or decrypt and deliver data (called by the event loop)."""
         tls = self._tls
         if tls.proof is None:
-            self._shake(self._buffer[:nbytes])
+            self._advance_handshake(self._buffer[:nbytes])
             return
         if self.closed:
             return  # a rejected peer may keep sending, so do not spend time decrypting
@@ -69,17 +69,17 @@ class SecureLink(ProtocolLink):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Wake a pending handshake, and report the close (called once by the event loop)."""
-        self._shaken.set()
+        self._handshake_done.set()
         super().connection_lost(exc)
 
-    def _shake(self, data: bytes | memoryview) -> None:
+    def _advance_handshake(self, data: bytes | memoryview) -> None:
         transport = self._transport
-        if self._shaken.is_set() or transport is None or transport.is_closing():
+        if self._handshake_done.is_set() or transport is None or transport.is_closing():
             return
         transport.write(self._tls.shake(data))
         if self._tls.proof is not None or self._tls.failure:
             self._pause()
-            self._shaken.set()
+            self._handshake_done.set()
 
     def _write(self, transport: asyncio.Transport, data: bytes) -> None:
         transport.write(self._tls.encrypt(data))

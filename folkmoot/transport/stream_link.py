@@ -83,13 +83,13 @@ class StreamLink(BaseLink):
                 while self._pending:
                     data = self._take_pending()
                     self._writing_bytes = len(data)
-                    self._room = self._full_bytes - len(data)
+                    self._send_budget = self._full_bytes - len(data)
                     await self._stream.send(data)
                     self._writing_bytes = 0
-                    self.look_for_room()
+                    self.check_drained()
                 if self.closed:
                     break
-                self._room = self._full_bytes
+                self._send_budget = self._full_bytes
                 self._wake_writer = anyio.Event()
                 await self._wake_writer.wait()
             await self._stream.send_eof()

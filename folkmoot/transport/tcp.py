@@ -72,7 +72,7 @@ logger = loggers.transport
 
 _EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 _EXHAUSTED_PAUSE_S = 0.1
-_EXHAUSTED_SAID_S = 60.0
+_EXHAUSTED_LOG_INTERVAL_S = 60.0
 """The interval between log messages while descriptors or memory remain exhausted."""
 _UNREACHABLE = (OSError, ValueError, OverflowError)
 """The errors that connecting can raise. Python rejects some host names before any lookup."""
@@ -128,7 +128,7 @@ class TcpTransport(BaseTransport):
         await super().__aenter__()
         self.start_soon(self._resolver.run)
         if self.credentials is not None:
-            self.start_soon(self._review, self.credentials)
+            self.start_soon(self._recheck_certificates, self.credentials)
         return self
 
     async def connect(self, address: str, receiver: Receiver, *, frame_bytes_max: int) -> Link:
@@ -195,7 +195,7 @@ class TcpTransport(BaseTransport):
         self._proofs.pop(link, None)
         super().discard(link)
 
-    async def _review(self, credentials: Credentials) -> None:
+    async def _recheck_certificates(self, credentials: Credentials) -> None:
         """Close links whose authentication has lapsed. Peers with valid certificates reconnect."""
         while True:
             await anyio.sleep(REVIEW_S)
@@ -309,15 +309,15 @@ class _TcpListener(abc.ABC):
         """Accept connections until closed. A failed connection does not stop the listener."""
         try:
             with self._scope:
-                await self._accept_for_ever()
+                await self._accept_loop()
         finally:
             with anyio.CancelScope(shield=True):
                 await self._listener.aclose()
             self._owner.discard_listener(self)
             self._stopped.set()
 
-    async def _accept_for_ever(self) -> None:
-        said_at = -math.inf
+    async def _accept_loop(self) -> None:
+        logged_at = -math.inf
         while True:
             try:
                 await self._accept()
@@ -327,8 +327,8 @@ class _TcpListener(abc.ABC):
                     logger.info("a connection to %s failed: %s", self.address, cause_of(error))
                     await anyio.lowlevel.checkpoint()
                     continue
-                if anyio.current_time() >= said_at + _EXHAUSTED_SAID_S:
-                    said_at = anyio.current_time()
+                if anyio.current_time() >= logged_at + _EXHAUSTED_LOG_INTERVAL_S:
+                    logged_at = anyio.current_time()
                     logger.error(
                         "%s accepts no connections for now: %s; raise the limit (ulimit -n) or "
                         "lower connections_max",
@@ -361,11 +361,11 @@ class _ProtocolListener(_TcpListener):
         loop = asyncio.get_running_loop()
         first = await event_loop.accept(self._raw)
         failure: BaseException | None
-        accepted, failure = self._take_waiting(first)
+        accepted, failure = self._accept_batch(first)
         if self._owner.credentials is not None:
             for sock in accepted:
-                shake = partial(self._secure, sock)
-                self._owner.start_soon(self._handshakes.run, shake, _remote_of(sock))
+                handshake = partial(self._secure, sock)
+                self._owner.start_soon(self._handshakes.run, handshake, _remote_of(sock))
             await anyio.lowlevel.checkpoint()  # let the handshakes count towards their limit first
             if failure is not None:
                 raise failure
@@ -396,20 +396,20 @@ class _ProtocolListener(_TcpListener):
         if owner.accept(link, self._on_link, self.address):
             link.start_reading()
 
-    def _take_waiting(self, first: socket.socket) -> tuple[list[socket.socket], OSError | None]:
+    def _accept_batch(self, first: socket.socket) -> tuple[list[socket.socket], OSError | None]:
         """Accept a batch that starts with `first`. Also return any error that cut it short."""
         accepted, sock = [], first
-        most = ACCEPTED_MAX if self._owner.credentials is None else ACCEPTED_TLS_MAX
+        limit = ACCEPTED_MAX if self._owner.credentials is None else ACCEPTED_TLS_MAX
         try:
             while True:
                 try:
-                    _leave_some(sock.fileno())
+                    _check_descriptor_reserve(sock.fileno())
                 except OSError:
                     sock.close()
                     raise
                 accepted.append(sock)
-                if len(accepted) == most:
-                    return _still_there(accepted), None
+                if len(accepted) == limit:
+                    return _drop_disconnected(accepted), None
                 sock, _ = self._raw.accept()
                 sock.setblocking(False)
         except BlockingIOError:
@@ -434,7 +434,7 @@ def _remote_of(sock: socket.socket) -> str:
         return printable(None)  # it has been reset already
 
 
-def _still_there(accepted: list[socket.socket]) -> list[socket.socket]:
+def _drop_disconnected(accepted: list[socket.socket]) -> list[socket.socket]:
     """Close the sockets whose peers are known to have disconnected, and return the rest."""
     found = []
     for sock in accepted:
@@ -449,7 +449,7 @@ class _StreamListener(_TcpListener):
     async def _accept(self) -> None:
         stream = await event_loop.accept_stream(self._raw)
         try:
-            _leave_some(_raw_socket(stream).fileno())
+            _check_descriptor_reserve(_raw_socket(stream).fileno())
         except OSError:
             await anyio.aclose_forcefully(stream)
             raise
@@ -510,7 +510,7 @@ async def is_loopback(address: str) -> bool:
         raise ConfigError(f"cannot listen on {address}: {cause_of(error)}") from error
 
 
-def _leave_some(descriptor: int) -> None:
+def _check_descriptor_reserve(descriptor: int) -> None:
     """Raise EMFILE if `descriptor` is among the last few, which are reserved for other uses."""
     if is_one_of_the_last(descriptor):
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))

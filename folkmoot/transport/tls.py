@@ -18,7 +18,7 @@ HANDSHAKE_BYTES_MAX = 32 << 10
 """A handshake that is unfinished after so many bytes is refused; a real one takes about 1 KiB."""
 EMPTY_RECORDS_MAX = 8
 """The most empty records allowed per `_RECORDS_PER_KEY` data records. Key updates are costly."""
-STRANGER_RECORDS_MAX, STRANGER_BYTES_MAX = 16, 12 << 10
+ANONYMOUS_RECORDS_MAX, ANONYMOUS_BYTES_MAX = 16, 12 << 10
 """Limits on an anonymous peer's input before the first reply. A HELLO or HTTP request fits."""
 _RECORDS_PER_KEY = 10_000
 _HEADER_BYTES = 5
@@ -47,7 +47,7 @@ class Tls:
         context = (trust.anonymous if anonymous else trust.server) if accepts else trust.client
         self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side=accepts)
         self._handshake_bytes = self._records = self._empty_records = 0
-        self._stranger_bytes: int | None = None
+        self._anonymous_bytes: int | None = None
         """The bytes received so far. None unless the peer is anonymous and has had no reply."""
         self._unread = b""
         """Received bytes not yet passed to OpenSSL. They start at a record boundary."""
@@ -58,7 +58,7 @@ class Tls:
         try:
             self._ssl.do_handshake()
             self.proof = self._trust.identify(self._ssl)
-            self._stranger_bytes = None if self.proof.subject else 0
+            self._anonymous_bytes = None if self.proof.subject else 0
             self._unread = self._incoming.read()
         except ssl.SSLWantReadError:
             if self._handshake_bytes > HANDSHAKE_BYTES_MAX:
@@ -76,7 +76,7 @@ class Tls:
         if len(data) > _PIECE_BYTES:
             starts = range(0, len(data), _PIECE_BYTES)
             return b"".join([self.encrypt(data[at : at + _PIECE_BYTES]) for at in starts])
-        self._stranger_bytes = None
+        self._anonymous_bytes = None
         try:
             self._ssl.write(data)
         except OSError as error:
@@ -96,10 +96,10 @@ class Tls:
             end = at + _HEADER_BYTES + (data[at + 3] << 8 | data[at + 4])
             if end > size and end - at <= _ENCRYPTED_BYTES_MAX:
                 break  # wait for the rest; an oversized record goes on to OpenSSL, which rejects it
-            if self._stranger_bytes is not None:
-                self._stranger_bytes += end - at
-                is_many = self._records + len(parts) >= STRANGER_RECORDS_MAX
-                if is_many or self._stranger_bytes > STRANGER_BYTES_MAX:
+            if self._anonymous_bytes is not None:
+                self._anonymous_bytes += end - at
+                is_many = self._records + len(parts) >= ANONYMOUS_RECORDS_MAX
+                if is_many or self._anonymous_bytes > ANONYMOUS_BYTES_MAX:
                     self.failure = "TLS: too much from a side that has proved nothing"
                     break
             self._incoming.write(data[at:end])

@@ -273,7 +273,7 @@ def _(it: State) -> None:
     effects, log = it.effects, it.log
     assert log.is_boundary(it.commit_index)
     assert it.applied_index <= it.commit_index
-    assert it.applied_index <= max(effects.durable_index, effects.commit_told)
+    assert it.applied_index <= max(effects.durable_index, effects.reported_commit)
     assert it.configuration == effective(it.base, log.configuration_batches)
     assert log.last_term <= it.term
 
@@ -296,9 +296,9 @@ def _(it: LogView) -> None:
 
 @holds(Effects)
 def _(it: Effects) -> None:
-    assert it._durable <= it._handed <= it._written
-    assert _rises(number for number, _ in it._unstored)
-    assert all(number > it._durable for number, _ in it._unstored)
+    assert it._durable <= it._submitted <= it._written
+    assert _rises(number for number, _ in it._pending_writes)
+    assert all(number > it._durable for number, _ in it._pending_writes)
     assert all(number > it._durable for number, _, _ in it._held)
 
 
@@ -321,8 +321,8 @@ def _(it: FollowerProgress) -> None:
 def _(it: Replication) -> None:
     state = it._state
     members = set(state.configuration.everyone) - {state.node_id}
-    assert it.progress.keys() == members | it._left.keys()
-    assert not members & it._left.keys()
+    assert it.progress.keys() == members | it._removed.keys()
+    assert not members & it._removed.keys()
     for progress in it.progress.values():
         if progress.state is not ProgressState.SNAPSHOT:
             assert state.log.start_index < progress.next_index <= state.log.last_index + 1

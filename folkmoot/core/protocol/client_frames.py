@@ -199,8 +199,8 @@ def hash_secret(secret: bytes) -> bytes:
 
 def hello_frame(cluster_id: bytes, name: str, token: str) -> bytes:
     """Return a client's first frame. `token` is empty if the client has no access token."""
-    told = {"name": name, "token": token} if token else name
-    return encode(FrameType.HELLO, PROTOCOL_VERSION, "client", cluster_id, 0, told)
+    identity = {"name": name, "token": token} if token else name
+    return encode(FrameType.HELLO, PROTOCOL_VERSION, "client", cluster_id, 0, identity)
 
 
 def kept_frame(number: int, index: int, sessions: int) -> bytes:

@@ -144,13 +144,13 @@ class ArchiveTable:
                 LogPoint(index, term, log_time),
                 tuple(ArchiveFile.decode(one) for one in files),
             )
-            wrong = table.check()
+            problem = table.check()
         except (TypeError, ValueError) as error:
             raise RemoteProtocolError(
                 f"a snapshot's table of {len(data)} bytes: {error}"
             ) from error
-        if wrong:
-            raise RemoteProtocolError(f"a snapshot's table: {wrong}")
+        if problem:
+            raise RemoteProtocolError(f"a snapshot's table: {problem}")
         return table
 
     def check(self) -> str:

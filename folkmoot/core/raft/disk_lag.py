@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from folkmoot.core.raft.state import State
 
-PATIENCE_TIMEOUTS = 2
+LAG_TIMEOUTS_MAX = 2
 """The lag to tolerate, in election timeouts. One slow sync is not worth a leader change."""
 
 
@@ -45,7 +45,7 @@ class DiskLag:
         # therefore grows with the time that the other members took.
         others_ms = self._lag_from - self._appended_at
         lag_ms = now - self._lag_from
-        if lag_ms <= PATIENCE_TIMEOUTS * state.config.election_timeout_s * 1000 + 2 * others_ms:
+        if lag_ms <= LAG_TIMEOUTS_MAX * state.config.election_timeout_s * 1000 + 2 * others_ms:
             return 0
         self._lag_from = now
         return lag_ms

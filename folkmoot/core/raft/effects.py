@@ -93,46 +93,46 @@ class Effects:
 
     __slots__ = (
         "_durable",
-        "_handed",
+        "_empty_ready",
         "_held",
-        "_nothing",
         "_open",
+        "_pending_writes",
+        "_submitted",
         "_term_write",
-        "_unstored",
         "_written",
-        "commit_told",
         "durable_index",
-        "is_watched",
         "log_reads",
         "messages",
         "reads",
         "reads_lost",
+        "reported_commit",
         "trace",
+        "traces_commits",
         "writes",
     )
 
     def __init__(self, durable_index: int) -> None:
         self.durable_index = durable_index
-        self.commit_told = 0
+        self.reported_commit = 0
         self.messages: list[tuple[NodeId, Message]] = []
         self.writes: list[Write] = []
         self.reads: list[ReadState] = []
         self.reads_lost: list[int] = []
         self.log_reads: list[LogRead] = []
         self.trace: list[TraceEvent] = []
-        self.is_watched = False
+        self.traces_commits = False
         """Whether to trace commits too. They are as frequent as writes, so this is optional."""
-        self._nothing = Ready([], [], 0, False, [], [], [], [], is_news=False)
+        self._empty_ready = Ready([], [], 0, False, [], [], [], [], is_news=False)
         self._open: Write | None = None
         self._written = 0
         """Number of the newest write."""
         self._term_write = 0
         """Number of the newest write of the hard state."""
-        self._handed = 0
+        self._submitted = 0
         """Number of the newest write that the driver has been given."""
         self._durable = 0
         self._held: list[tuple[int, NodeId, Message]] = []
-        self._unstored: deque[list[int]] = deque()
+        self._pending_writes: deque[list[int]] = deque()
         """For each pending log write: [write number, `durable_index` once it completes]."""
 
     @property
@@ -187,10 +187,12 @@ class Effects:
         """Queue `batch` to be appended to the log on disk."""
         write = self._open or self._begin()
         write.batches.append(batch)
-        if self._unstored and self._unstored[-1][0] == self._written:  # `_settles`, inlined
-            self._unstored[-1][1] = batch.last_index
+        if (
+            self._pending_writes and self._pending_writes[-1][0] == self._written
+        ):  # `_record_log_end`, inlined
+            self._pending_writes[-1][1] = batch.last_index
         else:
-            self._unstored.append([self._written, batch.last_index])
+            self._pending_writes.append([self._written, batch.last_index])
 
     def write_truncation(self, index: int) -> None:
         """Queue a truncation after `index`. Later entries stop counting as durable at once."""
@@ -199,8 +201,8 @@ class Effects:
             write = self._begin()
         write.truncate_after = index
         # Entries that are about to be truncated must not be acknowledged (§3.8, bug B7).
-        self._disclaim_beyond(index)
-        self._settles(index)
+        self._revoke_durability_after(index)
+        self._record_log_end(index)
 
     def write_install(self, point: LogPoint) -> None:
         """Queue the replacement of the log with a snapshot that ends at `point`.
@@ -210,15 +212,15 @@ class Effects:
         """
         self._begin().install = point
         # After a crash, the disk could hold either the old log or the snapshot (§3.8).
-        self._disclaim_beyond(self.commit_told)
-        self._settles(point.index)
+        self._revoke_durability_after(self.reported_commit)
+        self._record_log_end(point.index)
 
-    def _disclaim_beyond(self, index: int) -> None:
+    def _revoke_durability_after(self, index: int) -> None:
         """Stop counting entries above `index` as durable, and drop their held acknowledgements."""
         self.durable_index = min(self.durable_index, index)
-        for pending in self._unstored:
+        for pending in self._pending_writes:
             pending[1] = min(pending[1], index)
-        self._held = [entry for entry in self._held if not _claims_beyond(entry[2], index)]
+        self._held = [entry for entry in self._held if not _acknowledges_after(entry[2], index)]
 
     def _begin(self) -> Write:
         self._written += 1
@@ -226,20 +228,20 @@ class Effects:
         self.writes.append(write)
         return write
 
-    def _settles(self, last_index: int) -> None:
-        if self._unstored and self._unstored[-1][0] == self._written:
-            self._unstored[-1][1] = last_index
+    def _record_log_end(self, last_index: int) -> None:
+        if self._pending_writes and self._pending_writes[-1][0] == self._written:
+            self._pending_writes[-1][1] = last_index
         else:
-            self._unstored.append([self._written, last_index])
+            self._pending_writes.append([self._written, last_index])
 
     def durable(self, number: int) -> None:
         """Record that all writes up to `number` are on disk, and release the waiting messages."""
-        assert self._durable <= number <= self._handed, (
-            f"write {number} durable after {self._durable}, of {self._handed} handed out"
+        assert self._durable <= number <= self._submitted, (
+            f"write {number} durable after {self._durable}, of {self._submitted} handed out"
         )
         self._durable = number
-        while self._unstored and self._unstored[0][0] <= number:
-            self.durable_index = self._unstored.popleft()[1]
+        while self._pending_writes and self._pending_writes[0][0] <= number:
+            self.durable_index = self._pending_writes.popleft()[1]
         if self._held:
             waiting = []
             for entry in self._held:
@@ -254,10 +256,12 @@ class Effects:
     def take(self, commit_index: int) -> Ready:
         """Return the accumulated effects and clear them."""
         # A server applies only entries that are durable on its own disk (bug B9).
-        told = min(commit_index, self.durable_index)
-        assert told >= self.commit_told, f"{told} to apply after {self.commit_told}"
+        apply_index = min(commit_index, self.durable_index)
+        assert apply_index >= self.reported_commit, (
+            f"{apply_index} to apply after {self.reported_commit}"
+        )
         if not (
-            told > self.commit_told
+            apply_index > self.reported_commit
             or self.messages
             or self.writes
             or self.reads
@@ -265,20 +269,20 @@ class Effects:
             or self.log_reads
             or self.trace
         ):
-            self._nothing.commit_index = told
-            return self._nothing
+            self._empty_ready.commit_index = apply_index
+            return self._empty_ready
         ready = Ready(
             self.messages,
             self.writes,
-            told,
-            told > self.commit_told,
+            apply_index,
+            apply_index > self.reported_commit,
             self.reads,
             self.reads_lost,
             self.log_reads,
             self.trace,
         )
-        self.commit_told = told
-        self._handed, self._open = self._written, None
+        self.reported_commit = apply_index
+        self._submitted, self._open = self._written, None
         if self.messages:
             self.messages = []
         if self.writes:
@@ -294,5 +298,5 @@ class Effects:
         return ready
 
 
-def _claims_beyond(message: Message, index: int) -> bool:
+def _acknowledges_after(message: Message, index: int) -> bool:
     return type(message) is AppendReply and message.success and message.match_index > index

@@ -27,7 +27,7 @@ The timer is suspended while a term or vote is being written, and restarts once 
 Otherwise a 200 ms fsync would always outlast a 150 ms timeout (bug A12).
 
 Random timers alone split the vote whenever two fire within one message delay, which is common
-between regions. Pre-votes therefore also choose the candidate (`give_way`):
+between regions. Pre-votes therefore also choose the candidate (`yield_to`):
 
     1. A and B time out together, with equal logs, and their pre-vote requests cross.
     2. Both grant, but B, which has the higher ID, also withdraws and restarts its timer.
@@ -62,22 +62,22 @@ class Elections:
     """
 
     __slots__ = (
-        "_asked",
         "_deadline",
-        "_gave_way_in",
         "_heard_leader",
-        "_silent_until",
+        "_last_campaign",
+        "_no_votes_until",
         "_state",
         "_votes",
+        "_yielded_at",
     )
 
     def __init__(self, state: State) -> None:
         self._state = state
         self._votes: dict[NodeId, bool] = {}
-        self._asked = (0, False)
+        self._last_campaign = (0, False)
         """The term and pre-vote flag of this server's latest campaign."""
         self._heard_leader = -math.inf
-        self._gave_way_in: tuple[int, float] | None = None
+        self._yielded_at: tuple[int, float] | None = None
         """(term, last leader contact) when this server last yielded to another candidate."""
         self.begin()
 
@@ -88,10 +88,10 @@ class Elections:
         state = self._state
         voters = state.configuration.voters
         alone = state.configuration.is_alone(state.node_id)
-        self._silent_until = -math.inf
+        self._no_votes_until = -math.inf
         if state.term > 0 and not alone:
-            self._silent_until = state.now + state.config.election_timeout_s
-        self._deadline = state.now if alone else state.now + self._draw()
+            self._no_votes_until = state.now + state.config.election_timeout_s
+        self._deadline = state.now if alone else state.now + self._random_timeout()
         if state.term == 0 and not alone and state.node_id == min(voters, default=0):
             # In a new cluster, the lowest ID campaigns early so that a leader is elected quickly.
             self._deadline = state.now + state.config.heartbeat_s * _HEAD_START
@@ -112,12 +112,12 @@ class Elections:
 
     def reset_timer(self) -> None:
         """Restart the timer with a new random timeout, so that split votes do not recur (§3.4)."""
-        self._deadline = self._state.now + self._draw()
+        self._deadline = self._state.now + self._random_timeout()
 
     def heard_leader(self) -> None:
         """Record contact with the current leader, and restart the election timer."""
         self._heard_leader = self._state.now
-        self._deadline = self._state.now + self._draw()
+        self._deadline = self._state.now + self._random_timeout()
 
     def is_led(self, now: float) -> bool:
         """Whether this server leads, or has heard a leader within an election timeout."""
@@ -125,7 +125,7 @@ class Elections:
         timeout_s = state.config.election_timeout_s
         return state.role is Role.LEADER or now < self._heard_leader + timeout_s
 
-    def _draw(self) -> float:
+    def _random_timeout(self) -> float:
         """Return a random timeout. It differs between servers with equal seeds too (bug A12)."""
         state = self._state
         spread = (state.rng.random() + state.node_id * _GOLDEN_RATIO) % 1.0
@@ -140,7 +140,7 @@ class Elections:
         """Request a vote or pre-vote for `term` from the other voters. Return the result so far."""
         state = self._state
         self._votes = {state.node_id: True} if pre else {}
-        self._asked = (term, pre)
+        self._last_campaign = (term, pre)
         self.reset_timer()
         request = VoteRequest(term, state.log.last_index, state.log.last_term, pre, transfer)
         for voter in sorted(state.configuration.voters | state.configuration.outgoing):
@@ -156,9 +156,9 @@ class Elections:
             request = VoteRequest(state.term + 1, log.last_index, log.last_term, True, False)
             state.effects.send(voter, request)
 
-    def has_asked(self, reply: VoteReply) -> bool:
+    def is_for_last_campaign(self, reply: VoteReply) -> bool:
         """Return whether `reply` belongs to this server's latest campaign, even a finished one."""
-        return self._asked == (reply.election_term, reply.pre)
+        return self._last_campaign == (reply.election_term, reply.pre)
 
     def own_vote_durable(self) -> VoteResult:
         """Count this server's vote for itself, now that the vote is durable (§3.8, bug A13)."""
@@ -191,7 +191,7 @@ class Elections:
         state = self._state
         if request.term < state.term:
             return "old term"
-        if state.now < self._silent_until:
+        if state.now < self._no_votes_until:
             return "restarted"  # bug C7
         # Leader stickiness (§4.2.3) does not apply to a transfer (§3.10). A leader counts itself as
         # alive until check quorum deposes it. A leader that campaigns for a later term has stepped
@@ -225,7 +225,7 @@ class Elections:
         self.answer(sender, request, reason)
         return not reason
 
-    def give_way(self, sender: NodeId, request: VoteRequest) -> bool:
+    def yield_to(self, sender: NodeId, request: VoteRequest) -> bool:
         """Return whether to postpone this server's campaign after granting `sender` a pre-vote.
 
         A server yields only once per term and loss of the leader. Otherwise a sender that can never
@@ -236,9 +236,9 @@ class Elections:
         ranks_lower = sender < state.node_id or (request.last_term, request.last_index) > own_log
         may_wait = state.role is Role.FOLLOWER or (state.role is Role.PRE_CANDIDATE and ranks_lower)
         vacancy = (state.term, self._heard_leader)
-        if not may_wait or self._gave_way_in == vacancy:
+        if not may_wait or self._yielded_at == vacancy:
             return False
-        self._gave_way_in = vacancy
+        self._yielded_at = vacancy
         return True
 
     def answer(self, sender: NodeId, request: VoteRequest, reason: str) -> None:

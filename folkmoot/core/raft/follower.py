@@ -38,7 +38,7 @@ from folkmoot.core.types import NodeId
 
 _KINDS = frozenset(map(int, Kind))
 REFUSED = -1
-"""The result of `Follower.judge` if the log does not match `prev_index` and `prev_term`."""
+"""The result of `Follower.validate` if the log does not match `prev_index` and `prev_term`."""
 
 
 def check_append(message: Append) -> None:
@@ -96,7 +96,7 @@ class Follower:
         self.wants_commit = False
         """Whether local clients are waiting, so the leader should announce commits at once."""
 
-    def judge(self, message: Append) -> int:
+    def validate(self, message: Append) -> int:
         """Return the position of the first batch to store, or REFUSED. Changes nothing.
 
         Raises RemoteProtocolError if no correct leader could have sent the append, or if it
@@ -117,7 +117,7 @@ class Follower:
         return self._first_new(message)
 
     def accept(self, leader: NodeId, message: Append, first_new: int) -> None:
-        """Store or reject the append, and reply. `first_new` is the result of `judge`."""
+        """Store or reject the append, and reply. `first_new` is the result of `validate`."""
         state = self._state
         if first_new == REFUSED:
             self._refuse_mismatch(leader, message)

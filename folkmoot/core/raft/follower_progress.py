@@ -142,7 +142,7 @@ class FollowerProgress:
             self._become(ProgressState.PIPELINE, max(index, verified, self.match_index) + 1)
         elif index <= self.match_index:
             return False  # a delayed or duplicate reply
-        is_news = index > self.match_index
+        has_advanced = index > self.match_index
         self.match_index = max(index, self.match_index)
         self.next_index = max(self.next_index, self.match_index + 1)
         inflight = self._inflight
@@ -150,9 +150,9 @@ class FollowerProgress:
             _, batches, size_bytes = inflight.popleft()
             self.inflight_batches -= batches
             self.inflight_bytes -= size_bytes
-        return is_news
+        return has_advanced
 
-    def is_genuine_refusal(self, reply: AppendReply) -> bool:
+    def is_current_rejection(self, reply: AppendReply) -> bool:
         """Return whether a rejection refers to an outstanding append, not a stale one (bug B10)."""
         if self.state is ProgressState.PIPELINE:
             return self.match_index < reply.prev_index < self.next_index

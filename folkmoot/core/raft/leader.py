@@ -96,8 +96,8 @@ class LeaderState:
         self._is_changing = True
         """Whether a membership change may be unfinished. A new leader always checks."""
         # Earlier entries can commit only through an entry of this term (§6.4, bug B2).
-        told = state.node_id.to_bytes(8) + state.unix_ms().to_bytes(8)
-        self.initialize_index = self._append([Group(Kind.INITIALIZE, 1, told)]).last_index
+        payload = state.node_id.to_bytes(8) + state.unix_ms().to_bytes(8)
+        self.initialize_index = self._append([Group(Kind.INITIALIZE, 1, payload)]).last_index
 
     # -- proposing and committing --------------------------------------------------------------
 
@@ -150,7 +150,7 @@ class LeaderState:
         while uncommitted and uncommitted[0][0] <= index:
             self._uncommitted_bytes -= uncommitted.popleft()[1]
         if self._is_changing:
-            self._go_on_with_change()
+            self._continue_membership_change()
 
     # -- members -------------------------------------------------------------------------------
 
@@ -161,18 +161,18 @@ class LeaderState:
         and UsageError for an invalid target. Raises Unavailable during another change or a
         transfer, and before this leader's first commit.
         """
-        state, present = self._state, self._state.configuration
+        state, current = self._state, self._state.configuration
         self._check_no_transfer()
-        if present.index != expected_index:
-            text = f"entry {present.index} has changed the members, after entry {expected_index}"
+        if current.index != expected_index:
+            text = f"entry {current.index} has changed the members, after entry {expected_index}"
             raise ConditionFailed(f"{text}: look at them, and decide again")
-        if present.is_joint or state.commit_index < present.index:  # bug D2
-            raise Unavailable(f"the membership change at entry {present.index} is in progress")
+        if current.is_joint or state.commit_index < current.index:  # bug D2
+            raise Unavailable(f"the membership change at entry {current.index} is in progress")
         if state.commit_index < self.initialize_index:  # bug D1
             raise Unavailable("this leader is new, and has not committed anything yet: try again")
-        return self._take_effect(present.towards(target))
+        return self._append_configuration(current.towards(target))
 
-    def _take_effect(self, configuration: Configuration) -> Batch:
+    def _append_configuration(self, configuration: Configuration) -> Batch:
         """Append a configuration, which becomes active immediately (§4.1)."""
         group = Group(Kind.CONFIGURATION, 1, configuration.to_payload())
         batch = self._append([group], FLAG_CONFIGURATION)
@@ -182,17 +182,17 @@ class LeaderState:
         self._replication.members_changed()
         return batch
 
-    def _go_on_with_change(self) -> None:
+    def _continue_membership_change(self) -> None:
         """Take the next step of a membership change, if the active configuration is committed."""
-        state, present = self._state, self._state.configuration
+        state, current = self._state, self._state.configuration
         if (
-            state.commit_index < max(present.index, self.initialize_index)
+            state.commit_index < max(current.index, self.initialize_index)
             or self._transfer.target is not None
         ):
             return
-        if present.is_joint:
-            self._take_effect(present.settled())
-        elif present.is_voter(state.node_id):
+        if current.is_joint:
+            self._append_configuration(current.settled())
+        elif current.is_voter(state.node_id):
             self._is_changing = False
         else:
             # The leader is no longer a voter, so it transfers leadership (§4.2.2, bug D5). If no
@@ -205,12 +205,12 @@ class LeaderState:
     def handle_reply(self, sender: NodeId, reply: AppendReply) -> None:
         """Handle an append reply of this term. Raises RemoteProtocolError if it is invalid."""
         replication = self._replication
-        progress = replication.recognize(sender, reply)
+        progress = replication.validate_reply(sender, reply)
         if progress is None:
             return
-        if replication.learn_contact(progress, reply) and self.reads.rounds:
+        if replication.record_contact(progress, reply) and self.reads.rounds:
             self._confirm_reads()
-        if replication.learn_match(progress, reply):
+        if replication.record_match(progress, reply):
             if progress.match_index > self._state.commit_index:
                 self.advance_commit()
             if self._transfer.target is not None:
@@ -240,8 +240,11 @@ class LeaderState:
         state, below = self._state, self.followers_below_log()
         if not below:
             return []
-        able = {one.peer: one.peer not in below for one in self._reachable(state.now)}
-        if vote_result(able | {state.node_id: True}, state.configuration.quorums) is VoteResult.WON:
+        available = {one.peer: one.peer not in below for one in self._reachable(state.now)}
+        if (
+            vote_result(available | {state.node_id: True}, state.configuration.quorums)
+            is VoteResult.WON
+        ):
             return []
         return [peer for peer in below if state.configuration.is_voter(peer)]
 
@@ -305,13 +308,13 @@ class LeaderState:
             # another, and a sole voter does so at once. The leader must also have applied all
             # committed entries, because a follower with a faster disk may have served them.
             return -math.inf
-        own_s, told = state.config.election_timeout_s, state.timeouts
+        own_s, timeouts = state.config.election_timeout_s, state.timeouts
         until = {state.node_id: math.inf}
         for peer, progress in self._replication.progress.items():
             # A follower withholds its vote for its own election timeout, which may be shorter than
             # the leader's. Measure from when its acknowledged round started (bug C4).
-            patience_s = min(told.get(peer, own_s), own_s)
-            until[peer] = progress.acked_sent_at + patience_s * self._lease_share
+            timeout_s = min(timeouts.get(peer, own_s), own_s)
+            until[peer] = progress.acked_sent_at + timeout_s * self._lease_share
         return quorum_contact(until, state.configuration.quorums)
 
     def is_quorum_lost(self) -> bool:
@@ -332,8 +335,8 @@ class LeaderState:
         acked = {peer: p.acked_round for peer, p in self._replication.progress.items()}
         acked[self._state.node_id] = self._rounds.newest
         number = committed(acked, self._state.configuration.quorums)
-        for asker, index in self.reads.confirm(number):
-            progress = self._replication.progress.get(asker)
+        for requester, index in self.reads.confirm(number):
+            progress = self._replication.progress.get(requester)
             if progress is not None and progress.sent_commit < index:
                 # Send the commit index now, so the read need not wait for a heartbeat.
                 progress.due = True
@@ -352,14 +355,14 @@ class LeaderState:
         if state.now >= self._heartbeat_at:
             self._heartbeat_at = state.now + state.config.heartbeat_s
             self._rounds.start(state.now)
-            self._replication.pace()
-            self._replication.ask_everybody()
+            self._replication.check_timeouts()
+            self._replication.broadcast_heartbeat()
             self._transfer.repeat()
             if self._is_changing:
-                self._go_on_with_change()
-            self._hand_over_if_disk_lags()
+                self._continue_membership_change()
+            self._transfer_if_disk_lags()
 
-    def _hand_over_if_disk_lags(self) -> None:
+    def _transfer_if_disk_lags(self) -> None:
         """Transfer leadership if a slow disk keeps this leader from applying entries (bug F8)."""
         lag_ms = self._disk_lag.overdue_ms(self.log_time())
         if lag_ms:
@@ -377,7 +380,7 @@ class LeaderState:
         # The commit index may be stale until an entry of this term commits (§6.4, bug C1).
         if self.reads.waiting and state.commit_index >= self.initialize_index:
             self.reads.begin(self._rounds.start(state.now))
-            self._replication.ask_everybody()
+            self._replication.broadcast_heartbeat()
             self._confirm_reads()  # a sole voter needs no replies
         self._replication.flush()
 

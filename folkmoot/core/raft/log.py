@@ -183,9 +183,9 @@ class LogView:
         self.configuration_batches = kept
         self.start_index = index
         if 2 * count >= len(self._ends):
-            self._remove_gone(count)
+            self._remove_compacted(count)
 
-    def _remove_gone(self, count: int) -> None:
+    def _remove_compacted(self, count: int) -> None:
         """Remove the first `count` positions, which are compacted, from the arrays.
 
         This is deferred until they fill half of the arrays. They do no harm meanwhile, because

@@ -89,7 +89,7 @@ class MemberInfo:
 
     def __attrs_post_init__(self) -> None:
         """Reject values that `decode` would reject, because no server could load such a log."""
-        for name, kind in _MORE.items():
+        for name, kind in _OPTIONAL_FIELD_TYPES.items():
             if type(getattr(self, name)) is not kind:
                 raise ValueError(f"{name} of a member is {getattr(self, name)!r:.80}")
 
@@ -98,11 +98,11 @@ class MemberInfo:
         """The member's effective leadership priority. Higher ranks are preferred."""
         return -1 if self.is_drained else self.priority
 
-    def saying(self, told: MemberInfo) -> MemberInfo:
+    def saying(self, reported: MemberInfo) -> MemberInfo:
         """Return the member's reported description, but keep the fields that the leader sets."""
-        if self.certificate and told.certificate not in ("", self.certificate):
+        if self.certificate and reported.certificate not in ("", self.certificate):
             return self  # reported under another certificate, before this one was recorded
-        return evolve(told, **{name: getattr(self, name) for name in _DECIDED})
+        return evolve(reported, **{name: getattr(self, name) for name in _LEADER_FIELDS})
 
     def encode(self) -> list[object]:
         """Return the two addresses, followed by a dict of any non-default fields."""
@@ -117,14 +117,14 @@ class MemberInfo:
     def decode(cls, peer: object, client: object, more: Any = None) -> MemberInfo:
         """Rebuild from `encode`'s data. Raises TypeError or ValueError."""
         fields = {} if more is None else more
-        if type(fields) is not dict or fields.keys() - _MORE:
+        if type(fields) is not dict or fields.keys() - _OPTIONAL_FIELD_TYPES:
             raise ValueError(f"a member with {more!r:.80}")
         return cls(_text(peer), _text(client), **fields)
 
 
-_DECIDED = ("directory_id", "is_new", "will_vote", "replaces")
+_LEADER_FIELDS = ("directory_id", "is_new", "will_vote", "replaces")
 """The fields of `MemberInfo` that the leader sets. The member reports the others itself."""
-_MORE = {field.name: type(field.default) for field in attrs.fields(MemberInfo)[2:]}
+_OPTIONAL_FIELD_TYPES = {field.name: type(field.default) for field in attrs.fields(MemberInfo)[2:]}
 
 
 @lazy_attrs.frozen(kw_only=True)
@@ -242,9 +242,11 @@ class Configuration:
         if missing or idle or target.is_joint or len(target.members) > MEMBERS_MAX:
             text = f"{len(target.members)} members, {missing} have no address, {idle} no part"
             raise UsageError(f"this is no configuration to change to: {text}")
-        turned = (self.witnesses ^ target.witnesses) & self.voters & target.voters
-        if turned:
-            text = f"members {sorted(turned)} would become or cease to be witnesses while they vote"
+        switched = (self.witnesses ^ target.witnesses) & self.voters & target.voters
+        if switched:
+            text = (
+                f"members {sorted(switched)} would become or cease to be witnesses while they vote"
+            )
             raise UsageError(f"{text}: make them learners first")
         last_id, levels = max(self.last_id, target.last_id), higher(self.levels, target.levels)
         former = self._former(self.voters | target.members.keys())

@@ -124,7 +124,7 @@ class Raft(RaftQueries):
     def leader_time(self, now: float) -> int:
         """Return the log time that an entry proposed now would get, in ms. Raises NotLeader."""
         self._advance(now)
-        return self._office().log_time()
+        return self._require_leader().log_time()
 
     def lease_valid(self, now: float) -> bool:
         """Return whether a read of the applied state is linearizable right now (§6.4.1).
@@ -177,7 +177,7 @@ class Raft(RaftQueries):
         """
         if now > self.state.now:
             self.state.now = now
-        leader = self._leader if self._leader is not None else self._office()
+        leader = self._leader if self._leader is not None else self._require_leader()
         return leader.propose(groups, flags)
 
     def begin(self, configuration: Configuration, now: float) -> None:
@@ -194,7 +194,7 @@ class Raft(RaftQueries):
         `LeaderState.change_members`.
         """
         self._advance(now)
-        return self._office().change_members(target, expected_index)
+        return self._require_leader().change_members(target, expected_index)
 
     def tick(self, now: float) -> None:
         """Handle expired timers. This is cheap if none has expired."""
@@ -290,7 +290,7 @@ class Raft(RaftQueries):
         a transfer to another target is in progress.
         """
         self._advance(now)
-        self._office().transfer(target)
+        self._require_leader().transfer(target)
 
     def peer_connected(self, peer: NodeId) -> None:
         """Handle a new connection to or from `peer`. Earlier messages may have been lost."""
@@ -329,7 +329,7 @@ class Raft(RaftQueries):
         if message.term < state.term:
             self._follower.refuse_old_term(sender, message)
             return
-        first_new = self._follower.judge(message)
+        first_new = self._follower.validate(message)
         if message.term > state.term:
             self._become_follower(message.term, sender)
         elif state.role is Role.LEADER or state.leader not in (None, sender):
@@ -356,12 +356,12 @@ class Raft(RaftQueries):
         if request.term > self.state.term and not request.pre:
             self._become_follower(request.term)
         is_granted = self._election.consider(sender, request)
-        if is_granted and request.pre and self._election.give_way(sender, request):
+        if is_granted and request.pre and self._election.yield_to(sender, request):
             self._become_follower(self.state.term, self.state.leader)
 
     def _on_vote_reply(self, sender: NodeId, reply: VoteReply) -> None:
         if reply.term > self.state.term:
-            if self._election.has_asked(reply):
+            if self._election.is_for_last_campaign(reply):
                 self._become_follower(reply.term)
         else:
             self._continue_election(self._election.count(sender, reply))
@@ -389,14 +389,14 @@ class Raft(RaftQueries):
 
     def _on_read_reply(self, sender: NodeId, reply: ReadIndexReply) -> None:
         if sender == self.state.leader and self._leader is None:
-            self._forwarded.answered(reply)
+            self._forwarded.handle_reply(reply)
 
     # -- roles ---------------------------------------------------------------------------------
 
     def _become_follower(self, term: int, leader: NodeId | None = None) -> None:
         """Follow `leader` in `term`, or wait for one. The vote is kept unless the term rises."""
         state = self.state
-        self._leave_office()
+        self._step_down()
         if term > state.term or leader != state.leader:
             self._forwarded.lose()
         if term > state.term:
@@ -439,7 +439,7 @@ class Raft(RaftQueries):
         state.set_leader(state.node_id)
         self._leader = LeaderState(state, self._newest_round)
 
-    def _leave_office(self) -> None:
+    def _step_down(self) -> None:
         """Discard the leader state. A later leader may still commit its pending proposals."""
         if self._leader is not None:
             self._newest_round = self._leader.newest_round
@@ -452,7 +452,7 @@ class Raft(RaftQueries):
         if now > self.state.now:
             self.state.now = now
 
-    def _office(self) -> LeaderState:
+    def _require_leader(self) -> LeaderState:
         if self._leader is None:
             leader = self.state.leader
             raise NotLeader(

@@ -7,7 +7,7 @@ majority of each set. Servers outside the sets, such as learners, are never coun
 caller supplies values for them.
 
 Commitment and leader contact both need the largest value that a majority has reached, which
-`_reached` computes.
+`_majority_value` computes.
 
 Source: §3.6.2 (commitment), §3.4 (votes), §4.3 (joint consensus), §6.2 and §6.4 (leader contact).
 """
@@ -43,8 +43,8 @@ def majority(count: int) -> int:
 def committed(match: Mapping[NodeId, int], quorums: Quorums) -> int:
     """Return the highest index that a majority of every voter set has stored (§3.6.2, §4.3)."""
     if len(quorums) == 1:
-        return _reached(match, quorums[0], 0)
-    return min([_reached(match, voters, 0) for voters in quorums])
+        return _majority_value(match, quorums[0], 0)
+    return min([_majority_value(match, voters, 0) for voters in quorums])
 
 
 def quorum_contact(contact: Mapping[NodeId, float], quorums: Quorums) -> float:
@@ -52,7 +52,7 @@ def quorum_contact(contact: Mapping[NodeId, float], quorums: Quorums) -> float:
 
     `contact` holds each voter's newest contact; one that is missing was never in contact.
     """
-    return min([_reached(contact, voters, float("-inf")) for voters in quorums])
+    return min([_majority_value(contact, voters, float("-inf")) for voters in quorums])
 
 
 def vote_result(votes: Mapping[NodeId, bool], quorums: Quorums) -> VoteResult:
@@ -70,7 +70,9 @@ def vote_result(votes: Mapping[NodeId, bool], quorums: Quorums) -> VoteResult:
     return result
 
 
-def _reached(values: Mapping[NodeId, _Value], voters: Set[NodeId], missing: _Value) -> _Value:
+def _majority_value(
+    values: Mapping[NodeId, _Value], voters: Set[NodeId], missing: _Value
+) -> _Value:
     """Return the largest value that a majority of `voters` has reached."""
     assert voters, "a quorum of no voters"
     ascending = sorted(map(values.get, voters, repeat(missing)))

@@ -65,8 +65,8 @@ class LeaderReads:
         self.count = 0
         """The total number of unconfirmed reads."""
 
-    def add(self, asker: NodeId | None, number: int) -> None:
-        """Queue a follower's request ID, or a local read's token if `asker` is None.
+    def add(self, requester: NodeId | None, number: int) -> None:
+        """Queue a follower's request ID, or a local read's token if `requester` is None.
 
         Raises Overloaded at `pending_reads_max`, without queuing the read.
         """
@@ -74,7 +74,7 @@ class LeaderReads:
         if self.count >= limit:
             raise Overloaded(f"pending_reads_max: {self.count} reads wait, the limit is {limit}")
         self.count += 1
-        self.waiting.append((asker, number))
+        self.waiting.append((requester, number))
 
     def begin(self, number: int) -> None:
         """Assign all waiting reads to round `number`, which starts now."""
@@ -87,23 +87,23 @@ class LeaderReads:
         Returns (follower, index) for each forwarded read. The caller must make sure that those
         followers learn that the index is committed.
         """
-        told: list[tuple[NodeId, int]] = []
+        forwarded: list[tuple[NodeId, int]] = []
         while self.rounds and self.rounds[0].number <= acknowledged:
             confirmed = self.rounds.popleft()
             self.count -= len(confirmed.reads)
-            for asker, number in confirmed.reads:
-                if asker is None:
+            for requester, number in confirmed.reads:
+                if requester is None:
                     self._state.effects.reads.append(ReadState(number, confirmed.index))
                 else:
                     reply = ReadIndexReply(self._state.term, number, confirmed.index)
-                    self._state.effects.send(asker, reply)
-                    told.append((asker, confirmed.index))
-        return told
+                    self._state.effects.send(requester, reply)
+                    forwarded.append((requester, confirmed.index))
+        return forwarded
 
     def lose(self) -> None:
         """Fail all reads when the leader steps down. Followers fail their own forwarded reads."""
         everything = [*self.waiting, *[read for r in self.rounds for read in r.reads]]
-        own = [token for asker, token in everything if asker is None]
+        own = [token for requester, token in everything if requester is None]
         if own:
             self._state.effects.reads_lost.extend(own)
             self._state.effects.trace.append(ReadsLost(len(own), "leadership lost"))
@@ -121,16 +121,16 @@ class ForwardedReads:
     - Request IDs are not reused, even after a restart.
     """
 
-    __slots__ = ("_asked", "_count", "_question", "_rests_until", "_state", "_waiting")
+    __slots__ = ("_backoff_until", "_count", "_in_flight", "_request_id", "_state", "_waiting")
 
     def __init__(self, state: State) -> None:
         self._state = state
         self._waiting: list[int] = []
         """Tokens of the reads that the next request will cover."""
-        self._asked: dict[int, tuple[float, list[int]]] = {}
+        self._in_flight: dict[int, tuple[float, list[int]]] = {}
         """(time sent, read tokens) by request ID, oldest first."""
-        self._question = state.rng.getrandbits(60)
-        self._rests_until: float | None = None
+        self._request_id = state.rng.getrandbits(60)
+        self._backoff_until: float | None = None
         self._count = 0
 
     def add(self, token: int) -> None:
@@ -147,51 +147,51 @@ class ForwardedReads:
     @property
     def deadline(self) -> float:
         """When the oldest request times out or the backoff ends, whichever is earlier."""
-        due = math.inf if self._rests_until is None else self._rests_until
-        for asked_at, _ in self._asked.values():
-            return min(due, asked_at + self._state.config.election_timeout_s)
+        due = math.inf if self._backoff_until is None else self._backoff_until
+        for sent_at, _ in self._in_flight.values():
+            return min(due, sent_at + self._state.config.election_timeout_s)
         return due
 
     def flush(self) -> None:
         """Send the leader one request for all waiting reads, unless backing off."""
-        if not self._waiting or self._rests_until is not None:
+        if not self._waiting or self._backoff_until is not None:
             return
         state = self._state
         assert state.leader is not None, "reads wait for a leader, and none is known"
-        self._question += 1
-        self._asked[self._question] = (state.now, self._waiting)
+        self._request_id += 1
+        self._in_flight[self._request_id] = (state.now, self._waiting)
         self._waiting = []
-        state.effects.send(state.leader, ReadIndexRequest(state.term, self._question))
+        state.effects.send(state.leader, ReadIndexRequest(state.term, self._request_id))
 
-    def answered(self, reply: ReadIndexReply) -> None:
+    def handle_reply(self, reply: ReadIndexReply) -> None:
         """Handle the current leader's reply. A reply with an unknown request ID is ignored."""
-        _, tokens = self._asked.pop(reply.question, (0.0, []))
+        _, tokens = self._in_flight.pop(reply.question, (0.0, []))
         self._count -= len(tokens)
         if reply.index > 0:
             reads = [ReadState(token, reply.index) for token in tokens]
             self._state.effects.reads.extend(reads)
         elif tokens:
-            self._rests_until = self._state.now + self._state.config.heartbeat_s
+            self._backoff_until = self._state.now + self._state.config.heartbeat_s
             self._lost(tokens, "refused by the leader")
 
     def expire(self) -> None:
         """End an elapsed backoff, and fail requests that have waited for an election timeout."""
-        if self._rests_until is not None and self._state.now >= self._rests_until:
-            self._rests_until = None
+        if self._backoff_until is not None and self._state.now >= self._backoff_until:
+            self._backoff_until = None
         timeout_s = self._state.config.election_timeout_s
-        while self._asked:
-            question, (asked_at, tokens) = next(iter(self._asked.items()))
-            if self._state.now < asked_at + timeout_s:
+        while self._in_flight:
+            question, (sent_at, tokens) = next(iter(self._in_flight.items()))
+            if self._state.now < sent_at + timeout_s:
                 return
-            del self._asked[question]
+            del self._in_flight[question]
             self._count -= len(tokens)
             self._lost(tokens, "no answer from the leader")
 
     def lose(self) -> None:
         """Fail all reads, because the leader or the term has changed."""
-        tokens = [token for _, asked in self._asked.values() for token in asked]
+        tokens = [token for _, pending in self._in_flight.values() for token in pending]
         tokens += self._waiting
-        self._asked, self._waiting, self._count, self._rests_until = {}, [], 0, None
+        self._in_flight, self._waiting, self._count, self._backoff_until = {}, [], 0, None
         if tokens:
             self._lost(tokens, "leader changed")
 

@@ -35,7 +35,7 @@ from folkmoot.core.raft.state import State
 from folkmoot.core.raft.trace import MessageIgnored, ProgressChanged
 from folkmoot.core.types import NodeId
 
-FAREWELL_TIMEOUTS = 2
+REMOVAL_GRACE_TIMEOUTS = 2
 """How long a removed member still receives the log, in election timeouts.
 
 A member that never learns of its removal would campaign forever (bug A11).
@@ -51,14 +51,14 @@ class Replication:
     - Outside the SNAPSHOT state, `next_index` is in the log or just past its end.
     """
 
-    __slots__ = ("_left", "_made", "_rounds", "_state", "progress")
+    __slots__ = ("_last_append", "_removed", "_rounds", "_state", "progress")
 
     def __init__(self, state: State, rounds: Rounds) -> None:
         self._state = state
         self._rounds = rounds
-        self._made: Append | None = None
+        self._last_append: Append | None = None
         """The last append built in this flush. It can usually be reused for other followers."""
-        self._left: dict[NodeId, float] = {}
+        self._removed: dict[NodeId, float] = {}
         """For each removed member, the time at which replication to it stops."""
         self.progress: dict[NodeId, FollowerProgress] = {}
         self.members_changed()
@@ -69,15 +69,15 @@ class Replication:
         next_index, first_round = state.log.last_index + 1, self._rounds.newest
         members = [peer for peer in state.configuration.everyone if peer != state.node_id]
         for peer in members:
-            if peer not in progress or self._left.pop(peer, None) is not None:
+            if peer not in progress or self._removed.pop(peer, None) is not None:
                 progress[peer] = FollowerProgress(peer, next_index, first_round, state.now)
-        until = state.now + FAREWELL_TIMEOUTS * state.config.election_timeout_s
+        until = state.now + REMOVAL_GRACE_TIMEOUTS * state.config.election_timeout_s
         for peer in progress.keys() - set(members):
-            self._left.setdefault(peer, until)
+            self._removed.setdefault(peer, until)
 
     # -- replies -------------------------------------------------------------------------------
 
-    def recognize(self, sender: NodeId, reply: AppendReply) -> FollowerProgress | None:
+    def validate_reply(self, sender: NodeId, reply: AppendReply) -> FollowerProgress | None:
         """Validate `reply`, and return the sender's progress, or None to ignore the reply.
 
         Raises RemoteProtocolError if no correct follower could have sent it, and NotAMember if the
@@ -114,7 +114,7 @@ class Replication:
             raise RemoteProtocolError(f"append reply of node {sender} refuses the empty log")
         return progress
 
-    def learn_contact(self, progress: FollowerProgress, reply: AppendReply) -> bool:
+    def record_contact(self, progress: FollowerProgress, reply: AppendReply) -> bool:
         """Record contact with the follower. Return whether it acknowledged a new round."""
         progress.contact_at = self._state.now
         if reply.round < progress.acked_round:
@@ -128,22 +128,22 @@ class Replication:
             progress.round_trip_s = progress.contact_at - sent_at
         return True
 
-    def learn_match(self, progress: FollowerProgress, reply: AppendReply) -> bool:
+    def record_match(self, progress: FollowerProgress, reply: AppendReply) -> bool:
         """Handle an acknowledgement or rejection. Return whether the match index advanced."""
         if not reply.success:
-            if progress.is_genuine_refusal(reply):
+            if progress.is_current_rejection(reply):
                 self._back_up(progress, reply)
             return False
         verified = max(reply.match_index, reply.prev_index)
         before = progress.state
         if before is not ProgressState.PIPELINE and verified < self._state.log.start_index:
             return False  # the entries that the follower needs next have been compacted
-        is_news = progress.matched(reply.match_index, verified)
-        if is_news:
+        has_advanced = progress.matched(reply.match_index, verified)
+        if has_advanced:
             progress.matched_round = self._rounds.newest
         if before is not ProgressState.PIPELINE:
             self._trace(progress)
-        return is_news
+        return has_advanced
 
     def _back_up(self, progress: FollowerProgress, reply: AppendReply) -> None:
         """Move `next_index` back after a rejection, skipping a whole term at a time (§3.5)."""
@@ -183,15 +183,15 @@ class Replication:
 
     # -- sending -------------------------------------------------------------------------------
 
-    def ask_everybody(self) -> None:
+    def broadcast_heartbeat(self) -> None:
         """Send every member an append at the next flush, to carry the newest round."""
         for progress in self.progress.values():
             progress.due = True
 
-    def pace(self) -> None:
+    def check_timeouts(self) -> None:
         """Drop removed members whose grace period is over, and probe unresponsive followers."""
-        for peer in [peer for peer, until in self._left.items() if self._state.now >= until]:
-            del self._left[peer], self.progress[peer]
+        for peer in [peer for peer, until in self._removed.items() if self._state.now >= until]:
+            del self._removed[peer], self.progress[peer]
         silent_since = self._state.now - self._state.config.election_timeout_s
         first_index = self._state.log.first_index
         for progress in self.progress.values():
@@ -204,17 +204,19 @@ class Replication:
     def flush(self) -> None:
         """Build the appends for the next `Ready`."""
         last_index, commit_index = self._state.log.last_index, self._state.commit_index
-        self._made = None
+        self._last_append = None
         for progress in self.progress.values():
             if progress.next_index <= last_index:
                 self._send_batches(progress)
             # A follower can commit only up to the index that an append verifies. Announcing a
             # higher commit index would only cause useless appends (bug B11).
-            news = min(commit_index, self._asks_at(progress)) if progress.wants_commit else 0
-            if progress.due or progress.sent_commit < news:
+            known_commit = (
+                min(commit_index, self._prev_index(progress)) if progress.wants_commit else 0
+            )
+            if progress.due or progress.sent_commit < known_commit:
                 self._send(progress, [])
 
-    def _asks_at(self, progress: FollowerProgress) -> int:
+    def _prev_index(self, progress: FollowerProgress) -> int:
         """Return the `prev_index` for the follower's next append.
 
         In the SNAPSHOT state this is the log's start, which matches once the snapshot is installed.
@@ -227,9 +229,13 @@ class Replication:
         while progress.next_index <= last_index and progress.may_send_batches(
             config.window_batches, config.window_bytes
         ):
-            made = self._made
-            if made and made.prev_index == progress.next_index - 1 and len(made.batches) == 1:
-                batches = made.batches  # reuse them: an open window always admits one batch
+            previous = self._last_append
+            if (
+                previous
+                and previous.prev_index == progress.next_index - 1
+                and len(previous.batches) == 1
+            ):
+                batches = previous.batches  # reuse them: an open window always admits one batch
             else:
                 batches = self._next_batches(progress)
             if not batches:
@@ -260,12 +266,12 @@ class Replication:
         return found
 
     def _send(self, progress: FollowerProgress, batches: Sequence[Batch]) -> None:
-        state, append = self._state, self._made
-        last = prev = self._asks_at(progress)
+        state, append = self._state, self._last_append
+        last = prev = self._prev_index(progress)
         commit_index = state.commit_index
         if append is None or append.batches is not batches:
             fields = state.term, prev, state.log.term_at(prev), commit_index, self._rounds.newest
-            append = self._made = Append(*fields, batches)
+            append = self._last_append = Append(*fields, batches)
         if batches:
             last = batches[-1].last_index
             progress.sent(batches)

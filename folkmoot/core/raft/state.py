@@ -131,7 +131,7 @@ class State:
         """The election timeouts that other members have reported. They limit the leader lease."""
         self.commit_index = self.applied_index = known
         self.effects = Effects(log.last_index)
-        self.effects.commit_told = known
+        self.effects.reported_commit = known
         log.applied(known)
 
     # -- term, vote, role ----------------------------------------------------------------------
@@ -194,7 +194,7 @@ class State:
             f"commit of {index} after {self.commit_index} in a log up to {self.log.last_index}"
         )
         self.commit_index = index
-        if self.effects.is_watched:
+        if self.effects.traces_commits:
             self.effects.trace.append(Committed(index))
 
     def compact(self, index: int) -> None:

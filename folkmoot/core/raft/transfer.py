@@ -35,7 +35,14 @@ class Transfer:
     - TimeoutNow is sent only once the whole log is durable on the target.
     """
 
-    __slots__ = ("_replication", "_state", "_told", "deadline", "lease_is_void", "target")
+    __slots__ = (
+        "_replication",
+        "_state",
+        "_timeout_now_sent",
+        "deadline",
+        "lease_is_void",
+        "target",
+    )
 
     def __init__(self, state: State, replication: Replication) -> None:
         self._state = state
@@ -43,7 +50,7 @@ class Transfer:
         self.target: NodeId | None = None
         """The intended successor, or None if no transfer is in progress."""
         self.deadline = math.inf
-        self._told = False
+        self._timeout_now_sent = False
         self.lease_is_void = False
         """Whether TimeoutNow was sent in this term, so an election may bypass stickiness."""
 
@@ -63,7 +70,7 @@ class Transfer:
         self.target = target
         state.transferred_at = state.now
         self.deadline = state.now + state.config.election_timeout_s
-        self._told = False
+        self._timeout_now_sent = False
         state.effects.trace.append(TransferChanged(target, "started"))
         self.advance(self._replication.progress[target])
 
@@ -71,22 +78,22 @@ class Transfer:
         """Return the reachable voter with the highest match index, excluding witnesses."""
         state = self._state
         silent_since = state.now - state.config.election_timeout_s
-        able = [
+        eligible = [
             progress
             for peer, progress in sorted(self._replication.progress.items())
             if state.configuration.may_lead(peer) and progress.contact_at > silent_since
         ]
-        if not able:
+        if not eligible:
             raise Unavailable("no other voter responded within an election timeout")
-        return max(able, key=lambda progress: progress.match_index).peer
+        return max(eligible, key=lambda progress: progress.match_index).peer
 
     def advance(self, progress: FollowerProgress) -> None:
         """Send TimeoutNow if this follower is the target and has stored the whole log."""
         state = self._state
         if progress.peer != self.target or progress.match_index < state.log.last_index:
             return
-        if not self._told:
-            self._told = True
+        if not self._timeout_now_sent:
+            self._timeout_now_sent = True
             state.effects.trace.append(TransferChanged(progress.peer, "told"))
         self.lease_is_void = True
         state.effects.send(progress.peer, TimeoutNow(state.term))

@@ -72,7 +72,7 @@ def no_stickiness(self: Elections, sender: NodeId, request: VoteRequest) -> str:
 
 @plants(Elections, "refusal", test="test_bug_c7_a_restarted_follower_keeps_the_promise_it_forgot")
 def no_restart_silence(self: Elections, sender: NodeId, request: VoteRequest) -> str:
-    self._silent_until = -math.inf
+    self._no_votes_until = -math.inf
     return _refusal(self, sender, request)
 
 
@@ -115,7 +115,7 @@ def old_append_refused_with_its_round(self: Follower, sender: NodeId, message: A
 
 @plants(
     Elections,
-    "_draw",
+    "_random_timeout",
     test="test_bug_a12_equal_seeds_still_elect_someone",
     hidden=Hidden.ONLY_SLOWER,
 )
@@ -201,23 +201,25 @@ def applied_beyond_the_own_disk(self: Effects, commit_index: int) -> Any:
 
 @plants(
     FollowerProgress,
-    "is_genuine_refusal",
+    "is_current_rejection",
     test="test_bug_b10_a_refusal_is_believed_only_for_the_present_probe",
 )
 def every_refusal_believed(self: FollowerProgress, reply: AppendReply) -> bool:
     return True
 
 
-_learn_match = Replication.learn_match
+_learn_match = Replication.record_match
 
 
-@plants(Replication, "learn_match", test="test_bug_b11_repeated_replies_trigger_nothing")
+@plants(Replication, "record_match", test="test_bug_b11_repeated_replies_trigger_nothing")
 def every_reply_answered(self: Replication, progress: FollowerProgress, reply: AppendReply) -> bool:
     progress.due = True
     return _learn_match(self, progress, reply)
 
 
-@plants(Replication, "recognize", test="test_bug_b14_a_reply_from_an_earlier_membership_is_dropped")
+@plants(
+    Replication, "validate_reply", test="test_bug_b14_a_reply_from_an_earlier_membership_is_dropped"
+)
 def replies_of_earlier_memberships_counted(
     self: Replication, sender: NodeId, reply: AppendReply
 ) -> FollowerProgress | None:
@@ -226,7 +228,7 @@ def replies_of_earlier_memberships_counted(
 
 @plants(
     Replication,
-    "pace",
+    "check_timeouts",
     test="test_a_pipeline_without_replies_for_an_election_timeout_becomes_a_probe",
     hidden=Hidden.ONLY_SLOWER,
 )
@@ -271,15 +273,15 @@ _init = ForwardedReads.__init__
 )
 def questions_counted_from_one(self: ForwardedReads, state: State) -> None:
     _init(self, state)
-    self._question = 0
+    self._request_id = 0
 
 
-_learn_contact = Replication.learn_contact
+_learn_contact = Replication.record_contact
 
 
 @plants(
     Replication,
-    "learn_contact",
+    "record_contact",
     test="test_bug_c4_a_lease_counts_from_the_sending_of_the_heartbeat",
 )
 def lease_from_receipt_time(

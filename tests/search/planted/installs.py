@@ -40,12 +40,12 @@ def snapshot_not_known_to_be_committed(self: State, **options: Any) -> None:
     _state_init(self, **{**options, "committed_index": 0})
 
 
-@plants(Follower, "judge", test="test_bug_b6_an_append_from_before_the_install_is_no_conflict")
+@plants(Follower, "validate", test="test_bug_b6_an_append_from_before_the_install_is_no_conflict")
 def append_from_before_the_log_taken_for_a_conflict(self: Follower, message: Append) -> int:
     return REFUSED if message.prev_index < self._state.log.start_index else _judge(self, message)
 
 
-_judge = Follower.judge
+_judge = Follower.validate
 
 # -- followers of a leader whose log starts late -----------------------------------------------
 
@@ -56,13 +56,13 @@ def followers_left_where_the_log_is_gone(self: Replication) -> None:
 
 
 _recognize, _learn_match, _back_up = (
-    Replication.recognize,
-    Replication.learn_match,
+    Replication.validate_reply,
+    Replication.record_match,
     Replication._back_up,
 )
 
 
-@plants(Replication, "recognize", test="test_a_late_answer_below_the_start_is_no_offence")
+@plants(Replication, "validate_reply", test="test_a_late_answer_below_the_start_is_no_offence")
 def late_answers_below_the_start_refused(
     self: Replication, sender: NodeId, reply: AppendReply
 ) -> FollowerProgress | None:
@@ -72,7 +72,7 @@ def late_answers_below_the_start_refused(
     return progress
 
 
-@plants(Replication, "learn_match", test="test_a_silent_pipeline_is_probed_where_the_log_starts")
+@plants(Replication, "record_match", test="test_a_silent_pipeline_is_probed_where_the_log_starts")
 def late_success_below_the_start_believed(
     self: Replication, progress: FollowerProgress, reply: AppendReply
 ) -> bool:
@@ -92,7 +92,7 @@ def late_refusal_believed_below_the_match(
 
 @plants(
     Replication,
-    "_asks_at",
+    "_prev_index",
     test="test_5_1_an_installed_follower_is_pipelined_to_at_its_next_answer",
     hidden=Hidden.ONLY_SLOWER,
 )
@@ -206,7 +206,7 @@ def claims_kept_over_an_install(self: Effects, point: LogPoint) -> None:
 
 @plants(Effects, "write_install", test="test_bug_b7_an_install_takes_back_what_waits_to_be_claimed")
 def pending_writes_settle_what_an_install_discards(self: Effects, point: LogPoint) -> None:
-    marks = [tuple(mark) for mark in self._unstored]
+    marks = [tuple(mark) for mark in self._pending_writes]
     _write_install(self, point)
-    for (_, index), pending in zip(marks, self._unstored, strict=False):
+    for (_, index), pending in zip(marks, self._pending_writes, strict=False):
         pending[1] = index

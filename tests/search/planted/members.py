@@ -41,10 +41,14 @@ def voters_changed_in_one_step(self: Configuration, target: Configuration) -> Co
 def members_changed_whenever_asked(
     self: LeaderState, target: Configuration, expected_index: int
 ) -> Batch:
-    return self._take_effect(self._state.configuration.towards(target))
+    return self._append_configuration(self._state.configuration.towards(target))
 
 
-@plants(LeaderState, "_go_on_with_change", test="test_4_3_the_next_leader_goes_on_with_a_change")
+@plants(
+    LeaderState,
+    "_continue_membership_change",
+    test="test_4_3_the_next_leader_goes_on_with_a_change",
+)
 def change_left_in_the_middle(self: LeaderState) -> None:
     return None
 
@@ -78,9 +82,9 @@ _members_changed = Replication.members_changed
 )
 def members_that_left_are_dropped_at_once(self: Replication) -> None:
     _members_changed(self)
-    for peer in self._left:
+    for peer in self._removed:
         del self.progress[peer]
-    self._left.clear()
+    self._removed.clear()
 
 
 _quorums = Configuration.__attrs_post_init__

@@ -243,7 +243,7 @@ class Member:
         self.replica = end_of(build_replica(self.disk.store, self.config, registry, environment))
         self.loop = MemberLoop(self.replica, self.disk.housekeeping, self._receive)
         self.raft.member = cast("WatchedMultiplexer", self.multiplexer).member = self
-        self.raft.state.effects.is_watched = True
+        self.raft.state.effects.traces_commits = True
         if registry.machines[Fragile.type_name] is not Fragile:
             mend(registry, reports, self.disk.store.compaction.index, self.world.faults)
 

@@ -153,7 +153,7 @@ class Network:
             rng=random.Random(self.rng.random()),
             now=self.now,
         )
-        raft.state.effects.is_watched = True
+        raft.state.effects.traces_commits = True
         return raft
 
     # -- what a test does ----------------------------------------------------------------------

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 from folkmoot.settings import certificates
 from folkmoot.transport.credentials import Credentials
-from folkmoot.transport.tls import EMPTY_RECORDS_MAX, STRANGER_RECORDS_MAX, Tls
+from folkmoot.transport.tls import ANONYMOUS_RECORDS_MAX, EMPTY_RECORDS_MAX, Tls
 
 
 def pair(folder: Path) -> tuple[Tls, Tls, bytes]:
@@ -84,7 +84,7 @@ def test_the_first_end_of_an_authority_is_warned_of(tmp_path: Path) -> None:
     assert Credentials(folder).current().ends_at == old.ends.timestamp()
 
 
-@pytest.mark.parametrize(("count", "size"), [(STRANGER_RECORDS_MAX, 1), (2, 5000)])
+@pytest.mark.parametrize(("count", "size"), [(ANONYMOUS_RECORDS_MAX, 1), (2, 5000)])
 @pytest.mark.parametrize("is_known", [False, True])
 def test_who_has_proved_nothing_may_send_little(
     tmp_path: Path, count: int, size: int, is_known: bool

@@ -48,7 +48,7 @@ def test_a_repeated_acknowledgement_is_no_news() -> None:
 
 def test_only_what_is_in_flight_can_be_refused() -> None:
     refusals = [AppendReply(1, 1, False, index, 0, 10, 11, 0, False) for index in range(20)]
-    genuine = filter(pipelining().is_genuine_refusal, refusals)
+    genuine = filter(pipelining().is_current_rejection, refusals)
     assert [reply.prev_index for reply in genuine] == [11, 12, 13, 14]
 
 
