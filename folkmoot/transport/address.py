@@ -45,7 +45,9 @@ def parse_address(address: str) -> tuple[str, int]:
 def check_reachable(address: str) -> None:
     """Raise ConfigError if `address` is malformed or has port 0, which cannot be connected to."""
     if parse_address(address)[1] == 0:
-        raise ConfigError(f"address {address!r} needs a port that others know")
+        raise ConfigError(
+            f"address {address!r} needs a port other than 0, so that others can connect"
+        )
 
 
 def format_address(host: str, port: int) -> str:

@@ -88,7 +88,7 @@ class BaseTransport:
 
     async def __aenter__(self) -> Self:
         if self._tasks is not None or self._closing:
-            raise UsageError("a transport is entered once: make another one")
+            raise UsageError("a transport can only be entered once: create a new one")
         self._wake_guard = anyio.Event()
         self._drained = anyio.Event()
         group = anyio.create_task_group()
@@ -184,7 +184,7 @@ class BaseTransport:
     def _open(self) -> UncancelledTasks:
         tasks = self._running()
         if self._closing:
-            raise UsageError(f"{type(self).__name__} is closing: it makes no more connections")
+            raise UsageError(f"{type(self).__name__} is closing: it cannot open connections")
         return tasks
 
     async def _guard(self) -> None:
@@ -355,7 +355,7 @@ class BaseLink(abc.ABC):
     def _peer_ended(self) -> None:
         """Close after the peer's EOF. The reason mentions any incomplete frame."""
         retained = self._reader.kept_bytes
-        inside = f" inside a frame, of which {retained} bytes came" if retained else ""
+        inside = f" after {retained} bytes of an incomplete frame" if retained else ""
         self.close(f"closed by the other side{inside}")
 
     def _ended(self, reason: str) -> None:

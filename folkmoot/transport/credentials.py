@@ -330,7 +330,7 @@ def _own_certificate(client: SSLContext, server: SSLContext) -> object:
                 waiting += 1
         if not waiting:
             return far.getpeercert()
-    raise ValueError("no handshake with itself")
+    raise ValueError("the test handshake with this certificate did not finish")
 
 
 def _uris(certificate: object) -> list[str]:

@@ -114,10 +114,10 @@ class FrameReader:
     def _refuse(self, size_bytes: int) -> None:
         """Fail permanently, because no frame boundary after an invalid size can be trusted."""
         if size_bytes < _SIZE_MIN:
-            why = f"a frame says it has {size_bytes} bytes; type and flags alone are {_SIZE_MIN}"
+            why = f"a frame declares {size_bytes} bytes; type and flags alone need {_SIZE_MIN}"
         elif size_bytes == int.from_bytes(b"HTTP", "little"):
             why = "this port speaks HTTP: use the server's client port, 7400 by default"
         else:
-            why = f"a frame says it has {size_bytes} bytes; the limit is {self.frame_bytes_max}"
+            why = f"a frame declares {size_bytes} bytes; the limit is {self.frame_bytes_max}"
         self._refusal = why
         raise RemoteProtocolError(why)

@@ -110,7 +110,7 @@ class MemoryNetwork:
     def bind(self, listener: _MemoryListener) -> None:
         """Register `listener` at its address. Raises ConfigError if the address is in use."""
         if listener.address in self._listeners:
-            raise ConfigError(f"cannot listen on {listener.address}: it is taken in this network")
+            raise ConfigError(f"cannot listen on {listener.address}: the address is in use")
         self._listeners[listener.address] = listener
 
     def unbind(self, listener: _MemoryListener) -> None:

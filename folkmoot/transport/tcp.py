@@ -339,7 +339,7 @@ class _TcpListener(abc.ABC):
 
     def _new_tls(self) -> Tls:
         credentials = self._owner.credentials
-        assert credentials is not None, "there is nobody to prove anything to"
+        assert credentials is not None, "TLS needs credentials"
         return Tls(credentials, accepts=True, anonymous=self.anonymous)
 
     @abc.abstractmethod

@@ -62,7 +62,7 @@ class Tls:
             self._unread = self._incoming.read()
         except ssl.SSLWantReadError:
             if self._handshake_bytes > HANDSHAKE_BYTES_MAX:
-                self.failure = f"TLS: a handshake of more than {HANDSHAKE_BYTES_MAX} bytes"
+                self.failure = f"TLS: the handshake exceeds {HANDSHAKE_BYTES_MAX} bytes"
         except (OSError, ValueError, RemoteProtocolError) as error:
             self.failure = f"TLS: {why(error)}"
         return self._outgoing.read()
@@ -100,7 +100,7 @@ class Tls:
                 self._anonymous_bytes += end - at
                 is_many = self._records + len(parts) >= ANONYMOUS_RECORDS_MAX
                 if is_many or self._anonymous_bytes > ANONYMOUS_BYTES_MAX:
-                    self.failure = "TLS: too much from a side that has proved nothing"
+                    self.failure = "TLS: too much data from an unauthenticated peer"
                     break
             self._incoming.write(data[at:end])
             at = end

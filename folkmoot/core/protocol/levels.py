@@ -88,7 +88,7 @@ def lacking(levels: Levels, known: Levels) -> str:
         own = known.get(name, level if name else 0)
         if own < level:
             what = f"version {level} of machine {name!r}" if name else f"feature level {level}"
-            return f"{what} is in force, and {own or 'none'} is known here"
+            return f"{what} is in force, and the highest supported here is {own or 'none'}"
     return ""
 
 
@@ -97,7 +97,8 @@ def check_known(levels: Levels, known: Levels, where: str) -> None:
     if lacks := lacking(levels, known):
         raise ConfigError(
             f"{where}: {lacks}. It was written by a later release, or with other machines: "
-            "use those. To undo a machine's version, give its old logic the new type_version"
+            "run that release with those machines. To roll back a machine, give its old code "
+            "the new type_version"
         )
 
 

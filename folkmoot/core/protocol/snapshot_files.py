@@ -58,7 +58,7 @@ def check_files(index: int, files: Sequence[SnapshotFileEntry]) -> str:
     overlapping or passing `index`. An index of 0 means that there is no snapshot.
     """
     if not index:
-        return f"snapshot files {files} without a snapshot" if files else ""
+        return f"snapshot files {files} are listed without a snapshot" if files else ""
     if not files:
         return f"no files for index {index}"
     state, *items = files
@@ -69,7 +69,7 @@ def check_files(index: int, files: Sequence[SnapshotFileEntry]) -> str:
         if entry.kind is not FileKind.ITEMS or not (
             last_index < entry.first_index <= entry.last_index <= index
         ):
-            return f"items file {entry} behind index {last_index}"
+            return f"{entry} is not a valid items file after index {last_index}"
         last_index = entry.last_index
     if len({entry.file_id for entry in files}) != len(files):
         return "a snapshot file is listed twice"
@@ -136,7 +136,9 @@ class ArchiveTable:
         try:
             cluster_id, epoch, point, files = fields
             if type(cluster_id) is not bytes or len(cluster_id) != 16 or len(files) > FILES_MAX:
-                raise ValueError(f"cluster id {cluster_id!r:.40}, {len(files)} files")
+                raise ValueError(
+                    f"invalid cluster id {cluster_id!r:.40}, or too many files ({len(files)})"
+                )
             epoch, index, term, log_time = _numbers([epoch, *point])
             table = cls(
                 cluster_id,
@@ -147,10 +149,10 @@ class ArchiveTable:
             problem = table.check()
         except (TypeError, ValueError) as error:
             raise RemoteProtocolError(
-                f"a snapshot's table of {len(data)} bytes: {error}"
+                f"a snapshot's table of {len(data)} bytes is malformed: {error}"
             ) from error
         if problem:
-            raise RemoteProtocolError(f"a snapshot's table: {problem}")
+            raise RemoteProtocolError(f"a snapshot's table is invalid: {problem}")
         return table
 
     def check(self) -> str:
@@ -169,7 +171,7 @@ def _numbers(fields: Sequence[object]) -> list[int]:
     """Return `fields` if all are unsigned 64-bit integers. Raises ValueError or TypeError."""
     numbers = [field for field in fields if type(field) is int and 0 <= field <= _NUMBER_MAX]
     if len(numbers) != len(fields):
-        raise ValueError(f"{fields!r:.80} are not all numbers")
+        raise ValueError(f"{fields!r:.80} are not all unsigned 64-bit integers")
     return numbers
 
 

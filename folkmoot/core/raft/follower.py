@@ -45,16 +45,21 @@ def check_append(message: Append) -> None:
     """Raise RemoteProtocolError for an append that no correct leader could send (bug B12)."""
     index, term, log_time = message.prev_index, message.prev_term, 0
     if term > message.term:
-        raise RemoteProtocolError(f"append of term {message.term} after an entry of term {term}")
+        raise RemoteProtocolError(f"append: prev_term {term} is above its term {message.term}")
     for batch in message.batches:
         if batch.first_index != index + 1:
-            raise RemoteProtocolError(f"append: batch from {batch.first_index} after index {index}")
+            raise RemoteProtocolError(
+                f"append: batch from {batch.first_index} after index {index} is not contiguous"
+            )
         if not term <= batch.term <= message.term or batch.term < 1:
             raise RemoteProtocolError(
-                f"append of term {message.term}: batch of term {batch.term} after term {term}"
+                f"append of term {message.term}: batch of term {batch.term} after term {term} "
+                "is out of order"
             )
         if batch.log_time < log_time:
-            raise RemoteProtocolError(f"append: log time {batch.log_time} after {log_time}")
+            raise RemoteProtocolError(
+                f"append: log time goes back from {log_time} to {batch.log_time}"
+            )
         _check_groups(batch)
         if batch.flags & FLAG_CONFIGURATION:
             from_batch(batch)  # validate now: a configuration is active once appended (§4.1)
@@ -72,12 +77,13 @@ def _check_groups(batch: Batch) -> None:
         count += group.count
         if group.kind not in _KINDS:
             raise RemoteProtocolError(
-                f"append: entries of kind {group.kind} at {batch.first_index}, which this program "
-                "does not know: is it older than the leader's?"
+                f"append: entries of kind {group.kind} at {batch.first_index} are not supported: "
+                "upgrade this server to the leader's release"
             )
     if count != batch.last_index - batch.first_index + 1:
         raise RemoteProtocolError(
-            f"append: batch {batch.first_index}..{batch.last_index} has groups of {count} entries"
+            f"append: batch {batch.first_index}..{batch.last_index} has groups of {count} "
+            "entries, which does not match its index range"
         )
 
 
@@ -112,7 +118,7 @@ class Follower:
                 self._check_committed(prev, message.prev_term)
                 return REFUSED
             if not log.is_boundary(prev):
-                raise RemoteProtocolError(f"append after {prev}, which is inside a batch")
+                raise RemoteProtocolError(f"append: prev_index {prev} lies inside a batch")
         self._check_commit_index(message)
         return self._first_new(message)
 
@@ -159,13 +165,15 @@ class Follower:
                 earliest = log.log_time_at(first - 1)
                 if batch.log_time < earliest:
                     raise RemoteProtocolError(
-                        f"append: log time {batch.log_time} at {first} after {earliest}"
+                        f"append: log time goes back from {earliest} to {batch.log_time} at {first}"
                     )
                 return position
             else:
                 is_split = last != log.batch_last(first)
             if is_split:
-                raise RemoteProtocolError(f"append: batch {first}..{last} ends elsewhere here")
+                raise RemoteProtocolError(
+                    f"append: batch {first}..{last} does not match this log's batch boundaries"
+                )
         return len(message.batches)
 
     def _check_commit_index(self, message: Append) -> None:
@@ -191,8 +199,8 @@ class Follower:
         is_known = log.start_index <= index <= self._state.commit_index
         if is_known and log.term_at(index) != term:
             raise RemoteProtocolError(
-                f"the sender of an append has term {term} at committed {index}, "
-                f"this server has term {log.term_at(index)}: has that member lost its data?"
+                f"the sender of an append has term {term} at committed index {index}, but "
+                f"this server has term {log.term_at(index)}: the sender may have lost data"
             )
 
     def _store(self, message: Append, first_new: int) -> None:

@@ -164,8 +164,8 @@ class LeaderState:
         state, current = self._state, self._state.configuration
         self._check_no_transfer()
         if current.index != expected_index:
-            text = f"entry {current.index} has changed the members, after entry {expected_index}"
-            raise ConditionFailed(f"{text}: look at them, and decide again")
+            text = f"entry {current.index} has changed the members since entry {expected_index}"
+            raise ConditionFailed(f"{text}: check `folkmoot member ls` before you retry")
         if current.is_joint or state.commit_index < current.index:  # bug D2
             raise Unavailable(f"the membership change at entry {current.index} is in progress")
         if state.commit_index < self.initialize_index:  # bug D1

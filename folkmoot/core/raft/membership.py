@@ -91,7 +91,9 @@ class MemberInfo:
         """Reject values that `decode` would reject, because no server could load such a log."""
         for name, kind in _OPTIONAL_FIELD_TYPES.items():
             if type(getattr(self, name)) is not kind:
-                raise ValueError(f"{name} of a member is {getattr(self, name)!r:.80}")
+                raise ValueError(
+                    f"a member's {name} has the wrong type: {getattr(self, name)!r:.80}"
+                )
 
     @property
     def rank(self) -> int:
@@ -118,7 +120,7 @@ class MemberInfo:
         """Rebuild from `encode`'s data. Raises TypeError or ValueError."""
         fields = {} if more is None else more
         if type(fields) is not dict or fields.keys() - _OPTIONAL_FIELD_TYPES:
-            raise ValueError(f"a member with {more!r:.80}")
+            raise ValueError(f"unknown or malformed member fields: {more!r:.80}")
         return cls(_text(peer), _text(client), **fields)
 
 
@@ -236,12 +238,12 @@ class Configuration:
         Raises UsageError if the target is invalid or cannot be reached in one change.
         """
         if not target.voters - target.witnesses:
-            raise UsageError("no member would be left that votes and may lead")
+            raise UsageError("the change would leave no voter that can lead: add a voter first")
         missing = [node_id for node_id in target.everyone if node_id not in target.members]
         idle = sorted(target.members.keys() - {*target.everyone})
         if missing or idle or target.is_joint or len(target.members) > MEMBERS_MAX:
-            text = f"{len(target.members)} members, {missing} have no address, {idle} no part"
-            raise UsageError(f"this is no configuration to change to: {text}")
+            text = f"{len(target.members)} members, {missing} have no address, {idle} no role"
+            raise UsageError(f"invalid target configuration: {text}")
         switched = (self.witnesses ^ target.witnesses) & self.voters & target.voters
         if switched:
             text = (
@@ -306,7 +308,7 @@ class Configuration:
         """
         try:
             if type(data) is not dict:
-                raise ValueError(f"{data!r:.80}")
+                raise ValueError(f"expected a dict, not {data!r:.80}")
             levels = _levels(data.get("levels", {}))
             # Check the level first, so that data from a later release is not reported as malformed.
             own = {PROGRAM: level_of(levels, PROGRAM)}
@@ -323,11 +325,11 @@ class Configuration:
             if more or len(members) > MEMBERS_MAX:
                 raise ValueError(f"unknown fields {sorted(more)}, {len(members)} members")
             if (sets["voters"] | sets["outgoing"]) & sets["learners"]:
-                raise ValueError("a member both votes and learns")
+                raise ValueError("a member is both a voter and a learner")
             if not sets["witnesses"] <= sets["voters"] | sets["outgoing"]:
-                raise ValueError("a witness that does not vote")
+                raise ValueError("a witness is not a voter")
             if not sets.get("demoted", frozenset()) <= sets["outgoing"] - sets["voters"]:
-                raise ValueError("a member that is demoted, and is no voter that is being left")
+                raise ValueError("a demoted member is not an outgoing voter")
         except (KeyError, TypeError, ValueError) as error:
             raise RemoteProtocolError(f"configuration of entry {index}: {error}") from error
         parts: dict[str, Any] = {**sets, "abandoned": abandoned, "levels": levels, "calls": calls}
@@ -363,7 +365,7 @@ def from_batch(batch: Batch) -> Configuration:
     if found is None:
         raise RemoteProtocolError(
             f"batch {batch.first_index}..{batch.last_index} is flagged to hold a configuration "
-            "and holds none"
+            "but holds none"
         )
     return found
 
@@ -380,7 +382,7 @@ def as_of(index: int, base: Configuration, configuration_batches: Sequence[Batch
 
 def _node_id(value: object) -> NodeId:
     if type(value) is not int or not 1 <= value < 1 << 62:
-        raise ValueError(f"node id {value!r}")
+        raise ValueError(f"invalid node id {value!r}")
     return NodeId(value)
 
 
@@ -392,19 +394,19 @@ def _node_ids(values: object) -> list[NodeId]:
 
 def _levels(value: object) -> dict[str, int]:
     if type(value) is not dict or len(value) > LEVELS_MAX:
-        raise ValueError(f"levels {value!r:.80}")
+        raise ValueError(f"invalid levels {value!r:.80}")
     if not all(type(name) is str and type(level) is int for name, level in value.items()):
-        raise ValueError(f"levels {value!r:.80}")
+        raise ValueError(f"invalid levels {value!r:.80}")
     return value
 
 
 def _calls(value: Any) -> Calls:
     if not is_dict_of(bytes, value) or len(value) > LEVELS_MAX or {*map(type, value)} - {str}:
-        raise ValueError(f"calls {value!r:.80}")
+        raise ValueError(f"invalid calls {value!r:.80}")
     return dict(value)
 
 
 def _text(value: object) -> str:
     if not isinstance(value, str) or len(value) > 1024:
-        raise ValueError(f"address {value!r}")
+        raise ValueError(f"invalid address or certificate name {value!r}")
     return value

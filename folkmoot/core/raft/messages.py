@@ -138,7 +138,7 @@ def decode_message(number: int, data: bytes) -> Message:
     decoder = DECODERS.get(number)
     if decoder is None:
         raise RemoteProtocolError(
-            f"message type {number} is unknown; this program knows {sorted(DECODERS)}"
+            f"message type {number} is unknown; this release supports {sorted(DECODERS)}"
         )
     return decoder(data)
 
@@ -157,7 +157,7 @@ def _encode_append(m: Append) -> bytes:
 
 def _decode_append(data: bytes) -> Append:
     if len(data) < _APPEND.size:
-        raise RemoteProtocolError(f"append: {len(data)} bytes, its header has {_APPEND.size}")
+        raise RemoteProtocolError(f"append: {len(data)} bytes, but its header needs {_APPEND.size}")
     fields = _APPEND.unpack_from(data)
     if max(fields) > INTEGER_MAX:
         _refuse_range("append", fields)
@@ -252,7 +252,7 @@ def _unpack(
 ) -> tuple[int, ...]:
     """Unpack a message of fixed size; `flags_max` is given where the last field holds flags."""
     if len(data) != layout.size:
-        raise RemoteProtocolError(f"{name}: {len(data)} bytes, it has {layout.size}")
+        raise RemoteProtocolError(f"{name}: {len(data)} bytes, expected {layout.size}")
     fields: tuple[int, ...] = layout.unpack(data)
     if flags_max is not None and fields[-1] > flags_max:
         raise RemoteProtocolError(f"{name}: flags {fields[-1]:#x} are unknown")

@@ -143,8 +143,8 @@ class Raft(RaftQueries):
             self.state.now = now
         if message.term > self.state.term + TERM_JUMP_MAX:
             raise RemoteProtocolError(
-                f"{type(message).__name__} of node {sender} is of term {message.term}; "
-                f"this is term {self.state.term}: no cluster has had so many elections"
+                f"{type(message).__name__} from node {sender} has term {message.term}, "
+                f"which is implausibly far ahead of the current term {self.state.term}"
             )
         if type(message) is AppendReply and message.term == self.state.term:
             if self._leader is not None:
@@ -335,7 +335,7 @@ class Raft(RaftQueries):
         elif state.role is Role.LEADER or state.leader not in (None, sender):
             # A term has only one leader (§3.2), so the sender cannot have been elected.
             raise RemoteProtocolError(
-                f"append of node {sender} in term {state.term}, which node {state.leader} leads"
+                f"append from node {sender} in term {state.term}, which node {state.leader} leads"
             )
         elif state.leader is None:
             # The sender won this term, so a candidate must step down (§3.4, bug A5).

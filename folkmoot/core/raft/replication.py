@@ -93,8 +93,9 @@ class Replication:
         verified = max(match, reply.prev_index)
         if reply.round > self._rounds.newest or verified > log.last_index:
             raise RemoteProtocolError(
-                f"append reply of node {sender}: round {reply.round} of {self._rounds.newest}, "
-                f"match index {match} after {reply.prev_index} of {log.last_index}"
+                f"append reply from node {sender}: round {reply.round}, match index {match} or "
+                f"prev_index {reply.prev_index} is ahead of the leader, which is at round "
+                f"{self._rounds.newest} and index {log.last_index}"
             )
         if reply.last_index < progress.match_index and reply.round > progress.matched_round:
             raise NotAMember(
@@ -108,10 +109,12 @@ class Replication:
             for index in (match, reply.prev_index):
                 if known < index != log.last_index and not log.is_boundary(index):
                     raise RemoteProtocolError(
-                        f"append reply of node {sender}: index {index} lies inside a batch"
+                        f"append reply from node {sender}: index {index} lies inside a batch"
                     )
         elif reply.prev_index < 1 or reply.conflict_index < 1:
-            raise RemoteProtocolError(f"append reply of node {sender} refuses the empty log")
+            raise RemoteProtocolError(
+                f"append reply from node {sender} rejects index 0, which every log matches"
+            )
         return progress
 
     def record_contact(self, progress: FollowerProgress, reply: AppendReply) -> bool:

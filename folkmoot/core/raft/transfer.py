@@ -66,7 +66,7 @@ class Transfer:
         elif target == state.node_id:
             return
         elif target not in self._replication.progress or not state.configuration.may_lead(target):
-            raise UsageError(f"node {target} cannot lead: it is no voter that keeps machines")
+            raise UsageError(f"node {target} cannot lead: choose a voter that is not a witness")
         self.target = target
         state.transferred_at = state.now
         self.deadline = state.now + state.config.election_timeout_s

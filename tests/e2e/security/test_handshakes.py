@@ -183,7 +183,7 @@ async def test_a_handshake_has_a_size(node: Node, caplog: Log) -> None:
     record = b"\x16\x03\x01\x40\x00" + b"\x01\x02\x00\x00".ljust(1 << 14, b"\0")
     with raw_connection(node.client_address) as sock:
         sock.sendall(3 * record)
-        await until(lambda: "a handshake of more than" in caplog.text)
+        await until(lambda: "the handshake exceeds" in caplog.text)
 
 
 async def test_a_thousand_half_handshakes(

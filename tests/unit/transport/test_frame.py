@@ -72,7 +72,7 @@ def test_the_limit_itself_is_allowed() -> None:
 
 @pytest.mark.parametrize("size_bytes", [0, 1])
 def test_too_small_to_be_a_frame_is_refused(size_bytes: int) -> None:
-    with pytest.raises(RemoteProtocolError, match="type and flags alone are 2"):
+    with pytest.raises(RemoteProtocolError, match="type and flags alone need 2"):
         FrameReader(100).feed(FRAME_HEADER.pack(size_bytes, 1, 0))
 
 

@@ -284,7 +284,7 @@ async def test_a_half_written_frame_is_mentioned(world: World) -> None:
         await both_closed(pair)
     assert pair.far_notes.bodies == [b"whole"]
     assert pair.far_notes.reasons == [
-        "closed by the other side inside a frame, of which 7 bytes came"
+        "closed by the other side after 7 bytes of an incomplete frame"
     ]
 
 
@@ -325,8 +325,8 @@ async def test_being_cancelled_still_tells_receivers(world: World) -> None:
 @pytest.mark.parametrize(
     ("data", "reason"),
     [
-        (b"\xff\xff\xff\x7f\x01\x00", "a frame says it has 2147483647 bytes; the limit is 1048576"),
-        (b"\x00\x00\x00\x00\x00\x00", "a frame says it has 0 bytes; type and flags alone are 2"),
+        (b"\xff\xff\xff\x7f\x01\x00", "a frame declares 2147483647 bytes; the limit is 1048576"),
+        (b"\x00\x00\x00\x00\x00\x00", "a frame declares 0 bytes; type and flags alone need 2"),
         (b"HTTP/1", "this port speaks HTTP: use the server's client port, 7400 by default"),
         (encode_frame(REFUSED, b""), "frame type 99 is not spoken here"),
     ],

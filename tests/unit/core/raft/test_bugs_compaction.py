@@ -65,7 +65,7 @@ def test_bug_b6_an_append_from_before_the_install_is_no_conflict(first: int) -> 
 def test_bug_b6_a_batch_across_the_end_of_the_snapshot_is_refused() -> None:
     server = follower()
     server.install(20, 1)
-    with pytest.raises(RemoteProtocolError, match="ends elsewhere"):
+    with pytest.raises(RemoteProtocolError, match="batch boundaries"):
         server.step(2, append(1, (18, 1), (1, 4)))
 
 

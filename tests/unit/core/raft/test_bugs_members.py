@@ -155,7 +155,7 @@ def test_bug_d10_a_change_is_refused_that_was_decided_on_older_members() -> None
     seen = network[1].configuration.index
     network.change_members(1, voters(1, 2, 3, learners=[4]))
     network.settle()
-    with pytest.raises(ConditionFailed, match="look at them, and decide again"):
+    with pytest.raises(ConditionFailed, match="`folkmoot member ls` before you retry"):
         network[1].change_members(voters(1, 2), seen, network.now)
     assert network[1].configuration.learners == {4}
 
@@ -259,7 +259,7 @@ def test_4_2_3_a_new_member_is_sent_the_whole_log() -> None:
 @pytest.mark.parametrize(
     ("target", "text"),
     [
-        (voters(learners=[1, 2]), "no member would be left that votes"),
+        (voters(learners=[1, 2]), "would leave no voter that can lead"),
         (Configuration(voters=frozenset([NodeId(1)])), r"\[1\] have no address"),
         (
             Configuration(

@@ -96,7 +96,7 @@ def test_bug_b5_a_conflict_at_or_below_the_commit_index_is_refused() -> None:
 def test_bug_b5_a_batch_across_the_commit_index_is_refused() -> None:
     server = Single()
     server.step(2, append(1, (0, 0), (1, 2), commit=2))
-    with pytest.raises(RemoteProtocolError, match="ends elsewhere"):
+    with pytest.raises(RemoteProtocolError, match="batch boundaries"):
         server.step(2, append(1, (0, 0), (1, 3)))
 
 

@@ -22,13 +22,13 @@ def test_groups_that_do_not_add_up_are_the_senders_fault() -> None:
 
 
 def test_the_entry_before_the_log_is_still_compared() -> None:
-    with pytest.raises(RemoteProtocolError, match="term 2 at committed 4"):
+    with pytest.raises(RemoteProtocolError, match="term 2 at committed index 4"):
         Single(term=1, start=(4, 1)).step(2, append(2, (4, 2)))
 
 
 def test_log_time_does_not_fall_behind_the_last_entry() -> None:
     core = Single(term=1, log=batches((1, 1), time=9))
-    with pytest.raises(RemoteProtocolError, match="log time 0 at 2 after 9"):
+    with pytest.raises(RemoteProtocolError, match="log time goes back from 9 to 0 at 2"):
         core.step(2, append(1, (1, 1), (1, 1)))
 
 

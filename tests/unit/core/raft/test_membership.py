@@ -148,13 +148,15 @@ def test_a_contradictory_configuration_cannot_be_made(parts: dict[str, list[int]
 def test_what_a_later_release_has_written_is_refused_as_that() -> None:
     """Not as what this one does not understand of it."""
     data = {**Configuration().encode(), "levels": {"": 99}, "news": 1}
-    with pytest.raises(ConfigError, match=r"feature level 99 is in force, and . is known"):
+    with pytest.raises(
+        ConfigError, match=r"feature level 99 is in force, and the highest supported here is ."
+    ):
         Configuration.decode(data, 5)
 
 
 def test_a_member_that_nobody_could_read_cannot_be_made() -> None:
     """Reproduces a directory that no server started on again: the log said priority 2.5."""
-    with pytest.raises(ValueError, match=r"priority of a member is 2.5"):
+    with pytest.raises(ValueError, match=r"priority has the wrong type: 2.5"):
         MemberInfo("a:1", "a:2", priority=2.5)  # type: ignore[arg-type]
     with pytest.raises(ConfigError, match=r"NodeConfig.priority is 2.5: expected a whole number"):
         NodeConfig(priority=2.5)  # type: ignore[arg-type]
@@ -229,7 +231,7 @@ def test_each_limit_of_decoding_is_exact(
 @pytest.mark.parametrize(
     ("fields", "text"),
     [
-        ({"members": [[1, "", "", {"colour": 1}]]}, "a member with"),
+        ({"members": [[1, "", "", {"colour": 1}]]}, "malformed member fields"),
         ({"demoted": [1]}, "demoted"),
         ({"levels": {"map": "2"}}, "levels"),
         ({"calls": {"map": "text"}}, "calls"),

@@ -81,7 +81,7 @@ def test_5_1_a_restarted_server_knows_that_its_snapshot_is_committed() -> None:
     assert not server.last.advanced
     status = server.raft.status()
     assert (status["applied_index"], status["first_index"]) == (8, 5)
-    with pytest.raises(RemoteProtocolError, match="at committed 7"):
+    with pytest.raises(RemoteProtocolError, match="at committed index 7"):
         server.step(2, append(3, (7, 1)))
 
 

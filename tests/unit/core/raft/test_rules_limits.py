@@ -53,13 +53,16 @@ def test_proposals_are_refused_beyond_the_uncommitted_bytes() -> None:
         (Append(5, 2, 1, 0, 1, batches((1, 1), after=3)), "batch from 4 after index 2"),
         (Append(5, 2, 3, 0, 1, batches((2, 1), after=2)), "batch of term 2 after term 3"),
         (Append(5, 2, 1, 0, 1, batches((6, 1), after=2)), "batch of term 6"),
-        (Append(5, 2, 6, 0, 1, []), "after an entry of term 6"),
+        (Append(5, 2, 6, 0, 1, []), "prev_term 6 is above its term 5"),
         (Append(5, 1, 1, 0, 1, []), "inside a batch"),
-        (Append(5, 2, 1, 0, 1, batches((1, 1), after=2, time=3)), "log time 3 at 3 after 4"),
-        (Append(5, 0, 0, 0, 1, batches((1, 1))), "ends elsewhere"),
+        (
+            Append(5, 2, 1, 0, 1, batches((1, 1), after=2, time=3)),
+            "log time goes back from 4 to 3 at 3",
+        ),
+        (Append(5, 0, 0, 0, 1, batches((1, 1))), "batch boundaries"),
         (
             Append(5, 2, 1, 0, 1, [*batches((1, 1), after=2, time=9), *batches((1, 1), after=3)]),
-            "log time 0 after 9",
+            "log time goes back from 9 to 0",
         ),
     ],
 )
@@ -77,10 +80,10 @@ def test_bug_b12_an_append_that_no_leader_sends_is_refused_and_changes_nothing(
 @pytest.mark.parametrize(
     ("reply", "why"),
     [
-        (AppendReply(1, 99, True, 1, 1, 1, 0, 0, False), "round 99 of"),
+        (AppendReply(1, 99, True, 1, 1, 1, 0, 0, False), "round 99, .* is ahead of the leader"),
         (AppendReply(1, 1, True, 1, 9, 9, 0, 0, False), "match index 9"),
-        (AppendReply(1, 1, False, 0, 0, 0, 1, 0, False), "refuses the empty log"),
-        (AppendReply(1, 1, False, 1, 0, 0, 0, 0, False), "refuses the empty log"),
+        (AppendReply(1, 1, False, 0, 0, 0, 1, 0, False), "rejects index 0"),
+        (AppendReply(1, 1, False, 1, 0, 0, 0, 0, False), "rejects index 0"),
     ],
 )
 def test_a_reply_that_no_follower_sends_is_refused(reply: AppendReply, why: str) -> None:
@@ -173,7 +176,7 @@ def test_no_message_lifts_the_term_so_far_that_no_election_can_follow() -> None:
         append(3 + TERM_JUMP_MAX + 1),
         TimeoutNow(INTEGER_MAX),
     ):
-        with pytest.raises(RemoteProtocolError, match="so many elections"):
+        with pytest.raises(RemoteProtocolError, match="implausibly far ahead"):
             server.step(2, message)
     assert server.raft.term == 3
     server.step(2, append(3 + TERM_JUMP_MAX))

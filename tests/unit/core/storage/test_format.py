@@ -142,7 +142,7 @@ def test_a_manifest_checks_its_segments(entries: tuple[SegmentEntry, ...], wrong
         (10, 20, (STATE, attrs.evolve(ITEMS, last_index=21)), "items file"),
         (10, 20, (STATE, attrs.evolve(ITEMS, first_index=0)), "items file"),
         (10, 20, (STATE, attrs.evolve(ITEMS, last_index=2)), "items file"),
-        (10, 20, (STATE, ITEMS, attrs.evolve(ITEMS, file_id=8)), "behind index 20"),
+        (10, 20, (STATE, ITEMS, attrs.evolve(ITEMS, file_id=8)), "after index 20"),
         (10, 20, (STATE, attrs.evolve(ITEMS, file_id=9)), "listed twice"),
     ],
 )

@@ -183,14 +183,14 @@ def test_what_cannot_be_is_refused_by_name() -> None:
     found, now = changes(world), world.now
     with pytest.raises(BadCommand, match=r"no member 9: members are \[1\]"):
         found.remove(now, 9, 0, is_forced=False)
-    with pytest.raises(UsageError, match="no member would be left that votes"):
+    with pytest.raises(UsageError, match="would leave no voter that can lead"):
         found.remove(now, 1, present(world).index, is_forced=True)
     with pytest.raises(BadCommand, match="member 1 votes already"):
         found.promote(now, 1, 0, 0)
     world.join(votes=False)
     with pytest.raises(BadCommand, match="member 2 does not vote"):
         found.demote(now, 2, 0, is_forced=False)
-    with pytest.raises(ConditionFailed, match="look at them, and decide again"):
+    with pytest.raises(ConditionFailed, match="`folkmoot member ls` before you retry"):
         found.remove(now, 2, 0, is_forced=False)
     with pytest.raises(NotLeader, match="server 2 does not lead"):
         world[2].replica.member_changes.remove(now, 1, 0, is_forced=False)

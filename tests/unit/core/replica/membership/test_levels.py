@@ -100,7 +100,8 @@ def test_a_newcomer_that_does_not_know_what_is_in_force_is_not_taken_in() -> Non
     world.until(lambda: level(world) == 2)
     world.registries[1] = OLD
     with pytest.raises(
-        BadCommand, match="version 2 of machine 'steps' is in force, and 1 is known"
+        BadCommand,
+        match="version 2 of machine 'steps' is in force, and the highest supported here is 1",
     ):
         world.join()
 
@@ -124,7 +125,10 @@ def test_a_member_that_went_back_before_it_heard_of_a_higher_feature_level_stops
 def test_levels_only_rise() -> None:
     assert higher({"a": 2}, {"a": 1, "b": 1, "": 1}) == {"a": 2}
     assert higher({"a": 2}, {"a": 3, "b": 2}) == {"a": 3, "b": 2}
-    assert lacking({"": 2}, {"": 1}) == "feature level 2 is in force, and 1 is known here"
+    assert (
+        lacking({"": 2}, {"": 1})
+        == "feature level 2 is in force, and the highest supported here is 1"
+    )
     assert lacking({"": 2, "a": 2}, {"": 3, "a": 2}) == ""
 
 
@@ -146,7 +150,8 @@ def test_a_program_stops_at_the_entry_from_which_on_it_does_not_know_what_to_do(
     later = Configuration(levels={"steps": 2}).to_payload()
     entry = encode_batch(9, mux.index + 1, 10**6, [Group(Kind.CONFIGURATION, 1, later)])
     with pytest.raises(
-        ConfigError, match="version 2 of machine 'steps' is in force, and 1 is known"
+        ConfigError,
+        match="version 2 of machine 'steps' is in force, and the highest supported here is 1",
     ):
         mux.apply(entry)
 
@@ -165,5 +170,5 @@ def test_no_machine_is_given_the_state_of_a_later_version() -> None:
     core = encode_core(9, 0, Multiplexer(OLD, LimitsConfig()).sessions, 0, {"steps": 2}, 0)
     records = [(RecordKind.CORE, 0, core), (RecordKind.RESOURCE, 1, b"of a new form")]
     source = Mock(index=9, records=lambda: iter(records), items=tuple)
-    with pytest.raises(ConfigError, match=r"1 is known here\. It was written by a later release"):
+    with pytest.raises(ConfigError, match=r"here is 1\. It was written by a later release"):
         list(Multiplexer.restoring(OLD, LimitsConfig(), source))
