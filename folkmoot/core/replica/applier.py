@@ -1,4 +1,4 @@
-"""Applies committed entries to the replicated state, and passes the results to the other parts.
+"""Applies committed entries to the replicated state, and distributes the results.
 
 Pure: no I/O and no randomness.
 """
@@ -25,8 +25,9 @@ from folkmoot.core.state.apply_results import Applied, Untaken
 APPLY_BYTES_PER_TURN = 1 << 20
 APPLY_ENTRIES_PER_TURN = 2048
 APPLY_S = 0.05
-"""The limits of one turn, so that catching up never starves heartbeats (bug K1). All three are
-needed: entries can be tiny, and one entry can notify many sessions."""
+"""Limits on the entries applied in one turn, so that catching up never starves heartbeats (bug K1).
+A byte limit is not enough: entries can be tiny, and one entry can notify many sessions.
+"""
 
 
 class Applier:
@@ -59,10 +60,15 @@ class Applier:
         self._maintenance = maintenance
         self._drop_log = DropLog()
         self.on_loss: Callable[[Applied], None] = lambda _: None
-        """Called before any reply if a batch has cost a session, its events or a resource."""
+        """Called before any reply if a batch ended a session, dropped a session's events or broke a
+        resource.
+        """
 
     def apply(self, commit_index: int, now: float) -> None:
-        """Apply entries up to `commit_index`, which must be durable here, or up to the limits."""
+        """Apply entries up to `commit_index`, stopping early at the per-turn limits.
+
+        The entries must already be durable on this server.
+        """
         local, compacting = self._local, self._compacting
         state, log = local.multiplexer, local.raft.state.log
         first_index, applied_bytes, ends_at = state.index, 0, now + APPLY_S
@@ -88,7 +94,7 @@ class Applier:
                 began, applied_at = applied_at, local.clock()
                 if applied_at - began >= DELAY_MIN_S:
                     self._timings.delayed(Delay.APPLYING, began, applied_at)
-                if 2 * size_bytes >= BATCH_BYTES_MIN:  # a small batch says nothing about speed
+                if 2 * size_bytes >= BATCH_BYTES_MIN:  # small batches give unreliable timings
                     self._outstanding.pace(size_bytes, applied_at - began)
                 self._dispatch(applied, applied_at)
                 if batch.log_time >= self._comparison.due_at:
@@ -99,7 +105,7 @@ class Applier:
             local.raft.applied(state.index)
 
     def _prepare_compaction(self, batch: Batch, ends_at: float) -> bool:
-        """Freeze the state if that is due, and save the records that `batch` will change.
+        """Start a snapshot if one is due, and save the records that `batch` is about to change.
 
         Returns False if the turn's time ran out first.
         """
@@ -119,7 +125,7 @@ class Applier:
         return [batch for batch in found if batch.last_index <= commit_index]
 
     def _dispatch(self, applied: Applied, now: float) -> None:
-        """Pass the outcome of one batch to the parts that wait for it."""
+        """Pass the outcome of one batch to the components that wait for it."""
         sessions, outstanding = self._sessions, self._outstanding
         if applied.ended or applied.resyncs or applied.failed:
             self.on_loss(applied)
@@ -157,7 +163,7 @@ class Applier:
             self._report_drops(applied.dropped, now)
 
     def _report_drops(self, queues: list[str], now: float) -> None:
-        """Count and log deleted dead letters, under the same conditions as other losses."""
+        """Count and log deleted dead letters. As in `_count_losses`, only a leader counts them."""
         if self._local.raft.is_leader_ready:
             self._counts.dead_letters_dropped += len(queues)
             self._drop_log.unreported.update(queues)
@@ -165,7 +171,10 @@ class Applier:
             self._local.trace(event)
 
     def _count_losses(self, applied: Applied) -> None:
-        """Count on the leader only, and not during replay, or every restart would raise alerts."""
+        """Update the metrics for expired sessions, expired leases and dropped events.
+
+        Only a leader counts, and not while it replays its log, or every restart would raise alerts.
+        """
         if self._local.raft.is_leader_ready:
             counts = self._counts
             counts.sessions_lost += sum(one.reason == "expired" for one in applied.ended)

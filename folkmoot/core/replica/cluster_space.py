@@ -1,15 +1,17 @@
-"""The members' reports of disk space, and the shortage that the leader derives from them.
+"""Collects the members' disk space reports, and decides whether the cluster is short of space.
 
 Pure: no I/O, no clock, no randomness.
 
-Every member reports its measurements to all others, so a new leader already knows them. The leader
-announces the cluster's shortage, and every server then rejects commands that add data. Reports and
-announcements expire: a lost frame can let commands through for a moment, but cannot keep them out.
-A full member spends its last space only during a shortage, so the leader answers each of its
-reports with the current announcement. A lost one is then corrected within a round trip.
+Every member reports its measurements to all others, so a new leader already has them. When the
+leader announces a shortage, every server rejects commands that add data. Reports and announcements
+expire, so a lost frame may briefly let such commands through, but cannot block them indefinitely.
 
-A leader whose own disk is low hands over to a majority with space. Until then it delays commands
-instead of rejecting them, because its successor will accept them.
+A member with a full disk uses its last free space only during an announced shortage. The leader
+therefore answers each report of a full disk with the current announcement, which replaces a lost
+announcement within a round trip.
+
+A leader whose own disk is low transfers leadership if a majority of the members has space. Until
+then it delays commands instead of rejecting them, because its successor will accept them.
 """
 
 from __future__ import annotations
@@ -28,14 +30,18 @@ from folkmoot.core.replica.ports import Post
 from folkmoot.core.types import NodeId
 
 MEASURE_S = 1.0
-"""The interval between measurements while little is written."""
+"""The interval between measurements of free space. Heavy writing triggers additional ones."""
 REPORT_TTL_S = 5 * MEASURE_S
 SUCCESSOR_WAIT_S = 3 * MEASURE_S
-"""How long a low leader delays commands: enough for new reports and a transfer of leadership."""
+"""How long a leader with a low disk delays commands while it tries to transfer leadership. This
+allows for new reports to arrive and for the transfer itself.
+"""
 REPORTS_LEVEL = 4
-"""The feature level from which a member understands reports."""
+"""The lowest feature level at which a member understands SPACE frames."""
 ROUTINE_REPORTS_MAX = 32
-"""Reports per MEASURE_S that say nothing new. A small reserve causes a measurement per append."""
+"""Routine reports are skipped once this many reports were sent within MEASURE_S. With a small disk
+reserve, every append triggers a measurement, and would otherwise send a report.
+"""
 _ROUTINE_CHANGE = 1 / 8
 """A report is routine if the disk is not low, and its allowance changed by less than this share."""
 _UNLIMITED_BYTES = 1 << 62
@@ -43,9 +49,9 @@ _UNLIMITED_BYTES = 1 << 62
 
 
 class ClusterSpace:
-    """What this server knows of the space in its cluster.
+    """This server's view of the free space in its cluster.
 
-    - An announcement counts for REPORT_TTL_S, and only while its sender leads in that term.
+    - An announcement is valid for REPORT_TTL_S, and only while its sender leads in the same term.
     """
 
     def __init__(
@@ -56,23 +62,25 @@ class ClusterSpace:
         self._memory = memory
         self._post = post
         self.own_shortage: Shortage | None = None
-        """The shortage that limits this server while it leads."""
+        """The shortage, as computed by this server. It applies only while this server leads."""
         self.awaits_successor = False
-        """Whether this leader delays commands, because it expects to hand over."""
+        """Whether this leader delays commands, because it expects to transfer leadership."""
         self._successor_deadline = math.inf
         self.allowance_bytes = 0
-        """How much more log this server may accept, or propose if it leads."""
+        """How many more bytes of log this server may accept, or propose if it leads."""
         self._limit = self._own_report
         self._reported = self._own_report
         self._reported_at = deque([-math.inf] * ROUTINE_REPORTS_MAX, ROUTINE_REPORTS_MAX)
         """When the latest reports were sent, oldest first."""
         self._listeners: set[NodeId] = set()
-        """Members that understand reports."""
+        """The connected members whose release understands SPACE frames."""
         self._reports: dict[NodeId, tuple[SpaceReport, float]] = {}
         """Each member's last report, and when it arrived."""
         self._low_since = math.inf
         self._commit_marks = [(-math.inf, 0)] * 2
-        """The last two of the commit indexes that are noted once per MEASURE_S, with their time."""
+        """The last two (time, commit index) samples, taken at most once per MEASURE_S. A follower
+        that has not reached the older index counts as lagging.
+        """
         self._announced: tuple[int, Shortage | None] = (0, None)
         self._heard: tuple[NodeId | None, int, Shortage | None] = (None, 0, None)
         """The sender, term and content of the last announcement."""
@@ -118,19 +126,24 @@ class ClusterSpace:
         members = self._local.raft.configuration.members
         for node_id in sorted(self._listeners & members.keys()):
             self._post(node_id, encode_space(report))
-        self._announced = 0, self._announced[1]  # a shortage is repeated before it expires
+        # Repeat the announcement of a shortage before it expires.
+        self._announced = 0, self._announced[1]
 
     # -- the leader's decision -------------------------------------------------------------------
 
     @property
     def is_any_low(self) -> bool:
-        """Whether the shortage can change without a new measurement, as members come and go."""
+        """Whether this server knows of a shortage on any member.
+
+        If so, the cluster's shortage can change without a new measurement, as members become
+        reachable or unreachable.
+        """
         if self.own_shortage is not None:
             return True
         return any(report.shortage is not None for report, _ in self._reports.values())
 
     def update(self, now: float) -> None:
-        """Decide what limits the log. A leader announces the result if it has changed."""
+        """Recompute the shortage and the allowance. A leader announces a changed shortage."""
         local, raft = self._local, self._local.raft
         if now >= self._commit_marks[1][0] + MEASURE_S:
             self._commit_marks = [self._commit_marks[1], (now, raft.commit_index)]
@@ -148,8 +161,9 @@ class ClusterSpace:
         )
         self._update_successor(now)
         if raft.role is Role.LEADER:
-            # A full member that the majority needs stores what it is sent. An old backlog of
-            # writes would take the space that it needs to recover.
+            # A full follower that is needed for a quorum stores whatever it is sent. Raft must not
+            # send it a large backlog of writes, which would use up the space that it needs to
+            # recover.
             full = {one for one in matches if reports[one].is_full}
             raft.set_full_followers(full, local.config.storage.segment_bytes // 2)
             self._announce(raft.term)
@@ -182,7 +196,7 @@ class ClusterSpace:
         self._post(node_id, frame)
 
     def shortage_for(self, size_bytes: int) -> Shortage | None:
-        """Return why the leader may not add this much data, if it may not."""
+        """Return the shortage that prevents the leader from adding `size_bytes` of data, if any."""
         if self.own_shortage is not None or size_bytes <= self.allowance_bytes:
             return self.own_shortage
         limit = self._own_report if size_bytes > self._disk.allowance_bytes else self._limit
@@ -200,16 +214,16 @@ class ClusterSpace:
         return shortage if is_current else None
 
     def is_short_of_disk(self, now: float) -> bool:
-        """Return whether the leader rejects new data and throttles the other commands."""
+        """Return whether the cluster is short of disk space, as opposed to memory or nothing."""
         shortage = self.shortage(now)
         return shortage is not None and shortage.supply is Supply.DISK
 
     def better_leaders(self, node_id: NodeId, now: float) -> set[NodeId]:
-        """Return the members that should lead instead of this one, because of its disk."""
+        """If the disk of `node_id` is low, return the members that should lead in its place."""
         report, local = self._report(node_id, now), self._local
         if report is None or report.shortage is None:
             return set()
-        # Members may share a disk, so a report from before the shortage says nothing.
+        # Members may share a disk, so ignore reports that predate this server's shortage.
         since = self._low_since if node_id == local.node_id else -math.inf
         return self._roomier(report, [self._own_report, *self._reachable_reports(now, since)])
 

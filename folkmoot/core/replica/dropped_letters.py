@@ -32,11 +32,11 @@ class DeadLettersDropped(TraceEvent):
 
 
 class DropLog:
-    """Reports the first drop at once, and then at most one sum per queue and interval."""
+    """Logs the first deletion immediately, then at most one total per queue and INTERVAL_S."""
 
     def __init__(self) -> None:
         self.unreported = Counter[str]()
-        """By the name of the queue."""
+        """The number of deletions that have not been logged yet, by queue name."""
         self._quiet_until = -math.inf
 
     def due(self, now: float) -> list[DeadLettersDropped]:

@@ -1,4 +1,4 @@
-"""The state that the parts of a replica have in common.
+"""The state that a replica's components share.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -20,7 +20,7 @@ from folkmoot.core.types import NodeId
 
 @lazy_attrs.define(eq=False)
 class LocalMember:
-    """This member's configuration, consensus state and applied state. It refers to no part."""
+    """This member's settings, Raft state and applied state. It refers to no other component."""
 
     config: NodeConfig
     """The configuration, with the cluster's replicated limits."""
@@ -31,17 +31,17 @@ class LocalMember:
     clock: Callable[[], float]
     started_at: float
     is_persistent: bool = False
-    """Whether the data outlives the process, so that the next start and the past matter."""
+    """Whether the data outlives the process. Only then is replay time bounded and old log kept."""
     trace: Callable[[Any], None] = lambda event: None
     """Receives each `TraceEvent` for the server's log."""
     history: RecentHistory = attrs.field(factory=RecentHistory)
 
     @property
     def is_alone(self) -> bool:
-        """Whether the cluster has no other member, not even one without a vote."""
+        """Whether the cluster has no other member, not even a learner."""
         return self.raft.configuration.members.keys() == {self.node_id}
 
     def estimated_log_time(self) -> int:
-        """Return the approximate log time now, in ms. The applied time moves only with entries."""
+        """Estimate the current log time in ms. The state's own time advances only with entries."""
         state = self.multiplexer
         return state.time + max(self.raft.state.unix_ms() - state.journal.unix(state.time), 0)

@@ -9,18 +9,20 @@ import math
 
 
 class MaintenanceTimer:
-    """The times at which maintenance is due. Any part can move them forward."""
+    """Tracks when maintenance is due. Any component can request an earlier time."""
 
     def __init__(self) -> None:
         self.due_at = -math.inf
         """When the next turn must run, even without input."""
         self.look_at = -math.inf
-        """From when a turn includes maintenance. Before `due_at` if a task waits for any input."""
+        """Turns from this time on include maintenance. It precedes `due_at` while a task must be
+        polled after every input.
+        """
         self.was_requested = False
         """Whether `look` was called since this turn's maintenance began."""
 
     def look(self) -> None:
-        """Request maintenance in the next turn. Between turns, also wake the loop."""
+        """Request maintenance in the next turn. A caller outside a turn must also wake the loop."""
         self.due_at = self.look_at = -math.inf
         self.was_requested = True
 

@@ -1,22 +1,20 @@
-"""The frames between members, besides those of consensus.
+"""Encodes and decodes the frames that members send to each other.
 
 Pure: no I/O, no clock, no randomness.
 
-    FORWARD    groups for the log (commands, openings, closings, findings, ...) from a server that
-               does not lead, as they go into a batch. Each is decoded and checked before it is
-               proposed, as a client's frame is: what is in the log is there for good. It carries
-               no answer back: the forwarding server answers when it has applied the entry itself.
-    SHORTAGE   the leader's announcement that the cluster is short of space, or no longer is
-    SPACE      a member's measurement of its disk (both: core/replica/cluster_space.py)
+Frame types 32 to 63 carry Raft messages: the frame type is 32 plus the message's number in
+`core/raft/messages.py`. This module also defines:
 
-    INFO       what a member says of itself has changed (core/replica/membership/handshake.py)
-    TRANSFER   an operator has asked a follower that leadership be handed over: term, and to whom
-    DIGESTS    of some resources at an entry, to compare (maintenance/state_comparison.py)
-    VERSION_DIGESTS   the same, for a member with a newer machine (maintenance/version_check.py)
-    FINISH_UPGRADE    a follower's client uses the named feature (membership/upgrade.py)
-
-Frame types 32 to 63 are the messages of consensus (core/raft/messages.py), 32 above their own
-numbers.
+- FORWARD: groups of entries (commands, session changes, fault reports) that a follower wants the
+  leader to propose. The leader validates them first, because a committed entry is permanent. There
+  is no reply: the follower answers its client after applying the entry itself.
+- SHORTAGE: the leader announces that the cluster is short of space, or no longer is.
+- SPACE: a member reports its free disk space (for both, see cluster_space.py).
+- INFO: a member announces a change to its `MemberInfo` (membership/handshake.py).
+- TRANSFER: a follower forwards an operator's request to transfer leadership.
+- DIGESTS: digests of some resources at a log index (maintenance/state_comparison.py).
+- VERSION_DIGESTS: digests for a member with a newer state machine (maintenance/version_check.py).
+- FINISH_UPGRADE: a follower's client uses the named feature (membership/upgrade.py).
 """
 
 from __future__ import annotations
@@ -50,10 +48,10 @@ VERSION_DIGESTS = 83
 FINISH_UPGRADE = 95
 _FEATURE_BYTES_MAX = 100
 DIGESTS_MAX = 64
-"""Resources in one frame."""
+"""The maximum number of resource digests in one frame."""
 DIGEST_BYTES = 8
 Digests = Mapping[int, bytes]
-"""By resource id."""
+"""State digests by resource ID."""
 _INDEX = struct.Struct("<Q")
 _DIGEST = struct.Struct(f"<Q{DIGEST_BYTES}s")
 _TRANSFER = struct.Struct("<QQ")
@@ -66,25 +64,26 @@ _FROM_MEMBERS: dict[int, tuple[Callable[[bytes], object], int]] = {
     Kind.LOSS_REPORT: (decode_loss_report, SMALL_BYTES_MAX),
     Kind.KEEP_ALIVE: (decode_keep_alive, 1 << 30),
 }
-"""What members forward besides commands: how it is decoded, and how many bytes it may have. One
-keep-alive may speak for all sessions of a server; its frame is its bound.
+"""The decoder and maximum size of each kind of group that members may forward, besides commands.
+One keep-alive group can cover all sessions of a server, so only the frame size limits it.
 """
 _SHORTAGE = struct.Struct("<QBQQ")
-"""Term, supply, free bytes, reserve (the last three are 0 without a shortage). From feature level
-4, the ID of the low member follows; without it, that is the sender."""
+"""Body of SHORTAGE: term, `Supply`, free bytes and reserve. The last three are 0 without a
+shortage. From feature level 4, the ID of the affected member follows; it defaults to the sender.
+"""
 _NODE_ID = struct.Struct("<Q")
 _SPACE = struct.Struct("<qQ??QQ")
-"""Allowance, free bytes, is low, is full, reserve, command bytes per second."""
+"""Body of SPACE: allowance, free bytes, low flag, full flag, reserve, command bytes per second."""
 
 
 def encode_consensus(message: Message) -> bytes:
-    """One frame with a message of consensus."""
+    """Encode a Raft message as a frame."""
     kind = type(message)
     return encode_frame(_CONSENSUS + MESSAGE_TYPES[kind], ENCODERS[kind](message))
 
 
 def decode_consensus(frame_type: int, body: bytes) -> Message:
-    """The message of consensus in a frame. Raises RemoteProtocolError, only that."""
+    """Decode the Raft message in a frame. Raises only RemoteProtocolError."""
     decoder = DECODERS.get(frame_type - _CONSENSUS)
     if decoder is None:
         raise RemoteProtocolError(f"frame type {frame_type} is unknown among members")
@@ -92,7 +91,7 @@ def decode_consensus(frame_type: int, body: bytes) -> Message:
 
 
 def encode_forward(groups: Sequence[Group]) -> bytes:
-    """One frame with groups in the form that they have in a batch."""
+    """Encode a FORWARD frame. Groups have the same encoding as in a log batch."""
     parts = []
     for group in groups:
         parts.append(GROUP_HEADER.pack(len(group.payload), group.count, group.kind))
@@ -101,9 +100,9 @@ def encode_forward(groups: Sequence[Group]) -> bytes:
 
 
 def decode_forward(body: bytes) -> list[Group]:
-    """The groups of a FORWARD frame. Raises RemoteProtocolError where they do not add up.
+    """Split a FORWARD frame into groups. Raises RemoteProtocolError if a header is invalid.
 
-    None of them may be proposed before `check_forwarded`.
+    The groups must pass `check_forwarded` before they are proposed.
     """
     groups = []
     offset = 0
@@ -124,9 +123,9 @@ def decode_forward(body: bytes) -> list[Group]:
 
 
 def check_forwarded(sender: NodeId, groups: Sequence[Group]) -> None:
-    """Decode groups in place.
+    """Validate forwarded groups, and set the `decoded` field of each.
 
-    Raises RemoteProtocolError where one is not what a server makes of its clients' frames.
+    Raises RemoteProtocolError if a group is malformed, or is not one that `sender` may forward.
     """
     for group in groups:
         _decode_group(sender, group)
@@ -161,12 +160,12 @@ def _decode_group(sender: NodeId, group: Group) -> None:
 
 
 def encode_transfer(term: int, node_id: int) -> bytes:
-    """One frame that asks the leader of `term` to hand over to a member."""
+    """Return the frame that asks the leader of `term` to transfer leadership to `node_id`."""
     return encode_frame(TRANSFER, _TRANSFER.pack(term, node_id))
 
 
 def decode_transfer(body: bytes) -> tuple[int, int]:
-    """The term and the member. Raises RemoteProtocolError, only that."""
+    """Return the term and the target member of a transfer. Raises only RemoteProtocolError."""
     if len(body) != _TRANSFER.size:
         raise RemoteProtocolError(f"TRANSFER: {len(body)} bytes, {_TRANSFER.size} are needed")
     return _TRANSFER.unpack(body)
@@ -185,14 +184,14 @@ def decode_finish_upgrade(body: bytes) -> str:
 
 
 def encode_digests(index: int, digests: Digests, frame_type: int = DIGESTS) -> bytes:
-    """One frame with the digests that resources had at an entry."""
+    """Return a frame with the digests that resources had at log index `index`."""
     assert len(digests) <= DIGESTS_MAX, "no member would take it"
     rows = [_DIGEST.pack(*one) for one in digests.items()]
     return encode_frame(frame_type, b"".join([_INDEX.pack(index), *rows]))
 
 
 def decode_digests(body: bytes) -> tuple[int, Digests]:
-    """The entry and the digests. Raises RemoteProtocolError, only that."""
+    """Return the log index and the digests in a frame. Raises only RemoteProtocolError."""
     count, rest = divmod(len(body) - _INDEX.size, _DIGEST.size)
     if rest or not 0 <= count <= DIGESTS_MAX:
         raise RemoteProtocolError(

@@ -1,4 +1,4 @@
-"""The leader's record of which members store entries, and of the round trips to them.
+"""Tracks, on the leader, whether each follower is storing entries, and its round-trip time.
 
 Pure: no I/O, no clock, no randomness.
 
@@ -30,7 +30,7 @@ from folkmoot.core.types import STALL_S, NodeId
 
 _SAMPLE_S = 0.25
 _ROUND_TRIPS = 20
-"""Samples per follower. Their minimum is reported, as it excludes time spent in queues."""
+"""Round-trip samples kept per follower. The minimum is reported, as it excludes queueing time."""
 
 
 @lazy_attrs.frozen
@@ -70,16 +70,18 @@ class _Follower:
     """The samples of one follower in one term."""
 
     position: tuple[int, int] = (-1, 0)
-    """Its match index, and the bytes of a snapshot that it has received."""
+    """The follower's match index, and how many bytes of a snapshot it has received."""
     waiting_since: float | None = None
-    """When it was first seen at `position` with more to store. None if it has everything."""
+    """When the follower was first seen lagging at `position`. None if it is up to date, or is
+    restoring a snapshot.
+    """
     stalled_s: float = 0.0
     round_trips_s: deque[float] = attrs.field(factory=lambda: deque(maxlen=_ROUND_TRIPS))
 
 
 @lazy_attrs.frozen
 class _Probe:
-    """An empty entry that tests which members can store."""
+    """An empty entry, appended to find out which members can still write to their disks."""
 
     index: int
     at: float
@@ -147,7 +149,7 @@ class MemberProgress:
         return follower.stalled_s if follower else 0.0
 
     def status(self, node_id: NodeId) -> dict[str, float | None]:
-        """Return a member's fields for the status. They are None except on its leader."""
+        """Return a follower's status fields. The values are None unless this server leads."""
         follower = self._followers.get(node_id)
         if follower is None or self._local.raft.role is not Role.LEADER:
             return {"stalled_s": None, "round_trip_ms": None}
@@ -158,13 +160,16 @@ class MemberProgress:
         }
 
     def probe(self, now: float) -> int:
-        """Append an empty entry and return its index. Raises what `Raft.propose` does."""
+        """Append an empty entry and return its index. Errors of `Raft.propose` propagate."""
         batch = self._local.raft.propose([Group(Kind.TICK, 1, b"")], now, FLAG_UNSETTLED)
         self._probe = _Probe(batch.last_index, now)
         return batch.last_index
 
     def confirmed(self, now: float) -> set[NodeId]:
-        """Return the members that have stored a recent probe. Call it again until they suffice."""
+        """Return the members that have stored a recent probe entry, appending one if necessary.
+
+        Replication takes time, so the caller polls until enough members have confirmed.
+        """
         raft = self._local.raft
         if now - self._probe.at > STALL_S or self._probe.index < raft.configuration.index:
             try:

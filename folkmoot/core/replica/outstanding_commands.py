@@ -1,38 +1,36 @@
-"""Commands of this server's own clients that the log has not answered yet.
+"""Holds the commands of this server's clients until they are applied, and schedules their routing.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/replica/replica.py`.
+Pure: no I/O, no clock, no randomness.
 
-Every command, session opening and session closing of a local client stays OUTSTANDING here, in
-order, until this server has applied it itself. It is routed once: proposed where this server leads,
-else forwarded to the leader. When the route changes (a new term, another leader, a peer link that
-came back) everything outstanding is routed again, and what a session has on its way when no answer
-came for `retry_s`. That is safe because sessions are exactly-once: what is applied twice takes
-effect once (§6.3).
+A command, or a request to open or close a session, is *outstanding* until this server has applied
+it. `Router` routes it: the leader proposes it, and a follower forwards it to the leader. Everything
+outstanding is routed again when the route changes (a new term, a new leader or a reconnected link).
+A session's commands are also routed again after `retry_s` without a result. This is safe because
+sessions deduplicate commands by sequence number (§6.3):
 
-    1. S forwards a client's commands 5..7 to leader L, which crashes before it sends them on.
-    2. M is elected. S sees the new term and forwards 5..7 again, in order.
-    3. Had L replicated them before it crashed, M has them already; the second copy is a duplicate
-       at apply.
+1. Server S forwards a client's commands 5..7 to leader L, which crashes.
+2. M is elected. S sees the new term and forwards 5..7 again, in order.
+3. If L had already replicated them to M, the second copy is skipped when it is applied.
 
-SESSIONS TAKE TURNS. What is in the log is first come, first served, so no more than UNDER_WAY_BYTES
-of commands are on their way there, and the others wait here. In a ROUND each session that waits may
-send ROUND_BYTES; a larger frame leaves in the round in which its last byte has had its turn:
+The log is first come, first served, so fairness has to be enforced before it. About UNDER_WAY_BYTES
+of commands may be in flight, and the rest wait here under fair queueing. Each waiting session earns
+ROUND_BYTES per round, and a frame is routed in the round that pays for its last byte. A session
+with 100 KB frames thus sends one about every third round, while another session's 1 KB frame leaves
+in the current round.
 
-    A waits with   |100 KB|100 KB|100 KB|...     round 1            4             7
-    B comes with   |1 KB|                        the round that is now
+The limits shrink when commands are slow to apply (see `pace`), because a heartbeat may wait for a
+whole batch, and a keep-alive for everything in flight.
 
-These bounds are smaller where commands are slow to apply (`pace`): heartbeats wait for a whole
-batch, and signs of life for all that is under way.
+A session is *held* when its unacknowledged results reach `limits.session_result_bytes_max`. Its
+commands would not be applied and would only make the log grow, so they are not routed until the
+client acknowledges results.
 
-- Per session the outstanding commands are contiguous: `first` of the next follows the last of the
-  one before. They leave in order, and the session's closing behind them.
-- A group leaves here only when it was applied here, when its session ended, or when its client went
-  away.
-- `under_way_bytes` is what the first `routed` groups of all sessions have.
+Invariants:
 
-A session is HELD while the log takes none of its commands: it has not acknowledged the answers that
-are kept for it, and they are as many bytes as may be (`limits.session_result_bytes_max`). Its
-commands are routed again once it has; until then they would only make the log grow.
+- A session's outstanding commands have consecutive sequence numbers, apart from applied ones that
+  `skip_to` has skipped. They are routed in order, followed by the session's close request.
+- A group is removed only when it is applied here, its session ends or its client disconnects.
+- `under_way_bytes` is the total size of the first `routed` groups of every session.
 """
 
 from __future__ import annotations
@@ -51,31 +49,34 @@ from folkmoot.core.protocol.batch import Group
 from folkmoot.core.replica.timings import Timings
 
 FRAME_OVERHEAD_BYTES = 64
-"""A client counts the bytes of its operations, and not what a frame has beside them."""
+"""Slack per frame in a session's byte limit: clients count operations, but not frame headers."""
 DECODED_BYTES_MAX = 4 << 20
-"""While more bytes wait, what they decode to is not kept: it may take eighty times as much."""
+"""While more bytes than this are outstanding, new commands are kept only in encoded form. The
+decoded form can be eighty times as large.
+"""
 ROUTE_BYTES = 512 << 10
-"""So much is routed in one turn: what collected without a leader neither makes one frame that no
-link takes, nor holds up the heartbeats behind it.
+"""The byte budget for routing in one turn. Without it, a backlog that built up during an election
+could exceed the frame size limit or delay heartbeats.
 """
 UNDER_WAY_BYTES = 4 << 20
-"""So much is on its way to the log and back: what comes later, from any client, stands behind it.
-"""
+"""The limit on bytes that are routed but not yet applied. Every later command queues after them."""
 UNDER_WAY_COMMANDS = 16_384
-"""The same in commands. A subscriber's acknowledgement waits behind them, so both bounds are a
-quarter of the events that a session keeps by default.
+"""The limit on commands that are routed but not yet applied. A subscriber's acknowledgement queues
+after them, so this limit and UNDER_WAY_BYTES are a quarter of a session's default event buffer.
 """
 BATCH_S = 0.05
-"""A batch should be applied in this time ..."""
+"""The target time for applying one batch."""
 UNDER_WAY_BATCHES = 5
-"""... and so many of them be under way."""
+"""How many batches of the target size may be in flight."""
 BATCH_BYTES_MIN = 8 << 10
 LITTLE = 256
-"""A session has little here if that is one part in so many of all that may be."""
+"""A session may use the reserved quarter of `bytes_max` only while its own commands take at most
+`bytes_max // LITTLE`.
+"""
 ROUND_BYTES = 32 << 10
-"""What a session may send in one round."""
+"""The bytes that each session may send per round of fair queueing."""
 FINDINGS = 0
-"""Stands for this server's own findings among what goes first; session ids begin at 1."""
+"""The key of this server's fault report in `OutstandingCommands.first`. No session has ID 0."""
 
 
 @lazy_attrs.define
@@ -84,19 +85,21 @@ class SessionCommands:
 
     next_sequence: int
     groups: deque[tuple[int, Group]] = attrs.field(factory=deque)
-    """(first sequence, group)."""
+    """Each group of commands, preceded by its first sequence number."""
     routed: int = 0
-    """So many of the groups, the first ones, are on their way; the others wait."""
+    """How many groups at the front of `groups` are in flight. The rest wait to be routed."""
     since: float = 0.0
-    """When the first of those was routed, or the last answer came; valid while there is one."""
+    """The start of the retry timer: when routing began or a result last arrived. Valid only while
+    `routed` is positive.
+    """
     size_bytes: int = 0
     turn_bytes: int = 0
-    """Where its last group ended in the rounds: round number times ROUND_BYTES."""
+    """The virtual finish time of the last scheduled group, in bytes. A round lasts ROUND_BYTES."""
 
 
 @lazy_attrs.define
 class OutstandingCommands:
-    """Everything outstanding on this server."""
+    """The commands and session requests that this server has accepted but not yet applied."""
 
     bytes_max: int
     session_bytes_max: int
@@ -108,37 +111,34 @@ class OutstandingCommands:
     """The number of outstanding commands."""
     under_way_count: int = 0
     batch_bytes: float = math.inf
-    """How much of the latest commands is applied in BATCH_S."""
+    """The estimated bytes of commands that can be applied in BATCH_S, based on recent batches."""
     sessions: dict[int, SessionCommands] = attrs.field(factory=dict)
     opens: dict[bytes, Group] = attrs.field(factory=dict)
-    """Secret hash -> group, until the session is open."""
+    """Pending requests to open a session, by the hash of the session's secret."""
     closes: dict[int, Group] = attrs.field(factory=dict)
     held: dict[int, float] = attrs.field(factory=dict)
-    """Sessions that have to acknowledge answers first, and since when."""
+    """The sessions that are held until they acknowledge results, with the time each hold began."""
     keep_alives: dict[int, list[int]] = attrs.field(factory=dict)
-    """Session id -> the newest keep-alive of this turn. Never repeated.
-
-    The client sends another.
-    """
+    """The latest unrouted keep-alive, by session ID. These are not retried: clients send more."""
     first: dict[Any, Group] = attrs.field(factory=dict)
-    """What does not take turns: openings, findings, reports, closings without commands before them,
-    and the last commands of clients that have left. By whatever tells them apart.
+    """Groups that bypass fair queueing, each under a key that deduplicates it: open requests,
+    reports, close requests with no commands ahead of them, and disconnected clients' last commands.
     """
     waiting: dict[int, int] = attrs.field(factory=dict)
-    """Sessions with commands to route, and not held, with the round in which they began to wait;
-    longest waiting first.
+    """The sessions that have commands to route and are not held, longest waiting first. Each maps
+    to the round in which it began to wait.
     """
     is_crowded: bool = False
-    """The last `take` could not take everything."""
+    """Whether the last `take` left groups waiting, or found the route unavailable."""
     _round: int = 0
-    """The round that is now."""
+    """The current round of fair queueing."""
     _route: object = None
     check_at: float = 0.0
-    """When it is looked next what is to be routed again."""
+    """When `take` next checks for groups that need a retry."""
 
     @property
     def is_behind(self) -> bool:
-        """Whether something is to be routed, and could be."""
+        """Whether groups are waiting that could be routed now."""
         has_room = self._has_room(self._under_way_bytes_max)
         return self._route is not None and bool(self.first or (self.waiting and has_room))
 
@@ -150,7 +150,7 @@ class OutstandingCommands:
         return min(UNDER_WAY_BYTES, UNDER_WAY_BATCHES * self.batch_bytes)
 
     def pace(self, size_bytes: int, took_s: float) -> None:
-        """Take note that a batch was applied in so much time."""
+        """Adjust `batch_bytes`, given that a batch of `size_bytes` took `took_s` to apply."""
         fitting = size_bytes * BATCH_S / took_s if took_s > 0 else math.inf
         self.batch_bytes = max(min(fitting, 2 * self.batch_bytes), BATCH_BYTES_MIN)
 
@@ -160,9 +160,9 @@ class OutstandingCommands:
         self.sessions[session_id] = SessionCommands(next_sequence)
 
     def detach(self, session_id: int) -> None:
-        """Forget what a session has outstanding: it went elsewhere, or ended.
+        """Drop the outstanding commands of a session that has disconnected or ended.
 
-        What its client sent last still counts, if it would overtake no other client's.
+        Commands that still wait are routed once, unless they could overtake those of other clients.
         """
         gone = self.sessions.pop(session_id, None)
         if gone is not None:
@@ -177,7 +177,7 @@ class OutstandingCommands:
         self.closes.pop(session_id, None)
 
     def expected(self, session_id: int) -> int:
-        """The sequence that the session's next frame must begin with."""
+        """Return the sequence number with which the session's next frame must begin."""
         return self.sessions[session_id].next_sequence
 
     def in_flight(self, session_id: int) -> int:
@@ -186,17 +186,14 @@ class OutstandingCommands:
         return session.next_sequence - session.groups[0][0] if session.groups else 0
 
     def route_again(self, session_id: int, now: float) -> None:
-        """The log did not take a session's commands in order.
-
-        Route what is outstanding once more, soon.
-        """
+        """Schedule an early retry, because a session's commands were deferred during apply."""
         session = self.sessions.get(session_id)
         if session is not None:
             session.since = now - self.retry_s
             self.check_at = min(self.check_at, now + self.retry_s / 16)
 
     def hold(self, session_id: int, now: float) -> None:
-        """The log keeps no more answers for a session: route nothing of it until `release`."""
+        """Stop routing a session's commands until `release`, because its result buffer is full."""
         session = self.sessions.get(session_id)
         if session is not None:
             self.held.setdefault(session_id, now)
@@ -204,16 +201,16 @@ class OutstandingCommands:
             self._has_left(session_id)
 
     def release(self, session_id: int) -> None:
-        """The session has acknowledged its answers: route what is outstanding."""
+        """Resume routing for a held session, which has now acknowledged its results."""
         del self.held[session_id]
         if self.sessions[session_id].groups:
             self.waiting[session_id] = self._round
 
     def is_full(self, session_id: int, size_bytes: int) -> bool:
-        """Whether so many more bytes of a session's commands are too many.
+        """Return whether `size_bytes` more would exceed the session's or the server's limit.
 
-        The last quarter of the room is for sessions that have little here, so that those who send
-        much do not keep them out. Where nothing waits, there is room for any frame.
+        The last quarter of the server's capacity is reserved for sessions with few outstanding
+        bytes, so that heavy writers cannot starve them. If nothing is outstanding, any frame fits.
         """
         if not self.size_bytes:
             return False
@@ -228,22 +225,23 @@ class OutstandingCommands:
         return all_bytes > self.bytes_max or (is_last and own_bytes > self.bytes_max // LITTLE)
 
     def must_wait(self, session_id: int, size_bytes: int) -> bool:
-        """Whether a session's next commands wait with the client until others are answered.
+        """Return whether a session's next frame must stay unprocessed until capacity is free.
 
-        Those of a held session do not: behind them may come what it acknowledges.
+        Frames of a held session never wait, because the acknowledgement that ends the hold may
+        follow them on the connection.
         """
         if session_id not in self.sessions or session_id in self.held:
             return False
         return self.is_full(session_id, size_bytes)
 
     def skip_to(self, session_id: int, sequence: int) -> None:
-        """A session goes on from there: what lies before was applied without coming this way."""
+        """Advance to `sequence`, because the commands before it were applied by another route."""
         session = self.sessions[session_id]
         assert sequence > session.next_sequence, f"{sequence} is not behind {session.next_sequence}"
         session.next_sequence = sequence
 
     def add_commands(self, session_id: int, group: Group, now: float) -> None:
-        """Take the next commands of a session."""
+        """Queue a session's next group of commands for routing."""
         session = self.sessions[session_id]
         group.arrived_at = now
         session.groups.append((session.next_sequence, group))
@@ -257,7 +255,7 @@ class OutstandingCommands:
             self.waiting[session_id] = self._round
 
     def rewrite_queued(self, session_id: int, rewrite: Callable[[int, Group], Group]) -> None:
-        """Replace each group that waits for room with `rewrite(first sequence, group)`."""
+        """During a backlog, replace each unrouted group with `rewrite(first sequence, group)`."""
         if not self.is_crowded:
             return
         session = self.sessions[session_id]
@@ -271,7 +269,7 @@ class OutstandingCommands:
                 self.size_bytes += growth
 
     def answered(self, session_id: int, last_sequence: int, now: float) -> None:
-        """Commands up to `last_sequence` were applied here."""
+        """Remove a session's commands up to `last_sequence`, which this server has applied."""
         session = self.sessions.get(session_id)
         if session is None:
             return
@@ -292,39 +290,40 @@ class OutstandingCommands:
             self._has_left(session_id)
 
     def add_open(self, secret_hash: bytes, group: Group) -> None:
-        """Take an opening; the connection that waits for it is known by the hash."""
+        """Queue a request to open a session. `secret_hash` identifies it until it has an ID."""
         self.opens[secret_hash] = self.first[secret_hash] = group
 
     def forget_open(self, secret_hash: bytes) -> None:
-        """The session is open, or its client has left."""
+        """Drop an open request, because it was applied or its client has disconnected."""
         self.opens.pop(secret_hash, None)
         self.first.pop(secret_hash, None)
 
     def add_close(self, session_id: int, group: Group) -> None:
-        """Take a closing."""
+        """Queue a request to close a session, after the session's waiting commands."""
         self.closes[session_id] = group
         if session_id not in self.waiting:
             self.first[session_id] = group
 
     def add_findings(self, group: Group) -> None:
-        """Take what this server itself has to say, in the place of what it said before."""
+        """Queue this server's report of state machine faults, replacing any unrouted one."""
         self.first[FINDINGS] = group
 
     def add_report(self, session_id: int, group: Group) -> None:
-        """Take what somebody says of a session that was lost. It is routed once."""
+        """Queue a report on why a session was lost. It is not retried."""
         self.first["loss", session_id] = group
 
     def add_process_exit(self, session_id: int, group: Group) -> None:
-        """Take the report that a session's process has exited. It is routed once."""
+        """Queue the report that a session's process has exited. The caller handles retries."""
         self.first["exit", session_id] = group
 
     def take(self, route: object, now: float, *, is_full: bool = False) -> list[Group]:
-        """Groups to route now: what has arrived, and whatever has to be routed again.
+        """Return the groups to route now: new ones, and those that are due for a retry.
 
-        At most ROUTE_BYTES, or one group, and nothing while the way `is_full`; the others stay.
+        The result is limited to about ROUTE_BYTES, but a group is never split. It is empty if the
+        link to the leader `is_full`.
 
-        `route` is anything that changes when groups routed before may have been lost; None when
-        there is no way now.
+        `route` is any value that changes whenever routed groups may have been lost. It is None if
+        there is currently no route.
         """
         if route is not None and (route != self._route or now >= self.check_at):
             self._repeat(now, 0.0 if route != self._route else self.retry_s)
@@ -355,7 +354,7 @@ class OutstandingCommands:
         return taken
 
     def _take_all(self, taken: list[Group], now: float) -> None:
-        """Take all commands, as they came: the usual."""
+        """Append all waiting commands to `taken`. This is the fast path for a short queue."""
         for session_id in self.waiting:
             session = self.sessions[session_id]
             if not session.routed:
@@ -370,7 +369,7 @@ class OutstandingCommands:
         self.waiting.clear()
 
     def _take_turns(self, taken: list[Group], now: float) -> None:
-        """Take commands: in the order of the rounds, and within one in that of arrival."""
+        """Append waiting commands to `taken`, ordered by round and then by arrival."""
         turns = [
             (self._turn_of(session_id), number, session_id)
             for number, session_id in enumerate(self.waiting)
@@ -398,43 +397,41 @@ class OutstandingCommands:
                 taken.append(self.closes[session_id])
 
     def _has_left(self, session_id: int) -> None:
-        """Nothing of a session waits any more; its closing, if it did, is behind nothing now."""
+        """Remove a session from `waiting`, and queue its close request if it has one."""
         if session_id in self.waiting:
             del self.waiting[session_id]
             if session_id in self.closes:
                 self.first[session_id] = self.closes[session_id]
 
     def _turn_of(self, session_id: int) -> tuple[int, bool]:
-        """The round in which a session's next group leaves; a large one at the end of it."""
+        """Return the sort key of a session's next group: by round, with large groups last."""
         session = self.sessions[session_id]
         is_large = len(session.groups[session.routed][1].payload) > ROUND_BYTES
         return self._end_of_turn(session_id) // ROUND_BYTES, is_large
 
     def _end_of_turn(self, session_id: int) -> int:
-        """Where a waiting session's next group ends in the rounds.
+        """Return the virtual finish time of a waiting session's next group, in bytes.
 
-        Counted from the round in which it began to wait: counted from the present one, a large
-        group would stay ahead for as long as there are small ones.
+        It is measured from the round in which the session began to wait. If it were measured from
+        the current round, a stream of small groups could postpone a large one forever.
         """
         session = self.sessions[session_id]
         begin_bytes = max(session.turn_bytes, self.waiting[session_id] * ROUND_BYTES)
         return begin_bytes + len(session.groups[session.routed][1].payload)
 
     def take_keep_alives(self) -> list[list[int]]:
-        """The keep-alives of this turn, at most one a session."""
+        """Remove and return the queued keep-alives, at most one per session."""
         keep_alives, self.keep_alives = self.keep_alives, {}
         return list(keep_alives.values())
 
     def retry_at(self) -> float | None:
-        """When `take` must be called again even if nothing arrives; None: nothing to route, or no
-        way to route it.
-        """
+        """Return when `take` must check for retries, or None if none is possible or needed."""
         if self._route is None:
-            return None  # or the loop would spin until there is a leader
+            return None  # a deadline would make the loop spin until there is a leader
         return self.check_at if self.size_bytes or self.opens or self.closes else None
 
     def _repeat(self, now: float, older_than_s: float) -> None:
-        """Let wait again what has been on its way for so long without an answer."""
+        """Requeue commands with no result for `older_than_s`, and all open and close requests."""
         oldest = now
         for session_id, session in self.sessions.items():
             if session.routed and now - session.since < older_than_s:
@@ -448,7 +445,7 @@ class OutstandingCommands:
         self.first.update((one, group) for one, group in closes if one not in self.waiting)
 
     def _take_back(self, session: SessionCommands) -> None:
-        """Nothing of a session is on its way any more."""
+        """Mark all of a session's groups as no longer in flight."""
         for _, group in islice(session.groups, session.routed):
             self.under_way_bytes -= len(group.payload)
             self.under_way_count -= group.count

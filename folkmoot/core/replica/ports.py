@@ -20,37 +20,39 @@ Post = Callable[[NodeId, bytes], None]
 
 
 class StoragePort(SnapshotPort, Protocol):
-    """The storage, as the replica writes to it. What is done comes back as `Replica.durable`."""
+    """The replica's interface to storage. Completed writes are reported to `Replica.durable`."""
 
     def submit(self, writes: Sequence[Write]) -> bool:
-        """Write these, after all that came before; say whether the loop does that itself, now, so
-        that `settle` follows this turn.
+        """Queue writes, in order after all earlier ones.
+
+        Returns True if the server's loop performs them inline, in which case it calls
+        `Replica.settle` right after this turn.
         """
 
     def read(self, first_index: int, bytes_max: int) -> list[Batch]:
-        """Batches from the one that holds `first_index`."""
+        """Read batches from the log, starting with the one that contains `first_index`."""
 
     def usage(self) -> DiskUsage:
         """Measure the data directory and its disk."""
 
     def status(self) -> dict[str, Any]:
-        """Plain data for operators."""
+        """Return the storage section of the status report."""
 
 
 class PeerPort(Protocol):
     """The links to other members. Sending never blocks.
 
-    A frame for a member that is away is dropped.
+    Frames for a disconnected member are dropped.
     """
 
     def send(self, node_id: NodeId, data: bytes) -> None:
-        """Send whole frames."""
+        """Send one or more complete frames to a member."""
 
     def is_full(self, node_id: NodeId) -> bool:
-        """Whether so much is unsent that what can wait should; a turn follows when it is not."""
+        """Return whether the link's send buffer is full. The driver runs a turn once it drains."""
 
     def follow(self, configuration: Configuration) -> None:
-        """Keep links to its members from now on, and for a while to those that have left."""
+        """Maintain links to the members of `configuration`, and briefly to removed members."""
 
     def greet(self) -> None:
-        """Say hello again where the two sides could not come to speak yet: this one has news."""
+        """Repeat the handshake on links that are not up yet, after this server's HELLO changed."""

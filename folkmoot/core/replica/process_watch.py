@@ -1,8 +1,10 @@
-"""Decides which sessions get the process lifetime, and reports when their processes exit.
+"""Ends the sessions of local processes when those processes exit.
 
 Pure: no I/O, no clock, no randomness.
 
-Only the member that opened such a session, its witness, can see the proof in its data directory.
+A session with the *process lifetime* lasts as long as its client's process, instead of timing out.
+The process shows that it is alive by holding a *proof*, a file lock in the data directory. Only the
+member that opened the session, called its *witness*, can see that lock.
 """
 
 from __future__ import annotations
@@ -17,20 +19,22 @@ from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.state.sessions.table import PROCESS_LEVEL, encode_process_exit
 
 POLL_S = 0.04
-"""Proofs are polled because a socket can outlive its process in a fork, or be closed earlier."""
+"""The interval for polling the clients' file locks. A socket cannot show that a process is alive: a
+forked child may keep it open, or the process may close it early.
+"""
 POLL_PER_SESSION_S = 0.0002
 """Above 200 sessions the interval grows, so that polling takes a bounded share of the CPU."""
 RETRY_S = 0.5
 
 
 class ProcessWatch:
-    """Watches the proofs of the sessions that this member witnesses."""
+    """Polls the file locks of the process-lifetime sessions that this member opened."""
 
     def __init__(self, local: LocalMember, outstanding: OutstandingCommands) -> None:
         self._local = local
         self._outstanding = outstanding
         self.running: Callable[[Iterable[bytes]], set[bytes] | None] = lambda _: None
-        """Selects the secret hashes whose proofs are held. None means unknown."""
+        """Returns the given secret hashes whose processes are alive, or None if that is unknown."""
         self.due_at = math.inf
         self._reported: dict[int, float] = {}
         """When the exit of each session's process was last reported."""
@@ -38,7 +42,8 @@ class ProcessWatch:
     def witness_for(self, secret_hash: bytes) -> int:
         """Return this member's ID if a new session gets the process lifetime, otherwise 0.
 
-        With other members, the loss of this host would leave the session's grants held forever.
+        Only a single-member cluster offers this lifetime. In a larger one, losing this host would
+        leave the session's grants held forever.
         """
         node_id, configuration = self._local.node_id, self._local.raft.configuration
         if configuration.members.keys() != {node_id} or not self.running([secret_hash]):
@@ -48,7 +53,7 @@ class ProcessWatch:
         return node_id
 
     def turn(self, now: float) -> None:
-        """Report the sessions whose proofs have ended."""
+        """Queue an exit report for each session whose process has released its file lock."""
         local, sessions = self._local, self._local.multiplexer.sessions.witnessed.values()
         if now < self.due_at < math.inf:
             return
@@ -57,7 +62,8 @@ class ProcessWatch:
         running = self.running(one.secret_hash for one in own) if own else None
         exited = [] if running is None else [one for one in own if one.secret_hash not in running]
         if local.raft.is_leader_ready:
-            # An operator has removed the witness, and then ended the session.
+            # If an operator removed the member that watched a session and then ended the session,
+            # the leader reports the exit in that member's place.
             members = local.raft.configuration.members
             exited += [one for one in sessions if one.ended and one.witness not in members]
         self._reported = {one.id: self._reported.get(one.id, -math.inf) for one in exited}

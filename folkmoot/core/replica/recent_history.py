@@ -11,7 +11,7 @@ from folkmoot.core.raft.state import State
 from folkmoot.core.util.recent import RecentValues
 
 _TRANSFER_TIMEOUTS = 2
-"""An election that is won within this many election timeouts of a transfer was caused by it."""
+"""An election won within this many election timeouts of a leadership transfer is no failover."""
 
 
 class RecentHistory:
@@ -36,7 +36,7 @@ class RecentHistory:
             self._sessions_lost.add(lost, now)
 
     def session_abandoned(self, now: float) -> None:
-        """Count a session that its client gave up in an outage, and closed before it expired."""
+        """Count a session that its client abandoned in an outage, and closed before it expired."""
         self._sessions_lost.add(1, now)
 
     def status(self, now: float) -> dict[str, object]:

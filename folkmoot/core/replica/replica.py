@@ -1,4 +1,4 @@
-"""A server without an event loop: creates the parts and runs them in order, one turn at a time.
+"""A server without an event loop: creates the components and runs them, one turn at a time.
 
 Pure: no I/O, no clock, no randomness.
 
@@ -103,8 +103,8 @@ entries together takes less CPU time than applying one after each sync."""
 class Replica:
     """One member: consensus, the replicated state, and its clients' connections.
 
-    - `multiplexer.index <= raft's committed and durable index`, always.
-    - Only what was applied here is told to clients of this server.
+    - `multiplexer.index` never exceeds Raft's commit index or its durable index.
+    - Clients receive only results and events that this server has applied.
     """
 
     def __init__(
@@ -120,7 +120,8 @@ class Replica:
         is_persistent: bool = False,
     ) -> None:
         self.config = config = attrs.evolve(config, limits=multiplexer.limits)
-        """With the limits of the cluster (core/snapshot/bootstrap.py)."""
+        """The node's settings, with the cluster's replicated limits (core/snapshot/bootstrap.py).
+        """
         self.node_id, self.raft = config.node_id, raft
         self.due_at = self._leader_since = clock()
         """When `turn` must be called next even if nothing arrives (seconds, by `clock`)."""
@@ -137,7 +138,7 @@ class Replica:
             limits.pending_bytes_max, limits.session_window_bytes, retry_s, timings=self.timings
         )
         self.free_memory: Callable[[], int | None] = lambda: None
-        """Bytes of memory that this process may still take; None: unknown."""
+        """Returns how many more bytes this process may allocate, or None if that is unknown."""
         self.space = SpaceMonitor(self.local, storage, self.timer, self._free_memory, self.post)
         known = multiplexer.known_faults
         self.findings = Findings(config.node_id, retry_s, multiplexer.index, known)
@@ -158,17 +159,18 @@ class Replica:
         self.member_types = MemberTypes(directory.calls(), directory.level_rules)
         self.member_types.follow(self.node_id, raft.configuration, raft.committed_configuration)
         self._outbox: dict[NodeId, list[bytes]] = {}
-        """Frames of this turn for other members."""
+        """The frames queued for each member during this turn."""
         self._told_leader: NodeId | None = None
         self._wants_commit = False
-        """Whether clients of this server may wait for what is to be applied."""
+        """Whether this server has sessions or pending reads, and so needs commits promptly."""
         self._defers_apply = False
-        """Entries that no client waits for are left to `settle`, or to the next turn."""
+        """Whether applying is postponed to `settle` or the next turn, unless a client is waiting.
+        """
         self._defer_until = self.due_at
         self.on_applied: Callable[[], None] | None = None
         """Called after a turn has applied entries, before their results are sent."""
         self.applicable = 0
-        """The last entry that is committed, and durable here."""
+        """The highest index that is both committed and durable on this server."""
         self.storage_tasks = StorageMaintenance(
             self.local,
             storage,
@@ -339,40 +341,41 @@ class Replica:
         return self.local.multiplexer
 
     def _free_memory(self) -> int | None:
-        """Ask `free_memory`, which is set after this object was made."""
+        """Call `free_memory` indirectly, because the driver sets it after construction."""
         return self.free_memory()
 
     def _trace(self, event: object) -> None:
-        """Pass an event on to `trace`, which is set after this object was made."""
+        """Call `local.trace` indirectly, because the driver sets it after construction."""
         self.local.trace(event)
 
     @property
     def cluster_id(self) -> bytes:
-        """What guards every connection; empty while the cluster has not begun."""
+        """The cluster ID, which handshakes verify. Empty until the cluster has formed."""
         return self.lifecycle.cluster_id
 
     @property
     def is_drained(self) -> bool:
-        """Whether an operator wants it to serve no clients and not to lead."""
+        """Whether an operator has told this server to refuse sessions and avoid leading."""
         return self.peer_handshake.own.is_drained
 
     def _why_closed(self) -> str:
-        """Return why this server takes no sessions, or an empty string."""
+        """Return why this server refuses sessions, or an empty string if it accepts them."""
         if self.is_drained:
             return "this server is drained"
         return "this server's disk is full" if self.space.is_refusing else ""
 
     def _dismiss_sessions(self) -> None:
-        """Send clients to other servers: this one cannot store their commands to answer them."""
+        """Disconnect all sessions: with a full disk, this server cannot apply their commands."""
         for connection in list(self.table.by_session.values()):
             self.table.refuse(connection, Unavailable("this server's disk is full"))
 
-    # inputs
+    # -- inputs ------------------------------------------------------------------------------------
 
     def peer_frame(self, sender: NodeId, frame_type: int, body: bytes, now: float) -> None:
-        """Take one frame of another member.
+        """Handle one frame from another member.
 
-        Raises RemoteProtocolError or NotAMember: its link must close, and say so.
+        Raises RemoteProtocolError or NotAMember. The caller must then send the error to that member
+        and close the link.
         """
         if frame_type < FORWARD:
             message = decode_consensus(frame_type, body)
@@ -410,9 +413,9 @@ class Replica:
         self.timer.look()
 
     def peer_up(self, node_id: NodeId, told: Mapping[str, Any]) -> None:
-        """A link to a member came up: what was forwarded over the old one may be lost.
+        """Handle a new link to a member. Groups forwarded over the previous link may be lost.
 
-        `told` is what it says of its machines in WELCOME.
+        `told` holds the details of the member's WELCOME, including the state machines it supports.
         """
         self.peer_handshake.regained(node_id, told)
         self.member_types.heard(node_id, told.get("types", {}), told.get("calls"))
@@ -424,22 +427,22 @@ class Replica:
         self.timer.look()
 
     def peer_down(self, node_id: NodeId) -> None:
-        """The link to a member is down."""
+        """Handle the loss of the link to a member."""
         self.member_types.left(node_id)
         self.peer_handshake.lost(node_id)
         self.space.cluster.peer_down(node_id)
         self.timer.look()
 
     def durable(self, number: int, now: float) -> None:
-        """Writes up to `number` are on disk."""
+        """Record that all writes up to write number `number` are on disk."""
         self.raft.durable(number, now)
 
     def settle(self, now: float) -> None:
-        """Go on with what waited for a write that is durable now: half a turn.
+        """Finish a turn after its write has become durable, without processing new input.
 
-        After most writes a leader has nothing to say before its followers have answered, and a
-        follower nothing but its reply. Then there is time to apply what no client here waits for.
-        A follower may leave that to a later turn, at the latest to the one for the next heartbeat.
+        A full turn is rarely needed at this point: a leader is waiting for its followers, and a
+        follower only has to send its acknowledgement. The idle time is used to apply entries that
+        no local client waits for. A follower may postpone those, at most until the next heartbeat.
         """
         self._defers_apply = (
             now < self._defer_until
@@ -448,12 +451,12 @@ class Replica:
             and self.applicable - self.local.multiplexer.index < DEFER_ENTRIES
         )
         self._pass_on(now)
-        # A disk that took long is a stall as any other: the next turn has to see that it is late.
+        # A slow write counts as a stall. Keep a missed deadline, so the next turn detects it.
         was_due = min(self.due_at, now)
         self.due_at = was_due if self._is_behind else max(self.timer.due_at, was_due)
 
     def replay_towards(self, committed: int) -> None:
-        """Before the first turn, apply the next entries of a log that is committed this far."""
+        """Replay the next part of the log before the first turn, at most up to `committed`."""
         now = self.local.clock()
         if self.raft.state.commit_index < committed:
             self.raft.state.commit_to(committed)
@@ -462,12 +465,12 @@ class Replica:
         self.applier.apply(committed, now)
         self.due_at = self.local.clock()
 
-    # the turn
+    # -- the turn ----------------------------------------------------------------------------------
 
     def turn(self, now: float) -> None:
-        """Do everything that the inputs since the last turn call for.
+        """Run one iteration of the main loop, processing the inputs since the previous one.
 
-        What is not about operations costs an ordinary turn nothing: see `Maintenance`.
+        Periodic tasks run only if one is due, so they cost other turns nothing. See `Maintenance`.
         """
         self.counts.turns += 1
         self._defers_apply = False
@@ -491,11 +494,12 @@ class Replica:
                 self._flush_peers()
             if clients.answers.unflushed:
                 clients.answers.flush()
-        is_behind = not self._defers_apply and self._is_behind  # else `settle` looks
+        # `settle` checks this if applying was deferred.
+        is_behind = not self._defers_apply and self._is_behind
         self.due_at = now if is_behind else max(self.timer.due_at, now)
 
     def _pass_on(self, now: float) -> None:
-        """Send and write what follows, apply what is committed, and tell the clients of it."""
+        """Issue Raft's messages and writes, apply committed entries, and send client output."""
         ready, answers, reads = self.raft.ready(), self.clients.answers, self.reads
         if ready.is_news:
             self._take_effects(ready)
@@ -505,7 +509,8 @@ class Replica:
         if is_waited_for is not self._wants_commit:
             self._wants_commit = is_waited_for
             self.raft.set_commit_interest(is_waited_for)
-        # The leader waits for the sync: what no client waits for, `settle` applies behind that.
+        # The leader is waiting for this server's disk sync. Unless a local client needs the
+        # entries, `settle` applies them after the sync.
         may_apply = (
             is_waited_for or not self._defers_apply
         ) and not self.storage_tasks.is_installing
@@ -515,13 +520,13 @@ class Replica:
             if self.on_applied is not None:
                 self.on_applied()
             if self.maintenance.awaits_office and self.raft.is_leader_ready:
-                self.timer.look()  # what has waited for that can be proposed
+                self.timer.look()  # this leader can now propose the waiting commands
         if answers.ready or answers.unflushed or (reads.count and reads.are_near):
             answers.turn()
 
     @property
     def _is_behind(self) -> bool:
-        """Whether there is more to do than one turn takes."""
+        """Whether work remains that needs another turn immediately."""
         clients, own = self.clients, self.outstanding
         has_unapplied = self.local.multiplexer.index < self.applicable
         return bool(
@@ -541,18 +546,18 @@ class Replica:
                 self.timer.by(retry_at)
 
     def _begin_round(self, now: float) -> None:
-        """Ask up to where all reads that have come must have been applied here."""
+        """Request one read index from Raft for all unconfirmed reads."""
         token = self.reads.begin_round()
         try:
             self.raft.read_index(token, now)
         except Overloaded:
-            self.reads.lost(token)  # so many rounds are under way: with a later one
+            self.reads.lost(token)  # too many rounds in flight: retry with a later one
 
     def _take_effects(self, ready: Ready) -> None:
         self.applicable = ready.commit_index
         encoded, frame = None, b""
         for node_id, message in ready.messages:
-            if message is not encoded:  # the same goes to all followers, mostly
+            if message is not encoded:  # followers usually get the same message
                 encoded, frame = message, encode_consensus(message)
             self.post(node_id, frame)
         if ready.writes:
@@ -561,7 +566,7 @@ class Replica:
             batches = self.storage.read(read.first_index, read.bytes_max)
             self.raft.log_read(read.peer, batches)
             if batches:
-                self.timer.look()  # the next turn sends them: not only at the next heartbeat
+                self.timer.look()  # send them in the next turn, without waiting for a heartbeat
         for state in ready.reads:
             self.reads.confirmed(state.token, state.index)
         for token in ready.reads_lost:
@@ -572,7 +577,7 @@ class Replica:
                 self.timer.look()
 
     def post(self, node_id: NodeId, frame: bytes) -> None:
-        """Send a frame to another member, with all others of this turn."""
+        """Queue a frame for another member. The frames of one turn are sent together."""
         frames = self._outbox.get(node_id)
         if frames is None:
             self._outbox[node_id] = [frame]
@@ -580,7 +585,10 @@ class Replica:
             frames.append(frame)
 
     def _flush_peers(self) -> None:
-        """One write per member; it leaves before this turn's own disk write begins (§10.2.1)."""
+        """Send each member its queued frames in one write.
+
+        They leave before this turn's disk write begins, so the two run in parallel (§10.2.1).
+        """
         outbox, self._outbox = self._outbox, {}
         for node_id, frames in outbox.items():
             self.peers.send(node_id, frames[0] if len(frames) == 1 else b"".join(frames))
@@ -595,5 +603,5 @@ class Replica:
             self.timer.look()
 
     def add_connection(self, connection: ClientConnection) -> None:
-        """Take a client's connection: it has `hello_timeout_s` to say who it is."""
+        """Register a client connection, which must send HELLO within `hello_timeout_s`."""
         self.table.add(connection)

@@ -1,6 +1,6 @@
-"""The way of commands into the log: proposed where this server leads, else forwarded to the leader.
+"""Routes commands to the log: the leader proposes them, and a follower forwards them to it.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/replica/replica.py`.
+Pure: no I/O, no clock, no randomness.
 
 The leader also proposes entries of its own: see `core/replica/session_expiry.py`.
 """
@@ -29,15 +29,15 @@ from folkmoot.core.state.sessions.table import decode_keep_alive, encode_close, 
 from folkmoot.core.types import GATEWAY_NAME_PREFIX, NodeId
 
 BATCH_ENTRIES_MAX = 2048
-"""A batch is applied in one turn, so it is no longer, however small its entries are. (One group, a
-client's frame, stays whole.)
+"""The maximum number of entries in a batch, however small, because a batch is applied in one turn.
+A single group (one client frame) is never split, and may exceed this.
 """
 WAIT_SHARE = 10
-"""A sign of life waits with the leader for others, or for the next heartbeat, as each entry costs a
-sync on all members; but for no more than this part of its session's timeout.
+"""A keep-alive may be delayed by at most its session's timeout divided by this number. Each batch
+costs a disk sync on all members, so the leader holds keep-alives until the next batch or heartbeat.
 """
 TURN_BOUNDS_MS = tuple(round(0.1 * 1.25**step, 3) for step in range(40))
-"""Turns are counted by how long they took: upper bounds of the classes, the last one has none."""
+"""Upper bounds of the histogram buckets for turn durations. A final bucket is unbounded."""
 
 
 @lazy_attrs.define
@@ -48,7 +48,7 @@ class Counts:
     entries_applied: int = 0
     batches_proposed: int = 0
     groups_dropped: int = 0
-    """Forwarded groups that were out of order or refused here; they come again."""
+    """Groups that the leader dropped as out of order, duplicate or over a limit. Senders retry."""
     stalls: int = 0
     late_turns: int = 0
     sessions_lost: int = 0
@@ -56,15 +56,17 @@ class Counts:
     resyncs: int = 0
     dead_letters_dropped: int = attrs.field(default=0, kw_only=True)
     access_denied: int = 0
-    """By access control. Not what is denied when applied: all servers do that, and replay it."""
+    """Requests that `AccessControl` denied. Denials during apply are excluded, because every server
+    and every replay would count them again.
+    """
     longest_turn_s: float = 0.0
     busy_s: float = 0.0
-    """Time spent in turns; told by the driver, which has a clock for it."""
+    """Total time spent in turns, as measured by the driver, and in reads between turns."""
     turns_by_ms: list[int] = attrs.field(factory=lambda: [0] * (len(TURN_BOUNDS_MS) + 1))
-    """Turns in each class of TURN_BOUNDS_MS."""
+    """The histogram of turn durations, with the buckets of TURN_BOUNDS_MS."""
 
     def turn_ms(self, share: float) -> float:
-        """Return how long (ms) that share of the turns took at most, up to the next bound."""
+        """Return the `share` quantile of turn durations in ms, rounded up to a bucket bound."""
         left = share * sum(self.turns_by_ms)
         for count, bound in zip(self.turns_by_ms, TURN_BOUNDS_MS, strict=False):
             left -= count
@@ -73,17 +75,17 @@ class Counts:
         return self.longest_turn_s * 1000
 
     def turn_took(self, elapsed_s: float) -> None:
-        """Count the time of one turn."""
+        """Record the duration of one turn."""
         self.busy_s += elapsed_s
         self.turns_by_ms[bisect_left(TURN_BOUNDS_MS, elapsed_s * 1000)] += 1
         self.longest_turn_s = max(self.longest_turn_s, elapsed_s)
 
 
 class Router:
-    """The way of commands, openings, closings and keep-alives on one server.
+    """Proposes or forwards one server's commands, session requests and keep-alives.
 
-    - A session's commands are proposed in the order of their sequences.
-    - What is dropped here is outstanding on the server that it came from, and comes again.
+    - A session's commands are proposed in sequence order.
+    - A command that is dropped here is still outstanding on its client's server, which resends it.
     """
 
     def __init__(
@@ -95,9 +97,10 @@ class Router:
         is_full: Callable[[NodeId], bool],
         is_unsettled: Callable[[float], bool],
     ) -> None:
-        """`is_full` says whether the link to a member has so much unsent that groups wait.
+        """Create a router.
 
-        `is_unsettled` says whether a proposal gets FLAG_UNSETTLED.
+        `is_full` returns whether the send buffer of the link to a member is full. `is_unsettled`
+        returns whether a new batch needs FLAG_UNSETTLED.
         """
         self.config = local.config
         self.raft = local.raft
@@ -111,24 +114,25 @@ class Router:
         self._is_full = is_full
         self._keep_alives: list[list[int]] = []
         self._is_hurried = False
-        """One of the signs of life cannot wait for others."""
+        """Whether a queued keep-alive is too urgent to wait for the next batch or heartbeat."""
         self._next_sequence: dict[int, int] = {}
-        """Session id -> the sequence that its next group must begin with; of this term."""
+        """The next sequence number to propose, by session ID. It is reset in each term."""
         self._leading_term = 0
         self._peer_epochs: dict[NodeId, int] = {}
         self._throttle = CommandThrottle()
         self._expiry = SessionExpiry(local.raft)
         self.boot_id = b""
-        """Identifies the origin of `now`, if that clock also runs while this server is stopped."""
+        """Identifies the boot that `now` counts from, if that clock runs while this server is down.
+        """
         self.dead_origins: set[str] = set()
-        """Origins whose clients are all known to have died. Their sessions are closed once, before
-        anything else is proposed, unless they wait for an heir, belong to a gateway or have a
-        process proof, which decides instead.
+        """Connection origins whose clients are all known to have died. The leader closes their
+        sessions once, before it proposes anything else. It spares sessions that are handing over
+        their locks, belong to a gateway, or are monitored by `ProcessWatch`.
         """
 
     @property
     def is_due(self) -> bool:
-        """Whether anything waits for its way into the log."""
+        """Whether anything is waiting to be proposed or forwarded."""
         own = self.outstanding
         return bool(
             own.waiting
@@ -140,7 +144,7 @@ class Router:
 
     @property
     def is_behind(self) -> bool:
-        """Whether more is to be routed, and can be, in the next turn."""
+        """Whether groups are waiting that the next turn could route."""
         if not self.outstanding.is_behind:
             return False
         leader = self.raft.leader
@@ -148,11 +152,11 @@ class Router:
         return is_here or (leader is not None and not self._is_full(leader))
 
     def peer_up(self, node_id: NodeId) -> None:
-        """A link to a member came up: what was forwarded over the old one may be lost."""
+        """Record a new link to a member, so that groups forwarded over the old one are resent."""
         self._peer_epochs[node_id] = self._peer_epochs.get(node_id, 0) + 1
 
     def forget(self, session_id: int) -> None:
-        """A session has ended, or the log did not take its commands: they may come again."""
+        """Forget a session's next sequence number, after it ended or its commands were deferred."""
         self._next_sequence.pop(session_id, None)
 
     def deadline(self, now: float) -> float:
@@ -161,34 +165,34 @@ class Router:
 
     @property
     def is_ending_sessions(self) -> bool:
-        """Whether sessions that are to end are on their way through the log."""
+        """Whether a session expiry or a TICK that this leader proposed is still unapplied."""
         return self._expiry.is_under_way(self._local.multiplexer)
 
     @property
     def is_deadline_in_log(self) -> bool:
-        """Whether an entry that is not applied yet will fire the machines' first deadline."""
+        """Whether an unapplied entry will trigger the state machines' earliest deadline."""
         return self._expiry.is_left_to_log(self._local.multiplexer)
 
     def keep_alive(self, session_id: int) -> None:
-        """A sign of life of this session has come: say whether it can wait."""
+        """Mark a new keep-alive as urgent, unless its session can afford to wait a heartbeat."""
         session = self._local.multiplexer.sessions.get(session_id)
         heartbeat_ms = 1000 * self.config.raft.heartbeat_s
         if session is None or session.timeout_ms < WAIT_SHARE * heartbeat_ms:
             self._is_hurried = True
 
     def notice_stall(self, now: float, late_s: float) -> None:
-        """A leader that stood still gives its sessions the lost time first.
+        """Postpone session expiry if this leader has stalled, making the turn `late_s` late.
 
-        Their signs of life wait in its sockets.
+        Keep-alives that arrived during the stall are still unread in its sockets.
         """
         if late_s > self.config.raft.election_timeout_s / 2 and self.raft.role is Role.LEADER:
             self.counts.stalls += 1
             self._expiry.grant(now, late_s)
 
     def route(self, now: float, *, is_look: bool = True) -> tuple[NodeId, list[Group]] | None:
-        """Propose what is to be proposed here; return what is to be forwarded, and to whom.
+        """Propose the pending groups, or on a follower return the leader and the groups to forward.
 
-        `is_look`: sessions may have expired.
+        `is_look` is true in maintenance turns, in which a leader also checks for expired sessions.
         """
         raft, state = self.raft, self.raft.state
         if state.role is Role.LEADER:
@@ -217,14 +221,13 @@ class Router:
 
     def _hold_commands(self, now: float) -> None:
         """Keep commands that this leader cannot propose yet; forwarded ones only up to a limit."""
-        self.outstanding.take(None, now)  # no way yet, so nothing to be reminded of
+        # Report that there is no route, which stops the retry timer.
+        self.outstanding.take(None, now)
         if self.forwarded_bytes > self.config.limits.pending_bytes_max:
-            self.counts.groups_dropped += len(self._take_all_forwarded())  # it comes again
+            self.counts.groups_dropped += len(self._take_all_forwarded())  # senders retry
 
     def _lead(self, now: float, *, is_look: bool) -> None:
-        """Gather everything that came for the log in this turn into as few batches as the limits
-        allow.
-        """
+        """Propose this turn's groups, in as few batches as the limits allow."""
         groups: list[Group] = []
         if self.dead_origins:
             dead = [
@@ -247,7 +250,8 @@ class Router:
                 fresh = self._take_all_forwarded() + fresh
         are_there = self._keep_alives or self.outstanding.keep_alives
         if are_there and (fresh or is_look or self._is_hurried):
-            # They stand first: one that is here keeps its session, whatever is due by now.
+            # Keep-alives go first, so that they renew their sessions before any expiry in this
+            # batch.
             keep_alives = self._keep_alives + self.outstanding.take_keep_alives()
             self._keep_alives, self._is_hurried = [], False
             groups.append(encode_keep_alive(keep_alives))
@@ -277,22 +281,24 @@ class Router:
         return sift_late(group, shortage, self._local.multiplexer)
 
     def _in_order(self, group: Group) -> bool:
-        """Whether a group may be proposed now: a session's commands go into the log in the order of
-        their sequences.
+        """Return whether a group may be proposed now, and if so advance its session's sequence.
 
-        What comes early is dropped: links are in order and the sender routes everything again, so a
-        gap means that something before it was lost on the way. What comes again while it is in this
-        leader's log, and not applied, is dropped as well: a disk that is slow for a while would
-        else get the same megabytes every second. Apply checks again on every server; this only
-        keeps useless entries out of the log.
+        A group that follows a gap is dropped. Links preserve order, so an earlier group was lost,
+        and the sender will resend both. A duplicate of a group that is in this leader's log but not
+        yet applied is also dropped, or a slow disk would be sent the same megabytes with every
+        retry.
+
+        This only keeps useless entries out of the log. Every server checks the order again when it
+        applies them.
         """
         if group.kind != Kind.COMMANDS:
             return True
         session_id, first, _, _ = COMMANDS_HEADER.unpack_from(group.payload)
         expected = self._next_sequence.get(session_id, 0)
         if first != expected:
-            # More may be applied than was proposed since the log has last refused some: what lay
-            # behind those in the log already, and is in order now that they have come again.
+            # The applied sequence number can be ahead of `_next_sequence`, which is reset when
+            # commands are deferred: copies that were already later in the log may have been applied
+            # since.
             session = self._local.multiplexer.sessions.get(session_id)
             expected = max(expected, 1 if session is None else session.sequence + 1)
         end = first + group.count
@@ -332,7 +338,7 @@ class Router:
     def _refuse(self, groups: list[Group]) -> None:
         """Drop groups that the log cannot take now. The servers that sent them route them again.
 
-        No server repeats a keep-alive, so each session's latest one stays for the next proposal.
+        Keep-alives are never resent, so each session's latest one is kept for the next proposal.
         """
         self.counts.groups_dropped += len(groups)
         self._next_sequence.clear()
@@ -342,7 +348,10 @@ class Router:
                 self._keep_alives += by_session.values()
 
     def _without_new_data(self, groups: list[Group], shortage: Shortage) -> list[Group]:
-        """Replace the commands that add data. Raises if the whole batch must be routed again."""
+        """Replace the commands that add data with StorageFull markers.
+
+        Raises Unavailable or StorageFull if the whole batch must be retried later.
+        """
         has_commands = any(group.kind == Kind.COMMANDS for group in groups)
         if has_commands and self._space.cluster.awaits_successor:
             raise Unavailable("the leader's disk is low, and another member is about to lead")
@@ -352,7 +361,7 @@ class Router:
         return groups
 
     def take_forwarded(self, sender: NodeId, groups: list[Group]) -> None:
-        """Take groups of another member. Raises RemoteProtocolError, and takes none then."""
+        """Queue a member's forwarded groups. Raises RemoteProtocolError before queueing any."""
         check_forwarded(sender, groups)
         for group in groups:
             if group.kind == Kind.KEEP_ALIVE:

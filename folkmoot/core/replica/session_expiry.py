@@ -1,14 +1,16 @@
 """Session expiry: the leader ends sessions that have been silent for their timeout.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/replica/routing.py`, on the server that
-leads. Silence counts in log time, which only entries carry on; so where a machine's deadline is due
-and no entry carries log time past it, the leader proposes a TICK here, too.
+Pure: no I/O, no clock, no randomness.
 
-A TICK also corrects the replicated wall time when the leader's clock jumps. That happens even while
-no key has an `expires_at`, or the first such key would be judged by the old time.
+`Router` drives this on the leader. Timeouts are measured in log time, which advances only with
+entries. If a state machine's deadline is due and no entry would advance log time past it, the
+leader therefore proposes a TICK entry.
 
-A leader that stood still gives its sessions some of the lost time first (bugs G4): their signs of
-life are waiting in its sockets, and those that lost their connection are coming back.
+A TICK also corrects the replicated wall time when the leader's clock jumps. This happens even if no
+key has an `expires_at`, or the first such key would be compared with the old time.
+
+After a stall, the leader gives sessions a grace period (bug G4). Their keep-alives may be unread in
+its sockets, and disconnected clients need time to reconnect.
 """
 
 from __future__ import annotations
@@ -24,38 +26,43 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions.table import encode_expire
 
 GRANTED_MAX_S = 5.0
-"""No more than this: clients that are alive are heard of by then, and locks of dead ones wait."""
+"""The longest grace period after a stall. Live clients have made contact by then, and a longer
+period would delay releasing the locks of dead ones.
+"""
 WALL_ERROR_MAX_MS = 100
 """A larger difference between the replicated wall time and the leader's clock is corrected."""
 
 
 class SessionExpiry:
-    """The entries that a leader proposes by itself.
+    """Creates the leader's own entries: session expiries and clock ticks.
 
-    - While an expiry is in the log and not applied here, no other is proposed.
+    - No expiry is proposed while an earlier one is in the log but not yet applied here.
     """
 
     def __init__(self, raft: Raft) -> None:
         self._raft = raft
         self._proposed_to = 0
-        """Index of the last expiry that was proposed."""
+        """The last log index after the latest expiry or TICK was proposed."""
         self._hold_until = 0
         """Log time before which no session is ended."""
         self._offsets = deque[int](maxlen=3)
-        """The latest measurements of Unix time less log time, in this term."""
+        """The latest measurements of Unix time minus log time, in this term."""
 
     def begin_term(self) -> None:
-        """This server leads in another term: what it proposed before may be lost."""
+        """Reset for a new term as leader, since proposals from earlier terms may be lost."""
         self._proposed_to = 0
         self._offsets.clear()
 
     def grant(self, now: float, lost_s: float) -> None:
-        """Give all sessions more time: this server stood still for so long."""
+        """Postpone all expiries after a stall of `lost_s`, by at most GRANTED_MAX_S."""
         hold = self._raft.leader_time(now) + int(min(lost_s, GRANTED_MAX_S) * 1000)
         self._hold_until = max(self._hold_until, hold)
 
     def due(self, state: Multiplexer, now: float, *, has_entries: bool) -> list[Group]:
-        """Return what is to be proposed now; `has_entries`: others carry log time on anyway."""
+        """Return the expiries and ticks to propose now.
+
+        `has_entries` means that other entries are being proposed, and will advance log time anyway.
+        """
         log_now = self._raft.leader_time(now)
         expiry = self._next_expiry(state)
         groups = []
@@ -71,9 +78,11 @@ class SessionExpiry:
         return groups
 
     def anchor(self, state: Multiplexer, now: float, boot_id: bytes) -> list[Group]:
-        """Return the entry that must open this turn's batch to anchor the lease clock, if any.
+        """Return a TICK that ties log time to the host's boot clock, if leases still need one.
 
-        Only a sole member's clock proves downtime: copies of one virtual machine share a boot ID.
+        It must come first in this turn's batch, and lets leases account for downtime after a
+        restart. Only a sole member can rely on this, because clones of a virtual machine share a
+        boot ID.
         """
         raft = self._raft
         if state.sessions.leases.clock.is_anchored or not raft.configuration.is_alone(
@@ -84,15 +93,15 @@ class SessionExpiry:
         return [Group(Kind.TICK, 1, BOOT_TICK.pack(boot_id, anchor_ms))]
 
     def proposed(self) -> None:
-        """What was due has been proposed."""
+        """Record that the entries from `due` have been proposed."""
         self._proposed_to = self._raft.last_index
 
     def is_under_way(self, state: Multiplexer) -> bool:
-        """Whether an expiry that was proposed is not applied here: no other is due until then."""
+        """Return whether entries from `due` are still unapplied, which blocks further expiries."""
         return state.index < self._proposed_to
 
     def deadline(self, state: Multiplexer, now: float) -> float:
-        """When something will be due, if nothing else comes."""
+        """Return when the next expiry or TICK will be due, assuming no further input."""
         if not self._raft.is_leader_ready:
             return math.inf
         times = [self._next_expiry(state), state.next_deadline()]
@@ -104,7 +113,10 @@ class SessionExpiry:
         return now + max((at - self._raft.leader_time(now)) / 1000, 0.001)
 
     def is_left_to_log(self, state: Multiplexer) -> bool:
-        """Whether `deadline` passes the machines over, as an entry in the log will fire theirs."""
+        """Return whether an unapplied entry will trigger the state machines' earliest deadline.
+
+        In that case, `deadline` ignores the state machines.
+        """
         first = state.next_deadline() if self._raft.is_leader_ready else None
         return first is not None and not self._needs_tick(state, first)
 
@@ -133,5 +145,5 @@ class SessionExpiry:
         return max(expiry, self._hold_until)
 
     def _needs_tick(self, state: Multiplexer, deadline: int) -> bool:
-        """Whether no entry in the log, applied or not, will make the deadline fire."""
+        """Return whether a new entry is needed, as no unapplied one will trigger `deadline`."""
         return deadline > self._raft.log_time or state.index >= self._raft.last_index

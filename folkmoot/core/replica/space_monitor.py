@@ -2,8 +2,8 @@
 
 Pure: no I/O, no clock, no randomness. `core/budget/` interprets the measurements.
 
-Every entry passes `admit` before it is appended. Space is measured once a second, and before an
-entry that the last measurement does not cover.
+A leader calls `admit_proposal`, and a follower `admit_append`, before it appends a batch. Space is
+measured once a second, and before a batch that exceeds the last measurement's allowance.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _GROUP_BYTES = GROUP_HEADER.size
 
 
 class SpaceMonitor:
-    """This server's budgets, and the decision whether an entry may be stored."""
+    """Tracks this server's disk and memory budgets, and decides whether a batch may be stored."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class SpaceMonitor:
         )
 
     def measure(self, now: float) -> None:
-        """Update both budgets, and report the result to the other members."""
+        """Update the disk and memory budgets, and send a space report to the other members."""
         local, disk = self._local, self.disk
         raft, state = local.raft, local.multiplexer
         events = disk.observe(
@@ -92,7 +92,7 @@ class SpaceMonitor:
         )
 
     def _log_bytes_after(self, index: int) -> int:
-        """Return the size of the entries after `index`, which must not be applied yet."""
+        """Return the size of the entries after `index`. They must be unapplied, and so cached."""
         log, size_bytes = self._local.raft.log, 0
         batch = log.get(max(index, log.start_index) + 1)
         while batch is not None:
@@ -130,10 +130,11 @@ class SpaceMonitor:
         raft, disk = self._local.raft, self.disk
         new = [one for one in append.batches if not raft.has_entry(one.first_index, one.term)]
         if new and new[0].first_index <= raft.last_index:
-            # It replaces entries that could never be compacted, which starts a new segment.
+            # The append overwrites conflicting entries, which compaction could never free. It may
+            # use the reserve, provided that there is space to start a new segment.
             limit_bytes = disk.capacity_bytes if disk.can_seal else 0
         elif append.commit_index <= raft.last_index and self.cluster.is_short_of_disk(now):
-            limit_bytes = disk.capacity_bytes  # the majority needs this member
+            limit_bytes = disk.capacity_bytes  # a quorum needs this member, so use the reserve
         else:
             limit_bytes = disk.allowance_bytes
         totals = accumulate(len(one.data) + _RECORD_BYTES for one in new)
@@ -148,16 +149,18 @@ class SpaceMonitor:
     def admit_proposal(
         self, payload_bytes: int, groups: int, entries: int, now: float
     ) -> Shortage | None:
-        """Take space for a batch on the leader. If it must add no data, return the reason.
+        """Charge a leader's batch to the budgets. Return the shortage if it may not add data.
 
-        The rest of such a batch may be proposed if `can_store` says so.
+        The caller then rejects the commands that add data, and checks the remainder with
+        `can_store`.
         """
         size_bytes = payload_bytes + _GROUP_BYTES * groups + _HEADERS_BYTES
         cost_bytes = size_bytes + self.memory.entry_bytes * entries
         if cost_bytes > self._unmeasured_bytes:
             self._refused_bytes, was_low = 0, self.is_low
             self.measure(now)
-            # Maintenance retries a leader's own entries, so a refusal must not request maintenance.
+            # Request maintenance only on a change. It retries the leader's own entries, so
+            # requesting it after every refusal would make the loop spin.
             if self.is_low != was_low:
                 self._timer.look()
             if (shortage := self.cluster.shortage_for(size_bytes)) is not None:
@@ -171,7 +174,7 @@ class SpaceMonitor:
         return payload_bytes + _GROUP_BYTES * groups + _HEADERS_BYTES <= self.disk.capacity_bytes
 
     def status(self) -> dict[str, object]:
-        """Return both budgets as plain data for operators."""
+        """Return the disk and memory figures for the status report."""
         shortage = self.cluster.shortage(self._local.clock())
         return {
             "cluster_shortage": shortage and shortage.supply.name.lower(),

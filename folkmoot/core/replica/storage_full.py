@@ -2,23 +2,24 @@
 
 Pure: no I/O, no clock, no randomness. `core/budget/` decides when there is a shortage.
 
-During a shortage every server rejects its clients' commands with StorageFull, except those that
+During a shortage, every server rejects its clients' commands with StorageFull, except those that
 free something (`frees` in core/state/machine.py). Reads, events, keep-alives, sessions and ticks
-continue: the reserve exists for them, and for the compaction that turns deletes into space.
+continue: the reserve exists for them, and for the compaction that reclaims deleted data.
 
-Commands accepted earlier may exceed the reserve, so the leader filters them again when it proposes
-them. If a disk that the majority needs is full, it also rejects large commands that free, such as
-one that names a value to remove: their log would take the space of the compaction that they need.
+Commands that were accepted before the shortage could exceed the reserve, so the leader filters
+again when it proposes. If a disk that a quorum needs is full, the leader even rejects large
+commands that free space, such as one that names a value to remove. Logging them would use up the
+space that compaction needs.
 
-A frame of which nothing frees is refused as a whole. Nothing of it reaches the log and its
-sequences stay free, so a client that tries again and again does not make the log grow. Where some
-of it frees, the others are replaced by markers (see core/replica/serving/admission.py), which are
-answered with StorageFull. So is all of a frame that may have been sent before:
+A frame in which no command frees anything is refused whole. It uses no log space and no sequence
+numbers, so a client's retries do not make the log grow. In a mixed frame, each rejected command is
+replaced by a marker entry that fails with StorageFull (serving/admission.py). Markers are also used
+for a frame that may have been sent before:
 
-    1. S proposes a client's commands 5..6; the connection breaks before they are answered
-    2. the client resumes its session at T, whose leader's disk is low by now, and sends 5..6 again
-    3. T cannot refuse what S may have brought into the log; a marker under the same sequence is
-       safe, as the first of the two to be applied is the only one (§6.3)
+1. Server S proposes a client's commands 5..6. The connection breaks before they are answered.
+2. The client resumes its session on server T and resends 5..6. By now there is a shortage.
+3. T cannot refuse the frame, because the first copy may still commit. Markers with the same
+   sequence numbers are safe: only the copy that is applied first takes effect (§6.3).
 """
 
 from __future__ import annotations
@@ -39,11 +40,11 @@ if TYPE_CHECKING:
     from folkmoot.core.state.multiplexer import Multiplexer
 
 SMALL_BYTES_MAX = 1 << 10
-"""While a needed disk is full, no command with larger arguments is taken."""
+"""The size limit for a command's arguments while a disk that a quorum needs is full."""
 
 
 def sift_late(group: Group, shortage: Shortage, state: Multiplexer) -> Group:
-    """Return what the leader proposes of a frame that was taken before it was short of room."""
+    """Filter an already accepted frame on the leader, replacing rejected commands with markers."""
     if group.decoded is None:
         group.decoded = decode_operations(group.payload)
     session = state.sessions.get(COMMANDS_HEADER.unpack_from(group.payload)[0])
@@ -63,10 +64,12 @@ def sift_late(group: Group, shortage: Shortage, state: Multiplexer) -> Group:
 def sift(
     group: Group, shortage: Shortage, is_freeing: Callable[[list[object]], bool], *, is_new: bool
 ) -> Group | None:
-    """What is taken of a client's frame while there is no room; None: it is refused as a whole.
+    """Replace the commands that free nothing with markers, or return None to refuse the frame.
 
-    `is_new`: nothing of it was sent before. What is asked by name is done only if the resource
-    exists then: it may be made by a command that is on its way, and to make it here takes room.
+    Only a frame that `is_new`, meaning that none of it was sent before, can be refused whole.
+
+    A command that addresses its resource by name is rewritten to run only if the resource exists
+    when it is applied. Creating it would use space, but a command in flight may still create it.
     """
     operations = group.decoded
     assert operations is not None, f"a frame of {group.count} commands is not decoded"

@@ -1,10 +1,9 @@
-"""How long the operations of a server's own clients take, and where the time of a slow one went.
+"""Measures the latency of this server's client operations, and explains slow ones.
 
 Pure: no I/O, no clock, no randomness.
 
-No operation is followed on its way: that would cost each one something. Instead the server notes
-each DELAY, a stretch of time in which it could not go on, and a slow operation is explained by the
-delays that fall into its life.
+Tracing each operation would slow all of them down. Instead, the server records *delays*: intervals
+in which it could not make progress. A slow operation is attributed to the delays that overlap it.
 """
 
 from __future__ import annotations
@@ -17,17 +16,17 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate
 
 BOUNDS_S = tuple(0.0001 * 2 ** (step / 3) for step in range(55))
-"""Writes are counted by how long they took: upper bounds of the classes, the last one has none."""
+"""Upper bounds of the histogram buckets for write latency. A final bucket is unbounded."""
 SLOT_S, SLOTS = 2, 150
-"""The last minutes are remembered in so many pieces."""
+"""The recent latency history consists of SLOTS intervals of SLOT_S seconds each."""
 DELAY_MIN_S = 0.005
 DELAYS_MAX = 512
 REPORT_INTERVAL_S = 5.0
-"""One slow operation is reported in so long; the others are counted."""
+"""At most one slow operation is logged per interval. The others are only counted."""
 
 
 class Delay(enum.Enum):
-    """Why a server could not go on. Time in which several hold counts for the first."""
+    """The cause of a delay. Where delays overlap, the cause that is listed first gets the time."""
 
     HELD_UP = "with this process stopped or its event loop busy"
     NO_LEADER = "without a leader"
@@ -38,17 +37,17 @@ class Delay(enum.Enum):
 
 
 Slot = tuple[int, float, float]
-"""How many writes, and how many ms half of them and 99% of them took at most."""
+"""The number of writes in one interval, and their median and 99th percentile latency in ms."""
 
 
 class Timings:
-    """The times of one server since its start."""
+    """The latency statistics of one server since it started."""
 
     def __init__(self, slow_s: float = math.inf) -> None:
         self.slow_s = slow_s or math.inf
         self.report: Callable[[str], None] = lambda text: None
         self.writes = [0] * (len(BOUNDS_S) + 1)
-        """How many there were in each class of BOUNDS_S."""
+        """The histogram of write latencies, with the buckets of BOUNDS_S."""
         self.writes_s = 0.0
         self.slow = 0
         self._delays: deque[tuple[Delay, float, float]] = deque(maxlen=DELAYS_MAX)
@@ -59,17 +58,18 @@ class Timings:
         self._reported = 0
 
     def delayed(self, delay: Delay, began: float, ended: float) -> None:
-        """Note a delay, if it is worth it."""
+        """Record a delay of at least DELAY_MIN_S, and log it if the server stalled."""
         if ended - began >= DELAY_MIN_S:
             self._delays.append((delay, began, ended))
-        # Operations that waited in sockets meanwhile will seem quick, if they come at all.
+        # Log the stall itself: requests that waited in sockets are timed only from when they are
+        # read, so they will not appear slow.
         is_stall = delay in (Delay.HELD_UP, Delay.TURN) and ended - began >= self.slow_s
         if is_stall and ended >= self._report_stall_at:
             self._report_stall_at = ended + REPORT_INTERVAL_S
             self.report(f"this server took no input for {self._explained(began, ended)}")
 
     def written(self, session: int, count: int, arrived: float, now: float) -> None:
-        """Count writes that came in one frame, and are applied now."""
+        """Record the latency of `count` writes that arrived in one frame and were just applied."""
         if now >= self._slot_ends_at:
             self._end_slots(now)
         took_s = now - arrived
@@ -79,7 +79,7 @@ class Timings:
             self.was_slow("write", session, arrived, now)
 
     def was_slow(self, what: str, session: int, arrived: float, now: float) -> None:
-        """Count a slow operation, and report it unless one has just been."""
+        """Count a slow operation, and log it unless one was logged within REPORT_INTERVAL_S."""
         self.slow += 1
         if now < self._report_at:
             return
@@ -90,7 +90,7 @@ class Timings:
         self.report(f"slow {what}{whose} took {self._explained(arrived, now)}{more}")
 
     def history(self, now: float) -> list[Slot]:
-        """Return the slots that are over, the newest first."""
+        """Return the statistics of the completed intervals, newest first."""
         self._end_slots(now)
         return list(reversed(self._slots))
 
@@ -126,7 +126,7 @@ def _within_ms(counts: Sequence[int], share: float) -> float:
 
 
 def _covered_s(spans: Iterable[tuple[float, float]], began: float, ended: float) -> float:
-    """Return how much of a stretch of time lies in at least one of the spans."""
+    """Return how many seconds between `began` and `ended` lie in at least one of the spans."""
     covered_s, reached = 0.0, began
     for start, end in sorted(spans):
         covered_s += max(min(end, ended) - max(start, reached), 0)

@@ -27,7 +27,7 @@ from folkmoot.core.state.contract.signature import Operation, operation_of
 from folkmoot.core.state.machine import declared_action
 
 ADMIN_WORK = 100
-"""What a question of an operator counts for, in operations."""
+"""The cost of one admin request, in the work units of serving/backlog.py."""
 _OPERATIONS: Mapping[type, str] = {
     StatusReport: "status history metrics report count_queues queues largest_queues",
     SessionRequests: "sessions owners lease explain report_loss",
@@ -40,28 +40,28 @@ ADMIN_OPERATIONS: Mapping[str, Operation] = {
     for owner, names in _OPERATIONS.items()
     for name in names.split()
 }
-"""Their arguments are checked like those of a machine's operations."""
+"""The admin operations by name. Their arguments are validated like a state machine's."""
 _ACTIONS = {name: declared_action(one.function) for name, one in ADMIN_OPERATIONS.items()}
 _CENSORED = frozenset({"status", "history"})
 _UNAUDITED = frozenset(
     {"sessions", "owners", "lease", "largest_queues", "snapshot_read", "snapshot_end"}
 )
-"""They change nothing, and are asked again and again."""
+"""Read-only operations that tools call repeatedly, and that would flood the audit trail."""
 
 
 def action_of(operation: str) -> str:
-    """Return the right that a question needs. Backups are for administrators."""
+    """Return the access right that an admin operation needs. Backup operations need "admin"."""
     return _ACTIONS.get(operation, "admin")
 
 
 ANSWER_BYTES_PER_WORK = 512
-"""So many bytes of an answer to an operator take as long as one unit of a client's work (see
-core/replica/serving/backlog.py): 30 bytes may ask for a megabyte.
+"""The response bytes that count as one unit of work (see serving/backlog.py). Responses are charged
+because a 30-byte request can produce a megabyte.
 """
 
 
 class AdminRequests:
-    """Routes each admin operation to the part that implements it."""
+    """Routes each admin operation to the component that implements it."""
 
     def __init__(
         self,
@@ -80,7 +80,7 @@ class AdminRequests:
         self._meter = meter
 
     def take(self, connection: ClientConnection, body: bytes, now: float) -> None:
-        """Answer an ADMIN frame, after catching up with the log if its rights depend on that."""
+        """Handle an ADMIN frame. If the access rules may be stale, catch up with the log first."""
         self._meter.work += ADMIN_WORK
         question = decode(FrameType.ADMIN, body)
         if self._access_control.must_catch_up(connection) and action_of(question[1]) != ANYBODY:
@@ -91,7 +91,7 @@ class AdminRequests:
             self._answer(connection, question, now)
 
     def _answer(self, connection: ClientConnection, question: list[Any], now: float) -> None:
-        """Answer an ADMIN frame, at once or, for what takes longer, when it is done."""
+        """Run an admin request and send its result. Backup operations may reply in a later turn."""
         request_id, operation, arguments = question
 
         def reply(result: object) -> None:

@@ -23,13 +23,13 @@ from folkmoot.core.types import STALL_S, NodeId
 
 Address = Annotated[str, Size(300, 1)]
 Entry = Annotated[int, Between(0, INDEX_MAX)]
-"""The entry of the configuration that an operator has seen."""
+"""A log index, such as that of the configuration that the operator saw, or a member ID."""
 DRAINED_MAX = 100
-"""So many clients are sent away at each question of `drain`: they are not to come all at once."""
+"""The clients disconnected per `drain` request, so that they do not all reconnect at once."""
 
 
 class MemberRequests:
-    """Validates these requests and passes them on."""
+    """Validates membership and leadership requests, and passes them to `MemberChanges` or Raft."""
 
     def __init__(
         self,
@@ -59,9 +59,9 @@ class MemberRequests:
         cluster: str,
         certificate: Annotated[str, Size(200)] = "",
     ) -> dict[str, object] | None:
-        """Take a newcomer in; None: ask again.
+        """Add a joining server, and return its bootstrap data. None means that it must ask again.
 
-        `certificate` is its own, as `AccessControl` has verified.
+        `AccessControl` has verified that a joining server's `certificate` is its own.
         """
         if cluster not in (NodeConfig().cluster, self._local.config.cluster):
             raise BadCommand(
@@ -87,12 +87,12 @@ class MemberRequests:
         after: Entry,
         is_forced: bool,
     ) -> int | None:
-        """Remove a member; None: ask again."""
+        """Remove a member. Return the change's log index, or None if the client must retry."""
         return self._member_changes.remove(now, node_id, after, is_forced=is_forced)
 
     @operates
     def promote_member(self, now: float, node_id: int, after: Entry, replaces: Entry) -> int | None:
-        """Have a learner vote once it is close; None: ask again."""
+        """Make a learner a voter once it has caught up. None means that the client must retry."""
         return self._member_changes.promote(now, node_id, after, replaces)
 
     @operates
@@ -103,16 +103,16 @@ class MemberRequests:
         after: Entry,
         is_forced: bool,
     ) -> int | None:
-        """Have a voter vote no more; None: ask again."""
+        """Demote a voter. Return the change's log index, or None if the client must retry."""
         return self._member_changes.demote(now, node_id, after, is_forced=is_forced)
 
     @operates
     def transfer_leader(self, now: float, node_id: int) -> int:
-        """Hand leadership to a member (0: the best one).
+        """Start transferring leadership to `node_id`, or to the best candidate if it is 0.
 
-        The answer is the index at which it was asked for. Writes wait meanwhile, and any client may
-        ask: so the next transfer is refused with Overloaded for a while. (A server that stops does
-        not ask.)
+        Returns the current last log index. Writes wait during a transfer, and without access rules
+        any client can request one, so a request soon after a transfer raises Overloaded. A server
+        that shuts down does not use this method, and is not limited.
         """
         self._peer_handshake.check_leader()
         voters = self._local.raft.configuration.voters
@@ -143,9 +143,9 @@ class MemberRequests:
             self._post(leader, encode_transfer(self._local.raft.term, node_id))
 
     def transfer_requested(self, now: float, term: int, node_id: int) -> None:
-        """Take an operator's request that another member has passed on."""
+        """Handle a leadership transfer request that a follower has forwarded."""
         if term == self._local.raft.term:
-            with suppress(FolkmootError):  # the operator sees that leadership stays where it is
+            with suppress(FolkmootError):  # the operator will see that the leader is unchanged
                 self.transfer_leader(now, node_id)
 
     @operates
@@ -154,7 +154,11 @@ class MemberRequests:
         now: float,
         is_drained: bool,
     ) -> dict[str, object]:
-        """Have this server neither lead nor carry sessions, or let it again; tell what is left."""
+        """Start, continue or cancel draining this server of its sessions and its leadership.
+
+        Returns the number of sessions that are still connected, and whether this server still
+        leads.
+        """
         if is_drained and not self._peer_handshake.own.is_drained:
             self._local.trace(
                 MemberNews("this server is drained: it takes no sessions, and does not lead")
@@ -168,12 +172,15 @@ class MemberRequests:
 
     @operates
     def probe(self, now: float) -> int:
-        """Append an empty entry and return its index. A member that applies it can still store."""
+        """Append an empty entry and return its index, to test which members can still write."""
         self._peer_handshake.check_leader()
         return self._member_changes.progress.probe(now)
 
     def set_drained(self, *, is_drained: bool) -> None:
-        """Take no sessions any more, and lead only where no other can; or do so again."""
+        """Set whether this server is drained, and notify the other members.
+
+        A drained server refuses sessions, and leads only if no other member can.
+        """
         frame = self._peer_handshake.change(is_drained=is_drained)
         for node_id in self._local.raft.configuration.members:
             if node_id != self._local.node_id:

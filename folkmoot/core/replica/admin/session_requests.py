@@ -20,18 +20,18 @@ from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.state.sessions.table import Session, hash_secret
 
 SESSIONS_MAX = 1000
-"""Sessions in one answer."""
+"""The maximum number of sessions in a response to `sessions`."""
 OWNERS_MAX = 50
-"""The same, with what they own."""
+"""The maximum number of sessions in a response to `owners`."""
 ASKED_MAX, LISTED_MAX = 5000, 200
-"""Resources that are asked for one answer, and that are listed in it, of all its sessions."""
+"""How many resources one response may inspect, and may list, over all of its sessions."""
 _COUNTED_PER_ASKED = 10
-"""To count so many things may take a machine as long as to be asked at all."""
+"""Counting this many owned items costs about as much as inspecting one more resource."""
 _WORDS_MAX = 8
 
 
 class SessionRequests:
-    """Answers these requests from the applied state."""
+    """Answers admin requests about sessions and leases from the applied state."""
 
     def __init__(
         self, local: LocalMember, outstanding: OutstandingCommands, meter: WorkMeter
@@ -44,7 +44,7 @@ class SessionRequests:
     def sessions(
         self, now: float, limit: Annotated[int, Between(1, INDEX_MAX)] = SESSIONS_MAX
     ) -> list[dict[str, object]]:
-        """The first open sessions by id, at most SESSIONS_MAX."""
+        """Return the open sessions with the lowest IDs, at most SESSIONS_MAX."""
         state = self._local.multiplexer
         return [_row(one, state.time) for one in islice(state.sessions, min(limit, SESSIONS_MAX))]
 
@@ -56,7 +56,7 @@ class SessionRequests:
         search: str,
         limit: Annotated[int, Between(1, OWNERS_MAX)],
     ) -> list[dict[str, object]]:
-        """The sessions behind an id whose names have `search` in them, with what they own."""
+        """List sessions and their holdings, for IDs above `after` and names containing `search`."""
         state = self._local.multiplexer
         matching = (one for one in state.sessions if one.id > after and search in one.client_name)
         found = list(islice(matching, limit))
@@ -65,7 +65,7 @@ class SessionRequests:
 
     @operates
     def lease(self, now: float, number: int) -> dict[str, object] | None:
-        """The lease with this number and what it owns, until its grants have passed on."""
+        """Describe a lease and its holdings. Return None once it has ended and released them."""
         state = self._local.multiplexer
         found = state.sessions.get(number) or state.sessions.leaving.get(number)
         if not isinstance(found, Lease):
@@ -85,7 +85,7 @@ class SessionRequests:
 
     @needs("read")
     def explain(self, now: float, name: str) -> dict[str, object]:
-        """What has happened lately to the resource of that name, as far as this server knows."""
+        """Return the recent history of the named resource, as far as this server knows it."""
         return self._local.multiplexer.explain(name)
 
     @for_anybody
@@ -98,8 +98,10 @@ class SessionRequests:
         duration_ms: Annotated[int, Between(0, INDEX_MAX)],
         text: str,
     ) -> bool:
-        """Take down what a client says of the session that it has lost; False where that is
-        unknown, or it has said so before.
+        """Queue for the log a client's account of how it lost its session.
+
+        Returns False if the session or the cause is unknown, the secret is wrong, or the client has
+        already reported.
         """
         ended = self._local.multiplexer.journal.ended.get(session)
         if ended is None or not hmac.compare_digest(ended.secret_hash, hash_secret(secret)):
@@ -128,7 +130,7 @@ def _row(session: Session, time: int) -> dict[str, object]:
 
 
 def _property(session: Session, sharing: int) -> dict[str, object]:
-    """Say what a session owns, within its share of the limits of an answer."""
+    """List a session's holdings. The response's limits are divided among `sharing` sessions."""
     work, owns = ASKED_MAX // sharing, list[object]()
     for resource in session.opened.values():
         if work <= 0 or len(owns) >= LISTED_MAX // sharing:

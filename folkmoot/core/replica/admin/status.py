@@ -27,13 +27,13 @@ COUNTED_MAX = 10_000
 """A report examines at most this many resources, and this many sessions."""
 REPORT_WORK = 1000
 BROKEN_MAX = 20
-"""Broken resources in a status."""
+"""The maximum number of broken resources that a status report lists."""
 QUEUES_PER_REQUEST = 1000
-"""Changed queues that one request counts, so that it delays the server's loop only briefly."""
+"""How many changed queues one request recounts. The limit keeps the turn short."""
 
 
 class StatusReport:
-    """Combines the sections that the parts report with the log's position and the counters."""
+    """Builds the status report from the log position, the counters and each component's section."""
 
     # Set by the driver.
     version = admin_url = ""
@@ -58,7 +58,9 @@ class StatusReport:
         self._outstanding = outstanding
         self._meter = meter
         self.certificate: Callable[[], tuple[float | None, bool | None]] = lambda: (None, None)
-        """Returns the expiry in Unix seconds, and whether a reload has failed. None without TLS."""
+        """Returns the TLS certificate's expiry in Unix seconds, and whether reloading it has
+        failed. Both are None without TLS.
+        """
 
     @for_anybody
     def status(self, now: float) -> dict[str, object]:
@@ -95,12 +97,12 @@ class StatusReport:
 
     @for_anybody
     def history(self, now: float) -> dict[str, object]:
-        """The status, and the writes of this server's clients in the last minutes."""
+        """Return the status, plus the write counts and latencies of the last few minutes."""
         return self.status(now) | {"history": self._timings.history(now)}
 
     @needs("read")
     def metrics(self, now: float) -> dict[str, object]:
-        """The status with the counts of the whole cluster, and without any name or path."""
+        """Return the status with cluster-wide metrics, but no resource names or paths."""
         found: dict[str, Any] = self.status(now)
         return found | {
             "storage": found["storage"] | {"directory": ""},
@@ -120,14 +122,14 @@ class StatusReport:
 
     @needs("read")
     def count_queues(self, now: float) -> int:
-        """Count some changed queues. Return how many more requests the rest need."""
+        """Recount some of the changed queues. Return how many more calls are needed to finish."""
         state = self._local.multiplexer
         self._meter.work += state.queues.refresh(QUEUES_PER_REQUEST, state.time)
         return math.ceil(len(state.queues.stale) / QUEUES_PER_REQUEST)
 
     @needs("read")
     def queues(self, now: float) -> dict[str, object]:
-        """The counted figures: totals, maxima, and those of `admin.metrics_queues`."""
+        """Return queue statistics: totals, maxima, and each queue in `admin.metrics_queues`."""
         self._meter.work += REPORT_WORK
         census, now_ms = self._local.multiplexer.queues, self._local.estimated_log_time()
         names = filter(None, map(str.strip, self._local.config.admin.metrics_queues.split(",")))
@@ -141,7 +143,7 @@ class StatusReport:
     def largest_queues(
         self, now: float, figure: str, count: Annotated[int, Between(1, 100)]
     ) -> dict[str, object]:
-        """The counted figures of the queues in which `figure` is greatest, by name."""
+        """Return the statistics of the `count` queues with the highest `figure`, by queue name."""
         if figure not in COUNTS + AGES:
             raise BadCommand(f"queues have no figure {figure[:64]!r}: use one of {COUNTS + AGES}")
         self._meter.work += REPORT_WORK
@@ -150,7 +152,7 @@ class StatusReport:
 
     @operates
     def report(self, now: float) -> dict[str, object]:
-        """All that a maintainer may want to know of this server, and nothing of what it stores."""
+        """Return diagnostics for a bug report. They contain no stored values."""
         self._meter.work += REPORT_WORK
         sessions = self._local.multiplexer.sessions
         kinds = Counter(
@@ -170,14 +172,14 @@ class StatusReport:
         }
 
     def _broken(self) -> list[dict[str, object]]:
-        """The first resources that are broken, at most BROKEN_MAX."""
+        """Describe up to BROKEN_MAX broken resources."""
         return [
             {"name": one.name, "type": one.type_name, "id": one.id, "why": str(one.fault)}
             for one in islice(self._local.multiplexer.directory.broken.values(), BROKEN_MAX)
         ]
 
     def _loop(self) -> dict[str, object]:
-        """What the loop has done, and how long its turns took."""
+        """Return the main loop's counters and turn durations."""
         counts = self._counts
         return {
             "turns": counts.turns,

@@ -1,7 +1,19 @@
 """A server's periodic work: compaction, membership changes, fault reports and state comparison.
 
-`Maintenance` (`scheduler.py`) runs the tasks only in turns in which one is due. Code that creates
-work for a task must therefore call `MaintenanceTimer.look`.
+To keep ordinary turns cheap, `Maintenance` runs its tasks only in turns in which one is due. Each
+task reports its next deadline. Code that creates work for a task before that deadline must call
+`MaintenanceTimer.look`. A maintenance turn calls `Maintenance.before`, routes and applies commands
+as usual, and then calls `Maintenance.after`, which sets the timer.
+
+Start with `scheduler.py`, then read the tasks:
+
+- `storage.py` measures free space, and drives compaction and snapshot transfers. `rescue.py`
+  decides which old files to preserve for recovery.
+- `members.py` reacts to configuration changes, and drives the `membership` package.
+- `fault_reporter.py` reports failed state machines through the log.
+- `state_comparison.py` detects diverged replicas, and `version_check.py` detects incompatible
+  versions of a custom state machine. `Applier` drives these two, because members must compare their
+  states at the same log index.
 
 Pure: no I/O, no clock, no randomness.
 

@@ -14,7 +14,7 @@ from folkmoot.core.state.machine_faults.votes import SETTLED_MS, Findings
 
 
 class FaultReporter:
-    """Connects `Findings` to the log."""
+    """Submits this member's fault reports (`Findings`) to the log, and processes applied ones."""
 
     def __init__(
         self, local: LocalMember, findings: Findings, outstanding: OutstandingCommands
@@ -26,7 +26,7 @@ class FaultReporter:
         """The last log index at startup."""
 
     def turn(self, now: float) -> None:
-        """Propose the findings that are due."""
+        """Queue this member's fault report for the log, if one is due."""
         if not self.findings.is_quiet and self._may_tell_findings:
             found = self.findings.next_report(now)
             if found is not None:
@@ -39,7 +39,7 @@ class FaultReporter:
         return math.inf
 
     def compare(self, applied: Applied) -> None:
-        """Tell of machines that failed, and compare it with what the other members found."""
+        """Log the state machine faults of a batch, and compare them with other members' reports."""
         for failed in applied.failed:
             self._local.trace(failed)
         multiplexer = self._local.multiplexer
@@ -47,8 +47,10 @@ class FaultReporter:
         self.findings.applied(applied, multiplexer.directory.resources, quorums)
 
     def is_unsettled(self, now: float) -> bool:
-        """Whether this leader may know less of old entries than SETTLED_MS promises, or have told
-        less.
+        """Return whether this leader's next batch needs FLAG_UNSETTLED.
+
+        A batch without the flag implies that the leader has applied all entries older than
+        SETTLED_MS, and has reported any faults in them.
         """
         raft, index = self._local.raft, self._local.multiplexer.index
         log = raft.state.log
@@ -59,7 +61,10 @@ class FaultReporter:
 
     @property
     def _may_tell_findings(self) -> bool:
-        """Not before all is applied that the log had at the start: it may have told them there."""
+        """Whether a leader is known, and the entries that existed at startup are applied.
+
+        Those entries may already contain this member's report.
+        """
         raft = self._local.raft
         told = min(self._begun_with, raft.last_index)
         return raft.leader is not None and self._local.multiplexer.index >= told

@@ -1,4 +1,4 @@
-"""Periodic membership work: founding, links to new members and pending changes.
+"""Periodic membership work: bootstrapping, links to new members and pending changes.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -17,7 +17,7 @@ from folkmoot.core.replica.ports import PeerPort
 
 
 class MemberMaintenance:
-    """Keeps the parts that depend on the configuration up to date."""
+    """Updates the components that depend on the Raft configuration."""
 
     def __init__(
         self,
@@ -35,11 +35,13 @@ class MemberMaintenance:
         self._peers = peers
         self._on_changed = on_changed
         self._followed: Configuration | None = None
-        """The members to whom there are links."""
+        """The configuration that the peer links were last updated for."""
         self._due_at = -math.inf
-        """When to see to them again."""
+        """When to run next, even if the configuration does not change."""
         self.is_waiting = True
-        """For the cluster to begin, a membership change to commit, or a sole member to start."""
+        """Whether to run in every turn: until the cluster has formed, a membership change has
+        committed, or a sole member has finished starting.
+        """
         self._begun_with = local.raft.last_index
         """The last log index at startup."""
 
@@ -55,7 +57,7 @@ class MemberMaintenance:
         return due if self._local.raft.role is Role.LEADER else min(due, self._due_at)
 
     def _follow(self, now: float) -> None:
-        """Go on with founding the cluster, or follow its members: they have changed."""
+        """Propagate the current configuration, and advance bootstrapping and membership changes."""
         raft, lifecycle, node_id = self._local.raft, self._lifecycle, self._local.node_id
         present = raft.configuration
         if present is not self._followed or self.is_waiting:
@@ -70,11 +72,13 @@ class MemberMaintenance:
         is_committed = present.index <= raft.commit_index
         if present.has_left(node_id) and is_committed and raft.role is not Role.LEADER:
             lifecycle.has_left(present)
-        # An embedded server is upgraded with its program, whose first command may need a new level.
+        # An embedded server is upgraded with its application, whose first command may need a new
+        # feature level. Run in every turn during startup, so that the level rises promptly.
         is_starting = (
             len(present.members) == 1 and self._local.multiplexer.index <= self._begun_with
         )
         self.is_waiting = lifecycle.founding is not None or not is_committed or is_starting
-        # A leader is called at each heartbeat anyway, and no turn is to be due just beside that.
+        # A leader runs this at each heartbeat, and needs no turn of its own for it. Half the
+        # interval ensures that the work is due by then.
         timing, leads = self._local.config.raft, raft.role is Role.LEADER
         self._due_at = now + (timing.heartbeat_s / 2 if leads else timing.election_timeout_s)

@@ -18,7 +18,7 @@ from folkmoot.core.snapshot.jobs import KeepForRescue, KeepPast
 
 @lazy_attrs.frozen
 class RescueUnavailable(TraceEvent):
-    """This member does not preserve the earlier state of its broken resources."""
+    """Warns that this member cannot preserve the state that resources had before they broke."""
 
     severity: ClassVar[str] = "warning"
     reason: str
@@ -32,7 +32,7 @@ class RescueUnavailable(TraceEvent):
 
 @lazy_attrs.frozen
 class PastUnavailable(TraceEvent):
-    """This member does not preserve the states from before its snapshot."""
+    """Warns that this member cannot keep the compacted log that restores past states."""
 
     severity: ClassVar[str] = "warning"
     reason: str
@@ -45,7 +45,7 @@ class PastUnavailable(TraceEvent):
 
 
 class RescueKeeper:
-    """Keeps the recent past and the files for every broken resource, unless the disk is low."""
+    """Keeps recently compacted log, and the files that restore broken resources, if they fit."""
 
     def __init__(self, local: LocalMember, storage: StoragePort) -> None:
         self._local = local
@@ -55,7 +55,7 @@ class RescueKeeper:
         self._keeps_past: bool | None = None
 
     def update_past(self, *, has_space: bool) -> None:
-        """Post a job if the past must give way or may return. Call this before `update`."""
+        """Tell storage whether to keep compacted log, if that changed. Call before `update`."""
         if self._local.is_persistent and has_space != self._keeps_past:
             if not has_space and self._storage.status().get("past_bytes"):
                 self._local.trace(PastUnavailable("its disk is nearly full"))
@@ -67,7 +67,10 @@ class RescueKeeper:
             self._local.trace(PastUnavailable(str(error)))
 
     def update(self, committed: int, *, is_disk_low: bool) -> None:
-        """Post a job if anything has changed. Call this before posting a compaction."""
+        """Update the rescue folder if the broken resources or the disk's state have changed.
+
+        Call this before posting a compaction, which deletes the files to preserve.
+        """
         broken = self._local.multiplexer.directory.broken
         is_dropping = is_disk_low and bool(broken)
         if self._covered == (broken.keys(), is_dropping):

@@ -53,10 +53,11 @@ class Maintenance:
         self._access_control = access_control
         self._outstanding = router.outstanding
         self.awaits_office = False
-        """This server leads, and may not propose yet."""
+        """Whether this server is the leader, but is not yet ready to propose."""
         self.awaits_deadline = False
-        """`due_at` leaves the machines' deadlines out, as an entry in the log will fire the first.
-        An earlier entry may take that one away, and then nothing fires: look after each batch.
+        """Whether the timer omits the state machines' deadlines, because an unapplied entry will
+        trigger the earliest. A preceding entry could cancel that deadline and leave the later ones
+        unscheduled, so maintenance is requested after every batch while this is set.
         """
 
     def before(self, now: float) -> None:
@@ -89,7 +90,7 @@ class Maintenance:
 
     @property
     def _is_waiting(self) -> bool:
-        """Whether any input may create work for a task."""
+        """Whether maintenance must run in every turn, because any input could unblock a task."""
         return (
             bool(self._outstanding.held)
             or not self._faults.findings.is_quiet

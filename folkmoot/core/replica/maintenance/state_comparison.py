@@ -1,16 +1,18 @@
-"""Members compare their states, so that one that has come to differ is noticed (known bug J8).
+"""Detects diverged replicas by comparing digests of their resources (bug J8).
 
-Pure: no I/O, no clock, no randomness. Driven by `core/replica/replica.py`. Nothing here goes into
-the log, and a difference is only reported to operators. The exception is a new version of a custom
-machine, which `version_check.py` compares with the older one.
+Pure: no I/O, no clock, no randomness.
 
-Log time is divided into ROUNDS. Behind the first batch of a round, which is the same batch for all,
-each member takes the digests of a WINDOW of resources, in the order of their ids, and sends them to
-the others. Where the window begins follows from the round, so all take about the same one. Digests
-are compared only where they are of the same entry.
+The comparison writes nothing to the log, and a difference is only reported to operators. The
+exception is a new version of a custom state machine: `version_check.py` stops the server if that
+disagrees with the older version.
 
-A whole state cannot be read within one turn. So of a large resource only the size is compared, and
-what a member has no time for it sends as UNREAD.
+Log time is divided into *rounds*. After the first batch of a round, which is the same batch on all
+members, each member hashes a *window* of resources in ID order and sends the digests to the others.
+The round number determines where the window starts, so all members choose about the same resources.
+Only digests from the same log index are compared.
+
+Hashing must fit in one turn. Large resources are therefore compared by size only, and a member
+sends UNREAD for resources that it had no time to hash.
 """
 
 from __future__ import annotations
@@ -32,28 +34,29 @@ from folkmoot.core.types import NodeId
 
 ROUND_MS = 5000
 ROUND_WORK_S = 0.005
-"""No further resource is read after so long."""
+"""The time budget of one round. No further resource is hashed once it is spent."""
 STATE_BYTES_MAX = 1 << 20
-"""A resource whose machine says that it has more is large."""
+"""A resource whose state machine reports a larger size is compared by size only."""
 SLOW_S = 0.02
 REST_MS = 60 * ROUND_MS
-"""A resource that has taken SLOW_S to read is left out until the next multiple of this."""
+"""A resource that took SLOW_S to hash is skipped until log time reaches a multiple of this."""
 ROUNDS_KEPT = 4
-"""A member that is further behind than this is not compared with."""
+"""How many rounds of digests are kept. A member that lags further is not compared."""
 DIFFERING_MAX = 1024
-"""Resources that are remembered to differ."""
+"""The maximum number of diverged resources that are tracked."""
 LISTED_MAX = 20
-"""Differing resources that a status names."""
+"""The maximum number of diverged resources that a status report lists."""
 UNREAD = bytes(DIGEST_BYTES)
 _GOLDEN = 0x9E3779B9
-"""The golden ratio as a share of 2**32. Its multiples spread evenly, also every second or tenth of
-them: so each resource has its turn where something is written only in some rounds.
+"""2**32 divided by the golden ratio, used to place each round's window. Its multiples spread
+evenly, even if only every second or tenth is used. Every resource is therefore compared eventually,
+although rounds without writes are skipped.
 """
 
 
 @lazy_attrs.frozen
 class StatesDiffer(TraceEvent):
-    """A resource is not the same here and on another member."""
+    """A resource's state differs between this member and another."""
 
     severity: ClassVar[str] = "error"
     resource: str
@@ -69,24 +72,24 @@ class StatesDiffer(TraceEvent):
 
 
 class StateComparison:
-    """This member's digests, those of the others, and where they differ."""
+    """Exchanges digests with the other members, and tracks which resources have diverged."""
 
     def __init__(self, local: LocalMember, post: Post) -> None:
         self._local = local
         self._post = post
         self.versions = VersionCheck(local, post)
         self.due_at = self._round_at = _next(self._local.multiplexer.time, ROUND_MS)
-        """The log time from which on `take` is to be called behind a batch."""
+        """`Applier` calls `take` after each batch whose log time is at least this."""
         self._own: dict[int, Digests] = {}
-        """Of the last rounds, by entry."""
+        """This member's digests from the latest rounds, by log index."""
         self._heard: dict[NodeId, tuple[int, Digests]] = {}
-        """What each member has sent last, with its entry: it may be ahead of this one."""
+        """Each member's latest unmatched index and digests, in case that member is ahead."""
         self._differing: dict[int, set[NodeId]] = {}
         self._resting: dict[int, int] = {}
-        """Until which log time resources are left out: at most one is added in a round."""
+        """The log time until which each slow resource is skipped. A round adds at most one."""
 
     def differing(self) -> dict[int, list[NodeId]]:
-        """Return by resource the members that had another state when it was last compared."""
+        """Return, by resource ID, the members whose state differed at the last comparison."""
         resources = self._local.multiplexer.directory.resources
         members = self._local.raft.configuration.members
         found = {i: sorted(ids & members.keys()) for i, ids in self._differing.items()}
@@ -102,12 +105,12 @@ class StateComparison:
         self.versions.peer_up(node_id, versions, self.differing())
 
     def heard_older(self, sender: NodeId, index: int, theirs: Digests) -> None:
-        """Take the digests of a member with an older machine. Raises ConfigError."""
+        """Check digests from a member with an older machine. Raises ConfigError on a mismatch."""
         self.versions.heard(sender, index, theirs)
         self._schedule()
 
     def take(self) -> None:
-        """Do what is due after the last batch. Raises ConfigError: see `VersionCheck`."""
+        """Run the comparisons that are due after a batch. `VersionCheck` may raise ConfigError."""
         self.versions.applied()
         if self._local.multiplexer.time >= self._round_at:
             self._take_round()
@@ -117,12 +120,12 @@ class StateComparison:
         self.due_at = 0 if self.versions.is_pending else self._round_at
 
     def _take_round(self) -> None:
-        """Take and send the digests of the round that the last batch has begun."""
+        """Compute and send the digests of the round that the last batch has started."""
         state, members = self._local.multiplexer, self._local.raft.configuration.members
         self._round_at = _next(state.time, ROUND_MS)
         others = sorted(members.keys() - {self._local.node_id})
         if not others or self._local.raft.log_time - state.time > ROUNDS_KEPT * ROUND_MS:
-            return  # an old log is applied as fast as can be
+            return  # nobody to compare with, or hashing would slow down catching up
         self._differing = {i: {*ids} for i, ids in self.differing().items()}
         self._resting = {i: until for i, until in self._resting.items() if until > state.time}
         self._heard = {i: one for i, one in self._heard.items() if i in members}
@@ -139,7 +142,7 @@ class StateComparison:
                 self._compare(node_id, index, theirs)
 
     def heard(self, sender: NodeId, index: int, theirs: Digests) -> None:
-        """Take the digests that another member had at an entry."""
+        """Compare another member's digests, or keep them until this member reaches `index`."""
         if index in self._own:
             self._compare(sender, index, theirs)
         elif sender in self._local.raft.configuration.members:
@@ -163,7 +166,8 @@ class StateComparison:
     def _compare(self, member: NodeId, index: int, theirs: Digests) -> None:
         resources = self._local.multiplexer.directory.resources
         for resource_id, digest in self._own[index].items():
-            # One that is missing there differs. Of one that is missing here, that member tells.
+            # A resource that the other member lacks counts as different. If this member lacks one,
+            # the other member reports it.
             other = theirs.get(resource_id, b"" if _covers(theirs, resource_id) else UNREAD)
             if UNREAD in (digest, other) or resource_id not in resources:
                 continue
@@ -186,16 +190,16 @@ def _next(time: int, period_ms: int) -> int:
 
 
 def _window(resources: Mapping[int, Resource], round_number: int) -> list[Resource]:
-    """Return whose turn it is; behind the last comes the first. Ids rise in `resources`."""
+    """Return the resources to compare in a round, wrapping around. `resources` is in ID order."""
     first = (round_number * _GOLDEN % 2**32) * len(resources) // 2**32
     ring = chain(islice(resources.values(), first, None), islice(resources.values(), first))
     return list(islice(ring, DIGESTS_MAX))
 
 
 def _covers(window: Digests, resource_id: int) -> bool:
-    """Whether a member's window would have that resource in it, if the member had it."""
+    """Return whether `resource_id` falls in the range of IDs that a member's digests cover."""
     if len(window) < DIGESTS_MAX:
-        return True  # these are all that it has
+        return True  # a short window contains all of the member's resources
     first, *_, last = window
     return first < resource_id < last if first < last else not last < resource_id < first
 
@@ -209,7 +213,7 @@ def _is_large(resource: Resource) -> bool:
 
 def _digest(resource: Resource) -> bytes:
     if resource.fault is not None:
-        return UNREAD  # of faults the members tell each other in the log
+        return UNREAD  # faults are compared through the log instead
     try:
         size_bytes = resource.hooks.snapshot_bytes
         if size_bytes is None:
@@ -218,6 +222,6 @@ def _digest(resource: Resource) -> bytes:
         state = b"%d" % size_bytes if is_large else resource.pack_state("snapshot")
     except KeyboardInterrupt:
         raise
-    except BaseException:  # noqa: BLE001 - compaction deals with a machine that cannot say it
+    except BaseException:  # noqa: BLE001 - compaction handles a machine that cannot be saved
         return UNREAD
     return hashlib.sha256(state + resource.codec.encode()).digest()[:DIGEST_BYTES]

@@ -51,12 +51,12 @@ class StorageMaintenance:
         self._is_exchanging = False
         self._seen_refusals = 0
         self._awaits_leader = False
-        """Entries were replayed, and no other member has yet had a chance to check the result."""
+        """Whether compaction waits for a leader, so that other members can check replayed state."""
 
     def before_replay(self, now: float) -> None:
-        """Decide whether a replay before the first turn may freeze the state.
+        """Decide whether compaction may start a snapshot during the replay at startup.
 
-        Nothing that is frozen is written before that turn.
+        Such a snapshot is not written to disk before the first turn.
         """
         self._awaits_leader = not self._local.raft.configuration.is_alone(self._local.node_id)
         self.before(now)
@@ -93,7 +93,7 @@ class StorageMaintenance:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether any input may create more work."""
+        """Whether this task must run in every turn: during a snapshot transfer or a shortage."""
         return self._is_exchanging or self._space.cluster.own_shortage is not None
 
     def deadline(self, now: float) -> float:
@@ -113,14 +113,14 @@ class StorageMaintenance:
         found |= {f"prefix_{unit}": found.get(f"snapshot_{unit}") for unit in ("bytes", "files")}
         receiving = self._snapshots.status()["receiving"]
         if self._compacting.needs_snapshot and receiving is None:
-            found["full"] = True  # it can store nothing until the leader's snapshot fits
+            found["full"] = True  # this member can store nothing until the leader's snapshot fits
         return {"backups": len(self._snapshots.backups), "receiving": receiving, "storage": found}
 
     def hold_compaction(self) -> None:
         """Suspend compaction while the members may disagree about a machine's fault or version.
 
-        A hold never lets log accumulate on a low disk: the report that ends it may be behind more
-        entries than the disk can store.
+        The suspension never lets the log accumulate on a low disk, because the fault report that
+        ends it may come after more entries than the disk can store.
         """
         is_low = self._space.disk.shortage is not None
         self._awaits_leader = self._awaits_leader and self._local.raft.leader is None and not is_low
@@ -152,5 +152,5 @@ class StorageMaintenance:
         self._findings.begin_from(state.index)
         self.hold_compaction()
         self._local.raft.applied(state.index)
-        self._storage.post(Sweep(), lambda _: None)  # the files of the replaced snapshot
+        self._storage.post(Sweep(), lambda _: None)  # delete the replaced snapshot's files
         self._local.trace(SnapshotTaken(state.index))

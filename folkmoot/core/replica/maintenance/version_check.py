@@ -37,9 +37,9 @@ from folkmoot.core.state.resources.resource import Resource
 from folkmoot.core.types import NodeId
 
 VERSION_CHECK_LEVEL = 4
-"""The program level that a member must support to receive the digests."""
+"""The feature level that a member must support to receive VERSION_DIGESTS frames."""
 WORK_S = 0.02
-"""No further resource is read for one frame after this long."""
+"""The time budget for one frame of digests. No further resource is hashed once it is spent."""
 ROUNDS_KEPT = 4
 
 Differing = Mapping[int, Collection[NodeId]]
@@ -47,7 +47,10 @@ Differing = Mapping[int, Collection[NodeId]]
 
 
 class VersionCheck:
-    """This member's part. It can be older in one type and newer in another."""
+    """Implements both sides of the version check.
+
+    A member can have the older version of one machine type and the newer version of another.
+    """
 
     def __init__(self, local: LocalMember, post: Post) -> None:
         self._local = local
@@ -55,13 +58,13 @@ class VersionCheck:
         machines = local.multiplexer.directory.types.machines.items()
         self._versions = {name: one.type_version for name, one in machines if not is_built_in(one)}
         self._newer: dict[NodeId, set[str]] = {}
-        """The types of which each member has a newer version than this one."""
+        """For each member, the machine types of which it has a newer version than this member."""
         self._own: dict[int, Digests] = {}
-        """This member's digests in the latest rounds, by entry."""
+        """This member's digests from the latest rounds, by log index."""
         self._pending: dict[NodeId, tuple[int, Digests]] = {}
-        """What older members sent about entries that are not applied here yet."""
+        """Digests from older members, for log indexes that this member has not applied yet."""
 
-    # As the older member.
+    # -- as the older member -----------------------------------------------------------------------
 
     def peer_up(self, node_id: NodeId, versions: Levels, differing: Differing) -> None:
         """Send digests to a member that has connected, if it has a newer version of a machine."""
@@ -76,7 +79,7 @@ class VersionCheck:
         self._send(node_id, [*suspects, *_sample(resources.values(), types)], differing)
 
     def take_round(self, window: Sequence[Resource], differing: Differing) -> None:
-        """Take the digests of a comparison round, and send them to the members that are newer."""
+        """Compute a comparison round's digests, and send them to members with newer machines."""
         voters = self._local.raft.configuration.voters
         if 2 * len(voters & self._newer.keys()) < len(voters):
             for node_id in self._newer:
@@ -107,7 +110,7 @@ class VersionCheck:
                 break
         return found
 
-    # As the newer member.
+    # -- as the newer member -----------------------------------------------------------------------
 
     @property
     def is_pending(self) -> bool:
@@ -115,9 +118,9 @@ class VersionCheck:
         return bool(self._pending)
 
     def heard(self, sender: NodeId, index: int, theirs: Digests) -> None:
-        """Take an older member's digests at an entry. Raises ConfigError if this one's differ."""
+        """Check an older member's digests at `index`. Raises ConfigError on a mismatch."""
         if sender not in self._local.raft.configuration.voters:
-            return  # any client can add a learner
+            return  # a learner must not be able to stop this server: any client can add one
         if index < self._local.multiplexer.index:
             self._compare(sender, index, theirs, self._own.get(index, {}))
         else:
@@ -131,7 +134,7 @@ class VersionCheck:
         for sender, (index, theirs) in list(self._pending.items()):
             if index <= state.index:
                 del self._pending[sender]
-            if index == state.index:  # an installed snapshot can skip it
+            if index == state.index:  # installing a snapshot can skip past `index`
                 own = {i: _digest(resources[i]) for i in theirs if i in resources}
                 self._compare(sender, index, theirs, own)
 
@@ -143,7 +146,7 @@ class VersionCheck:
                 raise self._refusal(resource, sender, index)
 
     def _is_ahead(self, resource: Resource) -> bool:
-        """Whether this member has a version of a custom machine that is not in force yet."""
+        """Whether this member's version of the resource's machine is above the active version."""
         name = resource.type_name
         return self._versions.get(name, 0) > level_of(self._local.multiplexer.levels, name)
 
@@ -160,7 +163,7 @@ class VersionCheck:
 
 
 def _sample(resources: Iterable[Resource], types: Collection[str]) -> list[Resource]:
-    """Return resources of all ages, alternating between the types."""
+    """Return a sample that spans old and new resources, alternating between the types."""
     by_type: dict[str, list[Resource]] = {name: [] for name in sorted(types)}
     for resource in resources:
         if resource.type_name in by_type:
@@ -170,7 +173,7 @@ def _sample(resources: Iterable[Resource], types: Collection[str]) -> list[Resou
 
 
 def _digest(resource: Resource) -> bytes:
-    """Hash what a snapshot stores and what a quota counts. Empty if the machine has failed."""
+    """Hash a resource's snapshot record and quota usage. Empty if its machine has failed."""
     if resource.fault is not None:
         return b""
     try:

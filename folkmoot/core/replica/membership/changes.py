@@ -48,20 +48,20 @@ from folkmoot.core.types import STALL_S, NodeId
 from folkmoot.transport.address import check_reachable
 
 GIVE_UP_S = 60.0
-"""A newcomer that does not come closer within so long is given up."""
+"""A join or promotion is abandoned if the learner's lag does not shrink for this long."""
 TRANSFER_REST = 10
-"""Election timeouts from one transfer of leadership to the next: writes wait whenever it moves."""
+"""The minimum interval between leadership transfers, in election timeouts. Each delays writes."""
 LOW_DISK_REST = 2
-"""The same while writes already wait for a leader with more disk space."""
+"""Replaces TRANSFER_REST while writes are already waiting for a leader with more disk space."""
 NEWCOMERS_MAX = 16
-"""So many may be catching up at a time: each is sent everything."""
+"""The maximum number of servers that may join at once. Each must be sent the entire state."""
 NEWS_MAX = 16
-"""The last news that are kept for operators."""
+"""How many recent membership messages are kept for the status report."""
 
 
 @lazy_attrs.frozen
 class MemberNews(TraceEvent):
-    """What became of a change of members, in words."""
+    """A log message about the progress or outcome of a membership change."""
 
     severity: ClassVar[str] = "info"
     text: str
@@ -72,7 +72,7 @@ class MemberNews(TraceEvent):
 
 @lazy_attrs.frozen
 class _Asked:
-    """Those who are to vote, and since when it is waited for a majority of them to answer."""
+    """A proposed set of voters, and when the leader began waiting for their majority to respond."""
 
     voters: frozenset[NodeId]
     at: float
@@ -80,16 +80,17 @@ class _Asked:
 
 @lazy_attrs.define
 class _Patience:
-    """How far a newcomer was when it was last looked at whether it comes closer."""
+    """A learner's lag in entries, and the time at which it last made progress."""
 
     since: float
     behind: int
 
 
 class MemberChanges:
-    """The leader's part, and the answers to operators.
+    """Plans the leader's membership changes, both automatic and requested.
 
-    - Nothing here is needed to go on with a change: it is all in the configuration.
+    - The configuration holds everything needed to continue a change, so a new leader needs no state
+      from this object.
     """
 
     def __init__(
@@ -109,18 +110,20 @@ class MemberChanges:
         self._sender = sender
         self.progress = MemberProgress(local, sender)
         self.news: deque[tuple[int, int, str]] = deque(maxlen=NEWS_MAX)
-        """What became of changes that this server has led: log time in ms, the member that it is
-        about (0: several), text.
+        """Recent messages about changes that this server led, as (log time in ms, member ID, text).
+        The ID is 0 if the message is not about one particular member.
         """
         self._mark = (-math.inf, 0)
-        """When the log's end was noted last, and where it was."""
+        """A (time, last log index) sample, renewed every election timeout. A follower must reach
+        this index to count as caught up.
+        """
         self._patience: dict[NodeId, _Patience] = {}
         self._asked = _Asked(frozenset(), -math.inf)
 
-    # -- what the leader does by itself --------------------------------------------------------
+    # -- automatic changes -------------------------------------------------------------------------
 
     def turn(self, now: float) -> None:
-        """Go on with what is due, if this server leads and no change is under way."""
+        """Start the next automatic change, if this server leads and no change is in progress."""
         raft = self._local.raft
         self.progress.turn(now)
         if raft.role is not Role.LEADER:
@@ -135,18 +138,18 @@ class MemberChanges:
                     break
 
     def _is_settled(self) -> bool:
-        """Whether a change may be begun."""
+        """Return whether this leader is ready, and the previous change has fully committed."""
         raft = self._local.raft
         present = raft.configuration
         return raft.is_leader_ready and not present.is_joint and raft.commit_index >= present.index
 
     def _hand_over(self, now: float) -> bool:
-        """Let another member lead, if that is preferred and it is close; say whether one will."""
+        """Transfer leadership to a preferred, caught-up member. Return whether a transfer began."""
         rest = LOW_DISK_REST if self._space.awaits_successor else TRANSFER_REST
         raft, rest_s = self._local.raft, rest * self._local.config.raft.election_timeout_s
         members = raft.configuration.members
         if self._local.node_id not in members:
-            return False  # it has left, and hands over anyway
+            return False  # a removed leader transfers leadership anyway
         own = members[self._local.node_id].rank
         wanted = self._space.better_leaders(self._local.node_id, now) or {
             node_id
@@ -172,7 +175,7 @@ class MemberChanges:
         return True
 
     def _follow_told(self, now: float) -> bool:
-        """Have the configuration say of members what they say of themselves."""
+        """Write changes that members have announced, such as addresses, into the configuration."""
         present, said = self._local.raft.configuration, self._peer_handshake.members()
         if said == present.members:
             return False
@@ -184,11 +187,11 @@ class MemberChanges:
         return self._begin(attrs.evolve(present, members=said), ", ".join(moved), now)
 
     def _raise_levels(self, now: float) -> bool:
-        """Put in force what all members support, as far as that keeps the way back open."""
+        """Activate the levels that all members support, as far as a rollback stays possible."""
         return self._raise_to(self._local.multiplexer.directory.types.automatic_levels, now)
 
     def raise_levels_to(self, wanted: Levels, now: float, news: str) -> None:
-        """Put levels in force that all members support, unless another change is running."""
+        """Activate `wanted` as far as all members support it, unless another change is running."""
         automatic = self._local.multiplexer.directory.types.automatic_levels
         if self._is_settled() and self._raise_to(higher(automatic, wanted), now):
             self._tell(news, 0)
@@ -247,7 +250,7 @@ class MemberChanges:
         return self._begin(target, text, now)
 
     def _see_to_newcomers(self, now: float) -> bool:
-        """Give a newcomer that is close its vote, and give up one that does not come closer."""
+        """Finish the joins and promotions of caught-up learners, or abandon one that is stuck."""
         raft = self._local.raft
         present = raft.configuration
         infos = {i: present.members[i] for i in sorted(present.learners)}
@@ -257,7 +260,8 @@ class MemberChanges:
             return False
         progress = raft.status()["progress"]
         close = [i for i in newcomers if self._is_close(progress.get(i, {}))]
-        target = caught_up(present, close)  # all at once: so one becomes three without being two
+        # Promote them together, so that one voter can become three without a two-voter stage.
+        target = caught_up(present, close)
         if close and self._have_answered(target.voters, now):
             text = ", ".join(f"member {node_id} has caught up" for node_id in close)
             return self._begin(target, text, now, close[0])
@@ -277,28 +281,29 @@ class MemberChanges:
         return False
 
     def _is_close(self, known: Mapping[str, Any]) -> bool:
-        # It answers each heartbeat. One that has just died would be a vote less from then on.
+        # Require a recent heartbeat response: a member that has just died must not gain a vote.
         silent_max_s = 2 * self._local.config.raft.heartbeat_s
         is_there = known.get("silent_s", math.inf) <= silent_max_s
         return is_there and bool(known["match_index"] >= self._mark[1])
 
     def _is_stuck(self, node_id: NodeId, known: Mapping[str, Any], now: float) -> bool:
-        """Whether a newcomer has not come closer for too long."""
+        """Return whether a learner has made no progress in catching up for GIVE_UP_S."""
         behind = self._local.raft.last_index - known.get("match_index", 0)
         patience = self._patience.get(node_id)
         sending = self._sender.status().get(node_id)
-        is_sent = sending is not None and sending["received_bytes"] > 0  # not only offered
+        # A snapshot counts as progress only once the learner is receiving it.
+        is_sent = sending is not None and sending["received_bytes"] > 0
         if patience is None or behind < patience.behind or is_sent:
             self._patience[node_id] = _Patience(now, behind)
             return False
         return now - patience.since >= GIVE_UP_S
 
     def _begin(self, target: Configuration, text: str, now: float, about: int = 0) -> bool:
-        """Begin a change that this server wants, and tell of it."""
+        """Propose an automatic change and log `text`. Return whether Raft accepted the change."""
         try:
             self._local.raft.change_members(target, self._local.raft.configuration.index, now)
         except FolkmootError:
-            return False  # the next turn sees what has come in between
+            return False  # the next turn decides again from the new state
         self._tell(text, about)
         return True
 
@@ -308,13 +313,15 @@ class MemberChanges:
         self.news.append((self._local.multiplexer.time, about, text))
         self._local.trace(MemberNews(text))
 
-    # -- what is asked for ---------------------------------------------------------------------
+    # -- requested changes -------------------------------------------------------------------------
 
     def join(
         self, now: float, info: MemberInfo, levels: Levels, calls: Calls
     ) -> dict[str, object] | None:
-        """Take a newcomer in. Asked again and again, until the answer is not None: then the entry
-        that names it is committed. `levels` and `calls` are what it knows.
+        """Add a joining server as a learner. `levels` and `calls` describe what it supports.
+
+        The server repeats its request while the result is None. Once the configuration that
+        includes it has committed, the result is its bootstrap data.
         """
         self._peer_handshake.check_leader()
         present = self._local.raft.configuration
@@ -328,7 +335,7 @@ class MemberChanges:
             )
         known = [i for i, one in present.members.items() if one.directory_id == info.directory_id]
         same = [i for i, one in present.members.items() if one.peer_address == info.peer_address]
-        # It knows no member to tell its new address to, so it joins anew.
+        # A joining server whose address has changed knows no member to notify, so it joins again.
         moved = [i for i in known if i not in same and present.members[i].is_new]
         if known and not moved:
             return (
@@ -338,7 +345,8 @@ class MemberChanges:
             return None
         same += moved
         if same and present.has_left(NodeId(info.replaces)):
-            info = attrs.evolve(info, replaces=0)  # who had that place has lost its disk, too
+            # An earlier replacement at this address has lost its disk too.
+            info = attrs.evolve(info, replaces=0)
         if info.replaces:
             self._check_place(info.replaces, same)
         try:
@@ -349,7 +357,8 @@ class MemberChanges:
         newcomers = [i for i in present.learners if present.members[i].is_new]
         if len(newcomers) >= NEWCOMERS_MAX:
             raise Overloaded(f"{len(newcomers)} servers are already joining, which is the limit")
-        # At its address there was one that lost its disk, or that never got its answer.
+        # An existing member at this address has presumably lost its disk, or never received the
+        # response to its join. It can be replaced only if it no longer responds.
         there = self._answering(same)
         if there:
             address = present.members[there[0]].peer_address
@@ -377,7 +386,7 @@ class MemberChanges:
         return None
 
     def _welcome(self, node_id: NodeId) -> dict[str, object]:
-        """Return what a newcomer's data directory begins with."""
+        """Return the bootstrap data for a joining server's data directory."""
         return {
             "node_id": node_id,
             "cluster_id": self._lifecycle.cluster_id,
@@ -388,25 +397,27 @@ class MemberChanges:
         }
 
     def lacking(self, levels: Levels, calls: Calls) -> str:
-        """Say why a server that knows only that would stop at this cluster's log, if it would."""
+        """Return why a server with these levels and calls could not apply the log, or ""."""
         types, present = self._member_types, self._local.raft.configuration
         return lacking(present.levels, levels) or types.lacking(present.calls, calls)
 
     def remove(self, now: float, node_id: int, after: int, *, is_forced: bool) -> int | None:
-        """Remove a member; return the entry that begins the change, or None: ask again."""
+        """Remove a member. Return the change's log index, or None if the caller must retry."""
         present = self._known(node_id)
         target = without(present, [NodeId(node_id)])
         text = f"member {node_id} leaves"
         return self._change(target, after, now, (node_id, text), is_forced=is_forced)
 
     def promote(self, now: float, node_id: int, after: int, replaces: int) -> int | None:
-        """Have a learner become a voter once it is close, in the place of another if one is named;
-        return the entry that says so, or None: ask again.
+        """Plan to make a learner a voter once it has caught up, replacing `replaces` unless 0.
+
+        Returns the index of the entry that records the plan, or None if the caller must retry.
         """
         present = self._known(node_id)
         if replaces:
             self._check_place(replaces)
-            # Else two could wait for each other's place, or one for its own, and neither go.
+            # Forbid cycles: a member that replaces itself, or two that replace each other, would
+            # wait forever.
             if replaces == node_id:
                 raise BadCommand(f"member {node_id} cannot replace itself: name another one")
             if present.members[NodeId(replaces)].replaces:
@@ -420,9 +431,7 @@ class MemberChanges:
         return self._change(target, after, now, (node_id, f"member {node_id} will become a voter"))
 
     def demote(self, now: float, node_id: int, after: int, *, is_forced: bool) -> int | None:
-        """Have a voter become a learner; return the entry that begins the change, or None: ask
-        again.
-        """
+        """Demote a voter. Return the change's log index, or None if the caller must retry."""
         present = self._known(node_id)
         if node_id not in present.voters:
             raise BadCommand(f"member {node_id} does not vote")
@@ -447,7 +456,8 @@ class MemberChanges:
     ) -> int | None:
         if not is_forced:
             self._check_majority(target.voters, now)
-            is_current = after == self._local.raft.configuration.index  # else Raft refuses it
+            # Raft refuses a request that is based on an outdated configuration.
+            is_current = after == self._local.raft.configuration.index
             if is_current and not self._have_answered(target.voters, now):
                 return None
         batch = self._local.raft.change_members(target, after, now)
@@ -455,7 +465,10 @@ class MemberChanges:
         return batch.first_index
 
     def _known(self, node_id: int) -> Configuration:
-        """Return the configuration in force. Raises where it has no such member."""
+        """Return the active configuration, for a change that concerns `node_id`.
+
+        Raises if this server does not lead, the member is unknown, or the configuration is joint.
+        """
         self._peer_handshake.check_leader()
         present = self._local.raft.configuration
         if node_id not in present.members:
@@ -465,7 +478,7 @@ class MemberChanges:
         return present
 
     def _check_place(self, node_id: int, leaving: Sequence[int] = ()) -> None:
-        """Raise where nobody can take the place of a member. `leaving` do not take it any more."""
+        """Raise unless `node_id` can be replaced. Replacement plans of `leaving` are ignored."""
         members = self._known(node_id).members
         taking = [i for i, info in members.items() if info.replaces == node_id and i not in leaving]
         other = next(iter(taking), None)
@@ -473,7 +486,7 @@ class MemberChanges:
             raise BadCommand(f"member {other} takes the place of member {node_id} already")
 
     def _check_majority(self, voters: Iterable[NodeId], now: float) -> None:
-        """Refuse a set of voters of which no majority answers and stores entries."""
+        """Raise unless a majority of `voters` is responding and storing entries."""
         ids = sorted(voters)
         if not ids:
             raise BadCommand("it is the only voter: promote another member first")
@@ -496,7 +509,8 @@ class MemberChanges:
         if self._asked.voters != voters or now - self._asked.at > timeout_s:
             self._asked = _Asked(voters, now)
         progress = self._local.raft.status()["progress"]
-        # By when the question was sent that they answered: the answer may have been on its way.
+        # `answered_at` is when the acknowledged message was sent. The reply's arrival time would
+        # prove nothing, because the reply may already have been in flight.
         answered = {i for i, known in progress.items() if known["answered_at"] > self._asked.at}
         answered.add(self._local.node_id)
         answered &= self.progress.confirmed(now)
@@ -504,7 +518,7 @@ class MemberChanges:
         return all(2 * len(one & answered) > len(one) for one in sets)
 
     def _answering(self, members: Iterable[NodeId]) -> list[NodeId]:
-        """Return which of them were heard of lately."""
+        """Filter `members` to this server and those that responded within an election timeout."""
         progress = self._local.raft.status()["progress"]
         timeout_s = self._local.config.raft.election_timeout_s
         return [
@@ -531,8 +545,9 @@ def without(present: Configuration, leaving: Iterable[NodeId]) -> Configuration:
 
 
 def caught_up(present: Configuration, newcomers: Collection[NodeId]) -> Configuration:
-    """Return the configuration in which newcomers are what they were to become: those who were to
-    vote do, and those whom they replace have left.
+    """Return the configuration that results once the given learners have caught up.
+
+    Those with `will_vote` become voters, and the members that the learners replace are removed.
     """
     replaced = {present.members[node_id].replaces for node_id in newcomers}
     infos = {i: present.members[i] for i in newcomers if i not in replaced}

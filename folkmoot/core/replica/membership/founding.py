@@ -1,24 +1,26 @@
-"""The beginning of a cluster: its first members agree on an id, and only then does anybody vote.
+"""Bootstraps (founds) a cluster: the initial members agree on its ID before any of them votes.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/replica/membership/handshake.py`, which hands
-over what the other members say of themselves whenever two of them meet.
+Pure: no I/O, no clock, no randomness.
 
-    NEW       the directory was made, and knows the list of the first members
-    AGREED    it has heard all of them, and has stored the cluster's id. This is made of the ids of
-              their directories, which are random: so it is the same on all members, and no other
-              cluster has it.
-    FOUNDED   it has heard that all have stored it, or that another member is founded. It has stored
-              that, too, and votes from now on.
+`MemberLifecycle` passes in each `Introduction` that another member sends in its handshake. A member
+goes through three states:
 
-So nobody votes before each listed member has a directory that belongs to this cluster and no other:
+1. New: its data directory exists, and lists the initial members.
+2. Agreed: it has heard from all of them, and has stored the cluster ID. The ID is derived from
+   their random directory IDs, so it is the same on all members and unique to this cluster.
+3. Founded: it has learned that all members have stored the ID, or that another member is founded.
+   It has stored that fact too, and votes from now on.
 
-    1. three servers start with the same list, and form a cluster.
-    2. the disk of one is lost. It starts again, with the same list, on an empty directory.
-    3. were it to vote, it could help to elect a leader that lacks what it had acknowledged. But it
-       is NEW, and the two others are FOUNDED: it stops, and says why.
+No member therefore votes until every listed member has a directory that belongs to this cluster.
+This protects against a lost disk:
 
-Nor do two clusters that were started from one configuration file ever take each other's members:
-their directories differ, and so do their ids.
+1. Three servers start with the same member list, and form a cluster.
+2. One loses its disk, and restarts with the same list and an empty directory.
+3. If it voted, it could help elect a leader that lacks entries it had acknowledged. But it is new
+   while the others are founded, so it stops with an explanation.
+
+Two clusters that were started from the same configuration file also reject each other's members,
+because their directories, and hence their IDs, differ.
 """
 
 from __future__ import annotations
@@ -45,32 +47,32 @@ _LIST_CHARACTERS_MAX = 2000
 
 @lazy_attrs.frozen
 class Introduction:
-    """What a member says of itself."""
+    """A member's identity and bootstrap progress, as sent in its handshake."""
 
     node_id: NodeId
     cluster_id: bytes
     directory_id: bytes
     is_founded: bool
     beginning: Mapping[str, Any] = attrs.field(factory=dict)
-    """What its cluster begins with, by name; nothing once it is founded."""
+    """The settings that all initial members must share, by name. Empty once founded."""
     machines: Sequence[object] = ()
-    """A checksum of the calls of each type that it begins with; none once it is founded."""
+    """One checksum per machine type, of the calls that it supports. Empty once founded."""
     claim: str = ""
-    """Why it waits for another cluster, which lists it as a member."""
+    """Why the member delays bootstrapping, if another cluster still lists it as a member."""
 
     @property
     def has_cluster(self) -> bool:
-        """Whether it knows its cluster's id."""
+        """Whether the member has stored its cluster's ID."""
         return self.cluster_id != NO_CLUSTER
 
     def is_ahead_of(self, other: Introduction) -> bool:
-        """Whether the owner of the same directory has said this after `other`."""
+        """Return whether this comes from the same directory as `other`, at a later stage."""
         steps = (self.has_cluster, self.is_founded), (other.has_cluster, other.is_founded)
         return self.directory_id == other.directory_id and steps[0] > steps[1]
 
     @classmethod
     def of(cls, identity: Identity) -> Introduction:
-        """Return what the owner of a directory says."""
+        """Return the introduction of the server that has this stored identity."""
         who = identity.node_id, identity.cluster_id, identity.directory_id
         if identity.is_founded:
             return cls(*who, is_founded=True)
@@ -79,12 +81,12 @@ class Introduction:
 
 
 def _checksum(type_name: str, calls: bytes) -> int:
-    """Stand for the calls of one type in HELLO, which has no room for them all."""
+    """Return a checksum of one machine type's calls. The full list would not fit in HELLO."""
     return zlib.crc32(type_name.encode() + calls)
 
 
 def _beginning(identity: Identity) -> dict[str, Any]:
-    """Return what must be the same on all first members, by the name that a user knows it by."""
+    """Return the settings that all initial members must share, under user-facing names."""
     bootstrap = Bootstrap.decode(identity.bootstrap)
     members = sorted(bootstrap.configuration.members.items())
     listed = " ".join(f"{i}={one.peer_address},{one.client_address}" for i, one in members)
@@ -97,15 +99,15 @@ def _beginning(identity: Identity) -> dict[str, Any]:
 
 
 class Founding:
-    """One member's way from a new directory to a vote. `next` says what it is to store."""
+    """One member's side of the bootstrap protocol. `next` returns the identity to store next."""
 
     def __init__(self, identity: Identity) -> None:
         self.identity = identity
-        """As it is stored."""
+        """The identity that is currently on disk."""
         self._others = self._listed(identity).members.keys() - {identity.node_id}
         self._begins = _beginning(identity)
         self.refusals: dict[NodeId, str] = {}
-        """Why members would not speak to this one."""
+        """The reason given by each member that refused this server's handshake."""
         self._heard: dict[NodeId, Introduction] = {}
 
     @staticmethod
@@ -114,21 +116,22 @@ class Founding:
 
     @property
     def is_alone(self) -> bool:
-        """Whether there is no other first member."""
+        """Whether this server is the only initial member."""
         return not self._others
 
     def heard(self, theirs: Introduction) -> None:
-        """Take what another first member says, its last word."""
+        """Record another initial member's introduction, unless a later one is already known."""
         before = self._heard.get(theirs.node_id)
-        # Two links may bring what it says out of order, and it never goes back.
+        # Two links can deliver introductions out of order, but a member's state only advances.
         is_old = before is not None and before.is_ahead_of(theirs)
         if theirs.node_id in self._others and not is_old:
             self._heard[theirs.node_id] = theirs
 
     def silent(self, node_id: NodeId, directory_id: bytes) -> bool:
-        """A member's link has ended. Returns whether its word counted, and is to be asked for.
+        """Forget a disconnected member's introduction, unless the cluster ID is already stored.
 
-        It may have been started as another one by mistake, and never come back as that.
+        The server may have been started with the wrong member ID, and may never return under that
+        ID. Returns True if the introduction was dropped, and must be requested again.
         """
         known = self._heard.get(node_id)
         if self.identity.has_cluster or known is None or known.directory_id != directory_id:
@@ -137,16 +140,17 @@ class Founding:
         return True
 
     def next(self) -> Identity | None:
-        """Return what is to be stored now; None: others are waited for."""
+        """Return the next identity to store, or None while waiting for other members."""
         own, heard = self.identity, self._heard.values()
         if any(one.is_founded and one.cluster_id == own.cluster_id for one in heard):
-            return attrs.evolve(own, is_founded=True)  # so all have stored it
+            # A founded member proves that all members have stored the ID.
+            return attrs.evolve(own, is_founded=True)
         if self.waiting():
             return None
         return attrs.evolve(own, is_founded=True) if own.has_cluster else self._agreed()
 
     def _agreed(self) -> Identity:
-        """Return this member's identity once it knows the directories of all."""
+        """Return this member's identity with the cluster ID, once all directory IDs are known."""
         identity = self.identity
         bootstrap = Bootstrap.decode(identity.bootstrap)
         directories = self._directories()
@@ -154,7 +158,8 @@ class Founding:
             node_id: attrs.evolve(one, directory_id=directories[node_id])
             for node_id, one in bootstrap.configuration.members.items()
         }
-        # Of a type that they have differently, the first leader puts in force what they share.
+        # Omit types whose calls differ between members. The first leader activates the common
+        # calls.
         calls = {
             name: own
             for name, own in bootstrap.configuration.calls.items()
@@ -169,12 +174,12 @@ class Founding:
         return own | {node_id: one.directory_id for node_id, one in self._heard.items()}
 
     def _cluster_id(self) -> bytes:
-        """Make the cluster's id: what it is made of is random, and the same for all members."""
+        """Derive the cluster ID from the shared settings and all members' random directory IDs."""
         parts = [sorted(self._begins.items()), sorted(self._directories().items())]
         return hashlib.sha256(pack(["folkmoot", parts])).digest()[:16]
 
     def waiting(self) -> dict[NodeId, str]:
-        """Return which members are waited for, and for what."""
+        """Return the members that bootstrapping is waiting for, each with the reason."""
         return {one: why for one in sorted(self._others) if (why := self._lacks(one))}
 
     def _lacks(self, node_id: NodeId) -> str:
@@ -204,7 +209,7 @@ class Founding:
 
 
 def differences(ours: Mapping[str, Any], theirs: Mapping[str, Any]) -> str:
-    """Say what another member begins with that this one does not."""
+    """Describe how another member's bootstrap settings differ from this server's."""
     found = [
         f"{name} {theirs.get(name)!r}, this server with {value!r}"
         for name, value in ours.items()
@@ -216,7 +221,7 @@ def differences(ours: Mapping[str, Any], theirs: Mapping[str, Any]) -> str:
 def new_identity(
     config: NodeConfig, directory_id: bytes, levels: Levels, calls: Calls | None = None
 ) -> Identity:
-    """Return what a new directory begins with, of a program that knows these levels and calls."""
+    """Return the identity of a new data directory, for a server with these levels and calls."""
     return Identity(directory_id, config.node_id, Bootstrap.of(config, levels, calls).encode())
 
 
@@ -238,7 +243,7 @@ def required_node_id(config: NodeConfig, found: Identity) -> NodeId:
 
 
 def founded_alone(identity: Identity) -> Identity:
-    """Return the identity of a member that has no other to agree with."""
+    """Return the fully bootstrapped identity of a cluster's only initial member."""
     founding = Founding(identity)
     agreed = founding.next()
     assert agreed is not None, f"waiting for {founding.waiting()}"

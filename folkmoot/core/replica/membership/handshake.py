@@ -50,23 +50,25 @@ _Members = Mapping[NodeId, MemberInfo]
 
 @lazy_attrs.frozen
 class Met:
-    """A member that has introduced itself."""
+    """The outcome of a handshake with another member."""
 
     node_id: NodeId
     info: MemberInfo
     is_up: bool
-    """Whether the two may speak to each other; else they greet again when one of them has news."""
+    """Whether the link may carry other frames. While either side is still bootstrapping it may not,
+    and the handshake is repeated whenever one of them makes progress.
+    """
     told: Mapping[str, Any]
-    """All that it has told of itself."""
+    """All details that the member sent in its HELLO or WELCOME."""
     refusal: FolkmootError | None = None
-    """Why the link must close anyway: it wanted to speak to another member.
+    """The error to close the link with, if the sender was trying to reach a different member.
 
-    Unavailable means that this server replaces that member, so no address is wrong.
+    Unavailable means that this server has replaced that member, so no address is misconfigured.
     """
 
 
 class PeerHandshake:
-    """What this server says of itself, and what the others have said."""
+    """Builds this server's handshake frames, and verifies and records those of other members."""
 
     def __init__(self, local: LocalMember, lifecycle: MemberLifecycle) -> None:
         self._local = local
@@ -81,17 +83,17 @@ class PeerHandshake:
             zone=config.zone,
         )
         self.told: dict[NodeId, MemberInfo] = {}
-        """What members say of themselves, this one included: see `members`."""
+        """The latest `MemberInfo` that each member, including this one, has announced."""
         if not config.is_embedded:
             self.told[identity.node_id] = self.own
         self.duplicates = DuplicateDetector()
         self._members: _Members = {}
         self._members_from: tuple[_Members, _Members] = ({}, {})
 
-    # -- what is said --------------------------------------------------------------------------
+    # -- outgoing frames ---------------------------------------------------------------------------
 
     def present(self, certificate: str) -> None:
-        """Say whose certificate this server has. Raises ConfigError if it is not this member's."""
+        """Set the certificate name to announce. Raises ConfigError if another one is registered."""
         node_id = self._local.node_id
         known = self._local.raft.configuration.certificate_of(node_id)
         if known not in ("", certificate):
@@ -102,13 +104,13 @@ class PeerHandshake:
         self.own = self.told[node_id] = attrs.evolve(self.own, certificate=certificate)
 
     def hello(self, to: NodeId) -> bytes:
-        """Return the first frame to another member."""
+        """Return the HELLO frame that opens a link to member `to`."""
         own = self._lifecycle.identity
         told = {"to": int(to), **self._introduction()}
         return encode(FrameType.HELLO, PROTOCOL_VERSION, "peer", own.cluster_id, own.node_id, told)
 
     def welcome(self) -> bytes:
-        """Return the answer to HELLO, with what this server can do."""
+        """Return the WELCOME frame, which includes this server's state machines and limits."""
         own = self._lifecycle.identity
         told = self._introduction() | self._local.multiplexer.directory.machines()
         told["limits"] = replicated_limits(self._local.config.limits)
@@ -128,12 +130,12 @@ class PeerHandshake:
             "election_timeout_ms": int(1000 * self._local.config.raft.election_timeout_s),
         }
 
-    # -- what is heard -------------------------------------------------------------------------
+    # -- incoming frames ---------------------------------------------------------------------------
 
     def heard_hello(self, body: bytes, identity: str | None = None) -> Met:
-        """Take another member's HELLO. Raises RemoteProtocolError or NotAMember to refuse it.
+        """Verify another member's HELLO. Raises RemoteProtocolError or NotAMember to refuse it.
 
-        `identity` is that of its link.
+        `identity` is the name in the link's certificate, or None without TLS.
         """
         version, role, cluster_id, node_id, told = decode(FrameType.HELLO, body)
         self._check_version(node_id, version)
@@ -155,14 +157,16 @@ class PeerHandshake:
     def _mistaken(
         self, node_id: int, cluster_id: bytes, told: Mapping[str, Any], wanted: object
     ) -> Met:
-        """Take the HELLO of who wanted another member here, as this one or that one has moved.
+        """Handle a HELLO that was meant for a different member, as after a change of address.
 
-        It says where the sender is: so the two find each other although both have moved.
+        The link is refused, but the HELLO still gives the sender's address. This lets two members
+        find each other even if both have moved.
         """
         info, theirs = _introduced(node_id, cluster_id, told)
         own = self._lifecycle.identity
         if cluster_id == self._lifecycle.cluster_id and self._is_successor_of(wanted):
-            if node_id != own.node_id:  # this server calls its predecessor, too
+            # This server also dials its predecessor's address, and so reaches itself.
+            if node_id != own.node_id:
                 self._check_member(theirs)
             taken = Unavailable(f"member {own.node_id} has taken the address of member {wanted}")
             return Met(theirs.node_id, info, False, told, taken)
@@ -178,7 +182,7 @@ class PeerHandshake:
         raise refusal
 
     def _is_successor_of(self, node_id: object) -> bool:
-        """Whether this server joined after a member, and knows no other address for it."""
+        """Whether this server joined after `node_id`, and knows no different address for it."""
         if type(node_id) is not int or not 0 < node_id < self._local.node_id:
             return False
         members = self._local.raft.configuration.members
@@ -190,7 +194,7 @@ class PeerHandshake:
     def heard_welcome(
         self, expected: NodeId, address: str, body: bytes, identity: str | None = None
     ) -> Met:
-        """Take the answer to HELLO. Raises RemoteProtocolError where it is not for this server."""
+        """Verify a WELCOME. Raises RemoteProtocolError if invalid or from the wrong member."""
         version, cluster_id, node_id, _, _, told = decode(FrameType.WELCOME, body)
         self._check_version(node_id, version)
         if node_id != expected:
@@ -198,14 +202,15 @@ class PeerHandshake:
         _check_abilities(node_id, told)
         self._check_sender(node_id, cluster_id, told, identity)
         met = self._meet(node_id, cluster_id, told)
-        if met.is_up:  # until then `Founding` says what differs, and has to keep the link for it
+        # During bootstrap, `Founding` reports differing limits, and needs the link to stay open.
+        if met.is_up:
             check_peer_limits(met.node_id, self._local.config.limits, told.get("limits", {}))
         return self._noted(met)
 
     def _check_sender(
         self, node_id: int, cluster_id: bytes, told: Mapping[str, Any], identity: str | None
     ) -> None:
-        """Refuse a greeting that does not fit the certificate of its link."""
+        """Refuse a HELLO or WELCOME that does not match the link's certificate."""
         if identity is None:
             return
         info, theirs = _introduced(node_id, cluster_id, told)
@@ -214,20 +219,21 @@ class PeerHandshake:
         if cluster_id != self._lifecycle.cluster_id:
             if self._local.raft.committed_configuration.is_retired(identity):
                 raise RemoteProtocolError(f"{identity} is the name of a member that was removed")
-            return  # the two do not come to speak, and `_meet` says why
+            return  # the link cannot come up without a common cluster ID: see `_meet`
         if self._local.raft.committed_configuration.has_left(theirs.node_id):
             raise self._no_member(theirs.node_id)
         self.check_certificate(theirs.node_id, identity)
 
     def check_certificate(self, node_id: NodeId, identity: str | None) -> None:
-        """Raise RemoteProtocolError unless a link of this identity may speak for that member.
+        """Raise RemoteProtocolError unless the certificate `identity` may act as member `node_id`.
 
-        Where no certificate is known for a member, any but a retired one will do: the cluster has
-        just begun or turned to TLS, and its leader is about to write them down.
+        If the member has no registered certificate, any is accepted except a removed member's. The
+        cluster has then just formed or enabled TLS, and the leader is about to register them.
         """
         raft, own = self._local.raft, self._local.node_id
         present = raft.configuration
-        if identity is None or own > present.last_id:  # a newcomer knows only who was there once
+        # A joining server may still have an outdated configuration, so it cannot check.
+        if identity is None or own > present.last_id:
             return
         known = present.certificate_of(node_id)
         if known == identity:
@@ -237,12 +243,13 @@ class PeerHandshake:
             raise RemoteProtocolError(f"{refused}, which is known by that of {known}")
         if present.is_retired(identity):
             raise RemoteProtocolError(f"{refused}: it is that of a member that was removed")
-        # Who has a leader learns of new members from it. A lone voter: see
-        # `MemberLifecycle.outgrown`.
+        # A server with a leader learns of new members through the log, so it can refuse unknown
+        # ones. For a sole voter, see `MemberLifecycle.outgrown`.
         is_unknown = node_id > present.last_id and node_id != raft.leader
         if is_unknown and raft.is_led(self._local.clock()) and not present.is_alone(own):
             raise RemoteProtocolError(f"{refused}: no such member is known here")
-        # Only a lone voter goes by the rules: others may have old ones, and refuse their leader.
+        # Only a sole voter applies the access rules here. Another member's rules may be stale, and
+        # could make it refuse its own leader.
         is_shut_out = self._local.multiplexer.sessions.policy.shuts_out(identity)
         if is_unknown and is_shut_out and present.is_alone(own):
             raise RemoteProtocolError(f"{refused}: a rule denies it everything")
@@ -262,7 +269,7 @@ class PeerHandshake:
             raise RemoteProtocolError(f"{text}, this server {PROTOCOL_VERSION}")
 
     def _meet(self, node_id: int, cluster_id: bytes, told: Mapping[str, Any]) -> Met:
-        """Judge who it is."""
+        """Check the sender's cluster and membership, and decide whether the link is up."""
         info, theirs = _introduced(node_id, cluster_id, told)
         own = self._lifecycle.identity
         if node_id == own.node_id:
@@ -282,14 +289,16 @@ class PeerHandshake:
         return Met(theirs.node_id, info, own.is_founded and theirs.is_founded, told)
 
     def _is_known(self, theirs: Introduction) -> bool:
-        """Whether the cluster has begun with this directory: then these are old words of a first
-        member, and came behind newer ones on another link.
+        """Return whether the sender's data directory is the one registered for its member ID.
+
+        If so, an introduction without the cluster's ID is merely stale: a newer one overtook it on
+        another link.
         """
         known = self._local.raft.configuration.members.get(theirs.node_id)
         return known is not None and known.directory_id == theirs.directory_id
 
     def _check_member(self, theirs: Introduction) -> None:
-        """Refuse who is of another cluster, or no member of this one any more."""
+        """Refuse a server from another cluster, a removed member, or a wrong data directory."""
         own, raft = self._lifecycle.identity, self._local.raft
         node_id, present = theirs.node_id, raft.configuration
         if theirs.cluster_id != own.cluster_id:
@@ -307,7 +316,8 @@ class PeerHandshake:
                 f"the data directory of member {node_id} is {known.directory_id.hex()}, and this "
                 f"is {theirs.directory_id.hex()}: start it on the right one"
             )
-            # An entry that is not committed may give the same id to another newcomer.
+            # The refusal is final only once the configuration commits. Until then, the same ID
+            # could still go to a different joining server.
             is_certain = present.index <= raft.commit_index
             raise NotAMember(text) if is_certain else RemoteProtocolError(text)
 
@@ -318,45 +328,52 @@ class PeerHandshake:
         return NotAMember(f"member {node_id} has been removed from this cluster")
 
     def silent(self, met: Met) -> None:
-        """The link has ended on which a member said hello."""
+        """Handle the end of an incoming link on which a member had sent HELLO."""
         if met.is_up:
             self.duplicates.disconnected(met.node_id)
         self._lifecycle.silent(met.node_id, met.info.directory_id)
 
     def change(self, *, is_drained: bool) -> bytes:
-        """Say something else of this server from now on; return the frame that tells the others."""
+        """Update this server's `MemberInfo`, and return the INFO frame that announces it."""
         self.own = self.told[self._local.node_id] = attrs.evolve(self.own, is_drained=is_drained)
         return encode_frame(INFO, pack(self.own.encode()))
 
     def heard_info(self, sender: NodeId, body: bytes) -> None:
-        """A member says something else of itself. Raises RemoteProtocolError."""
+        """Record a member's INFO frame. Raises RemoteProtocolError if it is malformed."""
         try:
             self.told[sender] = MemberInfo.decode(*unpack(body))
         except (TypeError, ValueError) as error:
             raise RemoteProtocolError(f"INFO of member {sender}: {error}") from error
 
     def lost(self, node_id: NodeId) -> None:
-        """The link to a member is down: it may say something else when it is back."""
+        """Forget a disconnected member's announcement, which may differ when it reconnects."""
         self.told.pop(node_id, None)
 
     def regained(self, node_id: NodeId, told: Mapping[str, Any]) -> None:
-        """A link is up. Restore its greeting, if the end of the previous link was handled later."""
+        """Restore a member's announcement when its link comes up.
+
+        `lost` has removed it if the old link's end was handled after the new link's handshake.
+        """
         if "info" in told:
             self.told.setdefault(node_id, MemberInfo.decode(*told["info"]))
 
     def members(self) -> _Members:
-        """Return the members with what they say of themselves. The configuration lags behind that:
-        a leader has to write it, and this server may first need a snapshot.
+        """Return the configuration's members, updated with their latest announcements.
+
+        The configuration alone can be stale: a leader must first record each announcement, and this
+        server may need a snapshot before it receives that entry.
         """
         known = self._local.raft.configuration.members
-        if (known, self.told) != self._members_from:  # thousands of clients may ask at once
+        # Cache the result, because thousands of clients may connect at once.
+        if (known, self.told) != self._members_from:
             self._members_from, self._members = (known, dict(self.told)), _as_told(known, self.told)
         return self._members
 
     def leader_fields(self) -> tuple[int, str]:
-        """The leader's node id and client address.
+        """Return the leader's node ID and client address.
 
-        0 and "" while none is known, and of one that is no member any more: it hands over.
+        Returns (0, "") if no leader is known, or if the leader was removed and is about to step
+        down.
         """
         leader, members = self._local.raft.leader, self._local.raft.configuration.members
         if leader is None or leader not in members:
@@ -364,7 +381,7 @@ class PeerHandshake:
         return (leader, self.members()[leader].client_address)
 
     def check_leader(self) -> None:
-        """Raise NotLeader, naming who leads, unless this server does."""
+        """Raise NotLeader, which names the current leader, unless this server leads."""
         leader, address = self.leader_fields()
         if self._local.raft.role is not Role.LEADER:
             raise NotLeader(
@@ -379,14 +396,14 @@ def _as_told(known: _Members, told: _Members) -> _Members:
     for node_id, one in known.items():
         address = said[node_id].peer_address
         if address != one.peer_address and places[address] > 1:
-            said[node_id] = one  # it has a wrong configuration: another member is there
+            said[node_id] = one  # misconfigured: another member has the announced address
     return said
 
 
 def _introduced(
     node_id: int, cluster_id: bytes, told: Mapping[str, Any]
 ) -> tuple[MemberInfo, Introduction]:
-    """Return what a member says of itself. Raises RemoteProtocolError where it is malformed."""
+    """Parse a member's HELLO or WELCOME details. Raises RemoteProtocolError if malformed."""
     is_founded: Any = told.get("is_founded")
     beginning: Any = told.get("beginning")
     machines, claim = told.get("machines", []), told.get("claim", "")
@@ -410,7 +427,7 @@ def _introduced(
 
 
 def _check_abilities(node_id: int, told: Mapping[str, Any]) -> None:
-    """Refuse malformed machines or limits in a WELCOME: the server's own task works with them."""
+    """Refuse a WELCOME with malformed machines or limits, before it reaches the main loop."""
     calls = told.get("calls", {})
     is_sound = (
         is_dict_of(int, told.get("limits", {}))

@@ -29,18 +29,20 @@ from folkmoot.core.snapshot.jobs import Adopt
 from folkmoot.core.types import NodeId
 
 ALONE_S = 1.2
-"""A new server that knows no others waits so long before it begins a cluster by itself. If it was a
-member of one, and has lost its data directory, the others try to reach it within that time.
+"""How long a new server without peers waits before it forms its own cluster. If it is really a
+member that has lost its data directory, the other members will contact it within this time.
 """
 SPOKEN_TO_S = 120.0
-"""A newcomer that no member speaks to for so long was given up (see GIVE_UP_S), and stops."""
+"""A joining server stops after this long without hearing from a leader, because its join must have
+been abandoned (see GIVE_UP_S in changes.py).
+"""
 CLAIM_S = 5.0
-"""So long it waits after one of them has."""
+"""How long a new server delays bootstrapping after another cluster contacts it as a member."""
 
 
 @lazy_attrs.frozen
 class WaitingForMembers(TraceEvent):
-    """The cluster cannot begin yet."""
+    """The cluster cannot form yet, because some initial members are not ready."""
 
     severity: ClassVar[str] = "warning"
     members: Mapping[NodeId, str]
@@ -52,7 +54,7 @@ class WaitingForMembers(TraceEvent):
 
 @lazy_attrs.frozen
 class ClusterFounded(TraceEvent):
-    """All first members have agreed on being a cluster."""
+    """All initial members have agreed to form the cluster."""
 
     severity: ClassVar[str] = "info"
     cluster_id: bytes
@@ -70,9 +72,9 @@ def abandoned(reason: str, peer_address: str) -> NotAMember:
 
 
 class MemberLifecycle:
-    """One server's part.
+    """Tracks whether this server is bootstrapping, joining, a member, or no longer one.
 
-    - `identity` is what is stored; nothing is told of what is not.
+    - `identity` is always durable, so other members never learn of a state that could be lost.
     """
 
     def __init__(
@@ -89,34 +91,34 @@ class MemberLifecycle:
         self._on_founded = on_founded
         self.identity = identity
         self.founding = None if identity.is_founded else Founding(identity)
-        """None: the cluster has begun."""
+        """The state of the bootstrap protocol, or None once the cluster has formed."""
         self.succeeds = Bootstrap.decode(identity.bootstrap).succeeds
-        """The ids of clusters that lost their majority, and go on as this one."""
+        """The IDs of earlier clusters that lost their majority and were recovered as this one."""
         self.not_a_member: NotAMember | None = None
         """Why this server has to stop."""
         self._is_storing = False
         self._reminder: Reminder | None = None
         self._begins_at: float | None = None
-        """A server that knows no others begins a cluster then."""
+        """The earliest time at which bootstrapping may proceed. See ALONE_S and CLAIM_S."""
         has_members = identity.node_id in self._local.raft.configuration.members
         self._joined_at = None if self.founding or has_members else math.inf
-        """Since when this server, which has joined, has heard no leader; infinity: not a turn yet.
-        None: it knows the members.
+        """When this joining server last had a leader, or started waiting for one. It is infinite
+        before the first turn, and None if the server already knows the members.
         """
         self.claim = ""
-        """Why this server holds up the founding: another cluster lists it as a member."""
+        """Why bootstrapping is delayed, if another cluster lists this server as a member."""
 
     @property
     def cluster_id(self) -> bytes:
-        """What guards every connection; empty while the cluster has not begun."""
+        """The cluster ID, which handshakes verify. Empty until the cluster has formed."""
         return self.identity.cluster_id if self.founding is None else b""
 
-    # -- what others say -----------------------------------------------------------------------
+    # -- input from other members ------------------------------------------------------------------
 
     def take_part(self, theirs: Introduction) -> None:
-        """Take what another first member says, which may have begun already.
+        """Record the introduction of another initial member, which may have finished bootstrapping.
 
-        Raises RemoteProtocolError where it belongs to another cluster.
+        Raises RemoteProtocolError if that member belongs to another cluster.
         """
         assert self.founding is not None, "founded, and not founded"
         if theirs.is_founded and theirs.cluster_id != self.identity.cluster_id:
@@ -128,10 +130,11 @@ class MemberLifecycle:
         self.founding.heard(theirs)
 
     def claimed(self, theirs: Introduction, member: object) -> None:
-        """Note that another cluster has called this server as one of its members.
+        """Delay bootstrapping if another cluster has contacted this server as one of its members.
 
-        This server may have lost its data directory, so it founds no second cluster while the calls
-        continue. It stops only if a member of its own list refuses it: see `refused`.
+        This server may have lost its data directory, so it must not form a second cluster while
+        such contacts continue. It stops only if one of its own configured peers refuses it: see
+        `refused`.
         """
         if theirs.is_founded and theirs.cluster_id != self.identity.cluster_id:
             self._begins_at = self._local.clock() + CLAIM_S
@@ -147,15 +150,16 @@ class MemberLifecycle:
         self._peers.greet()
 
     def silent(self, node_id: NodeId, directory_id: bytes) -> None:
-        """The link of another member has ended."""
+        """Handle a member's disconnection. During bootstrap, this may repeat the handshakes."""
         if self.founding is not None and self.founding.silent(node_id, directory_id):
             self._peers.greet()
 
     def refused(self, node_id: NodeId, code: str, message: str) -> None:
-        """Another member refuses this server; it may be for good.
+        """Handle a member's refusal of this server's handshake. NotAMember stops this server.
 
-        Only a voter's word counts, where those are known: any client can have a server join. One
-        that was restored from a backup waits: the old cluster may live on for a while.
+        If the voters are known, refusals from others are ignored, since any client can add a
+        learner. A server that is bootstrapping from a backup waits instead of stopping, because the
+        old cluster may still run for a while.
         """
         voters = self._local.raft.configuration.voters
         if voters and node_id not in voters:
@@ -173,7 +177,7 @@ class MemberLifecycle:
             self.founding.refusals[node_id] = message
 
     def has_left(self, present: Configuration) -> None:
-        """The cluster has agreed on going on without this server."""
+        """Stop this server, because a committed configuration has removed it."""
         own = self.identity.node_id
         if own in present.abandoned:
             self.join_abandoned(f"member {own} did not catch up")
@@ -184,8 +188,10 @@ class MemberLifecycle:
         )
 
     def outgrown(self, node_id: NodeId) -> None:
-        """There is a member that this server has never heard of, though nobody joins without it: it
-        is the only one that votes. So its log is older than what it has acknowledged.
+        """Stop this server, because an unknown member shows that its data directory is stale.
+
+        This server is the only voter in its configuration, so no member could have joined without
+        it. Its log must therefore lack entries that it once acknowledged.
         """
         self.not_a_member = NotAMember(
             f"this data directory is an old copy: it predates member {node_id}. Start the server "
@@ -193,10 +199,10 @@ class MemberLifecycle:
             "this directory: something is impersonating a member"
         )
 
-    # -- the beginning -------------------------------------------------------------------------
+    # -- bootstrapping and joining -----------------------------------------------------------------
 
     def turn(self, now: float) -> None:
-        """Go on with founding the cluster, and say who is waited for."""
+        """Advance bootstrapping and log the missing members, or check a join for a timeout."""
         founding = self.founding
         if founding is None and self._joined_at is not None:
             self._notice_silence(now)
@@ -216,8 +222,10 @@ class MemberLifecycle:
             self._local.trace(WaitingForMembers(self.waiting()))
 
     def _notice_silence(self, now: float) -> None:
-        """A newcomer knows no members before it has the snapshot, which may take hours. Stop where
-        no leader speaks to it any more.
+        """Stop a joining server that has not heard from a leader for SPOKEN_TO_S.
+
+        It cannot ask the members instead: it knows none until it has the snapshot, which can take
+        hours.
         """
         assert self._joined_at is not None, "it has members already"
         if self._local.raft.configuration.everyone:
@@ -237,18 +245,18 @@ class MemberLifecycle:
         self.not_a_member = abandoned(reason, self._local.config.member().peer_address)
 
     def first_levels(self) -> Levels:
-        """Return what was in force before the first entry: a newcomer begins there."""
+        """Return the levels that were active before the first entry, where a new member starts."""
         return Bootstrap.decode(self.identity.bootstrap).configuration.levels
 
     def waiting(self) -> Mapping[NodeId, str]:
-        """Return which members are waited for before the cluster begins, and for what."""
+        """Return the members that bootstrapping is waiting for, each with the reason."""
         if self.founding is None:
             return {}
         own = {self.identity.node_id: self.claim} if self.claim else {}
         return {**own, **self.founding.waiting()}
 
     def deadline(self) -> float:
-        """When `turn` has something to say."""
+        """Return when `turn` is next due."""
         if self._joined_at is not None:
             return self._joined_at + SPOKEN_TO_S
         if self.founding is None or self._is_storing:
@@ -259,7 +267,7 @@ class MemberLifecycle:
         return min(say_at, self._begins_at) if self.founding.is_alone else say_at
 
     def _stored(self, identity: Identity) -> None:
-        """Tell it to the others, now that it is durable."""
+        """Adopt an identity that has become durable, and announce it to the other members."""
         founding = self.founding
         assert founding is not None, "stored when all was done"
         self._is_storing = False

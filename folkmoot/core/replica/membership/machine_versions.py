@@ -1,20 +1,23 @@
-"""The machines that the other members know, so that no entry comes to one that cannot apply it.
+"""Tracks the state machines that each member supports, so that all can apply every entry.
 
-Pure: no I/O, no clock, no randomness. A server stops at an entry that creates a resource of a type
-that it does not know (`CommandRunner`), or that calls a machine as the one that it has cannot be
-called (`Resource.call`). So the server that a client is connected to refuses such a command before
-it is in the log, unless something speaks for each other member:
+Pure: no I/O, no clock, no randomness.
 
-    its link is up      what it has said on that link (WELCOME)
-    it is not           what the configuration says is in force (core/protocol/levels.py)
+A server stops at an entry that creates a resource of an unknown type (`CommandRunner`), or that
+makes a call its state machine does not have (`Resource.call`). The client's server therefore
+refuses a command before it enters the log, unless every other member is known to support it:
 
-Silence says nothing, as a server that has just started cannot tell which of its commands are new:
+- A connected member supports what it announced in its WELCOME.
+- A disconnected member is assumed to support only what is active in the configuration
+  (core/protocol/levels.py).
 
-    1. members 1 and 2 of five are upgraded; 2 has reached only 1 so far.
-    2. a client of 2 uses a command that only the new version has: 3, 4 and 5 would stop.
+Disconnected members cannot simply be ignored, because a server that has just started does not know
+which of its commands are new:
 
-So a member that is away holds up what is new, and nothing else. Only one that goes back behind what
-is in force can meet an entry that it lacks: it stops, and says what it is to be started with.
+1. Members 1 and 2 of five are upgraded, and 2 has so far connected only to 1.
+2. A client of 2 uses a command that only the new version has. Members 3, 4 and 5 would stop.
+
+A disconnected member thus blocks new commands and nothing else. A member can meet an unsupported
+entry only if it is downgraded below the active version. It then stops, and names what it needs.
 """
 
 from __future__ import annotations
@@ -44,18 +47,20 @@ from folkmoot.core.types import NodeId
 
 @lazy_attrs.frozen
 class _Said:
-    """What a member has said of its machines."""
+    """The state machines that a member announced in its WELCOME."""
 
     versions: Mapping[str, int]
-    """The highest of each type. Empty: it is an earlier release, and might know all."""
+    """The highest supported version of each type. Early releases announce none, and are assumed to
+    support every type.
+    """
     calls: Calls
 
 
 class MemberTypes:
-    """What the other members know: by their own word, or by that of the log."""
+    """The machine types and calls that the other members support."""
 
     def __init__(self, shapes: Shapes | None = None, rules: LevelRules | None = None) -> None:
-        """`shapes` and `rules` are this server's own."""
+        """Start from this server's own call signatures (`shapes`) and feature level `rules`."""
         self._rules = rules or LevelRules({})
         self._shapes = shapes or {}
         self._own = calls_of(self._shapes)
@@ -63,20 +68,22 @@ class MemberTypes:
         self._levels: Levels = {}
         self._in_force = self._own
         self._linked: dict[NodeId, _Said] = {}
-        """What was said on each link that is up. It is said only once, and a link may outlast a
-        configuration without its member: a removal that is rolled back, or an old entry.
+        """The announcement of each connected member. It is sent only once per link, so it is kept
+        even if the configuration omits the member: that configuration may be old, or be rolled
+        back.
         """
         self.differing: dict[tuple[str, str, int], NodeId] = {}
-        """The calls (type, command, count of arguments) that a member may lack, and which one.
-        Mostly there are none, and then `check_call` need not be asked.
+        """Maps each call (type, command, argument count) that a member may lack to such a member.
+
+        It is usually empty, and callers can then skip `check_call`.
         """
         self.begins_list = False
-        """Whether a cluster that lists no calls, as one made by 0.1.0, comes to list them. A server
-        sets it; simulated clusters mostly do without, as the list is larger than their logs.
+        """Whether to add the list of calls to a configuration that has none, as in release 0.1.0.
+        Real servers set this. Most simulations do not, as the list would be larger than their logs.
         """
 
     def follow(self, own: NodeId, present: Configuration, committed: Configuration) -> None:
-        """Heed what is in force, and the other members: also one whose removal may be undone."""
+        """Adopt a new configuration. A removed member still counts until its removal commits."""
         self._others = sorted({*present.members, *committed.members} - {own})
         self._levels, self._in_force = present.levels, present.calls or self._own
         self._compare()
@@ -84,13 +91,13 @@ class MemberTypes:
     def heard(
         self, node_id: NodeId, versions: Mapping[str, int], shapes: Shapes | None = None
     ) -> None:
-        """Note the types of a member, each with the highest version that it knows, and calls."""
+        """Record a member's highest version of each machine type, and its call signatures."""
         is_alike = not shapes or shapes == self._shapes
         self._linked[node_id] = _Said(versions, self._own if is_alike else calls_of(shapes or {}))
         self._compare()
 
     def left(self, node_id: NodeId) -> None:
-        """Note that a member is away: it may come back with more, or with less."""
+        """Forget a disconnected member, which may return with different state machines."""
         self._linked.pop(node_id, None)
         self._compare()
 
@@ -100,7 +107,8 @@ class MemberTypes:
             said = self._linked.get(node_id)
             theirs = self._in_force if said is None else said.calls
             for type_name, own in self._own.items():
-                # One without the type has stopped where the resource was made: see `check`.
+                # If the member lacks the whole type, assume the active calls. It cannot get past
+                # the creation of such a resource anyway: see `check`.
                 known = theirs.get(type_name, self._in_force.get(type_name, b""))
                 if known != own:
                     self._note_lacking(node_id, type_name, checksums(known))
@@ -111,13 +119,15 @@ class MemberTypes:
                 self.differing.setdefault((type_name, name, count), node_id)
 
     def _said_by_all(self) -> list[_Said] | None:
-        """Return what the others say; None while one is away, or does not tell."""
+        """Return all other members' announcements, or None if any is missing or empty."""
         said = [self._linked[node_id] for node_id in self._others if node_id in self._linked]
         return said if sum(bool(one.versions) for one in said) == len(self._others) else None
 
     def known_by_all(self, own: Levels) -> Levels:
-        """Return what every member knows; nothing while one of them is away: it may come back with
-        an earlier version. Nothing either while they disagree on which types are custom.
+        """Lower each level in `own` to the highest that every member supports.
+
+        The result is empty while a member is disconnected, since it may return with an older
+        version. It is also empty while members disagree about which types are custom.
         """
         said = self._said_by_all()
         if said is None or any(replaced_types(one.versions) != replaced_types(own) for one in said):
@@ -128,11 +138,11 @@ class MemberTypes:
         }
 
     def level(self, type_name: str) -> int:
-        """Return the version of a type that is in force."""
+        """Return the active version of a machine type."""
         return level_of(self._levels, type_name)
 
     def obstacle(self, levels: Levels) -> str:
-        """Say which member keeps these levels from being put in force, and what to do about it."""
+        """Name a member that prevents activating `levels`, and the remedy, or return ""."""
         for node_id in self._others:
             said = self._linked.get(node_id)
             if said is None:
@@ -145,14 +155,14 @@ class MemberTypes:
         return ""
 
     def calls_due(self, present: Calls, levels: Levels) -> Calls:
-        """Return the calls to put in force with `levels`, in the place of `present`."""
+        """Return the calls that should replace `present` when `levels` are activated."""
         return self._rules.calls_at(level_of(levels, PROGRAM), self._common_calls(present))
 
     def _common_calls(self, present: Calls) -> Calls:
-        """Return the calls that the members have, where `present` are in force.
+        """Return the calls that should be active, given that `present` are active now.
 
-        One comes when all members have it, and goes when none has: were it to go with the first
-        member that is started without it by mistake, those who use it would be held up.
+        A call is added once all members have it, and removed only once none has it. Otherwise, one
+        member that is started without the call by mistake would deactivate it for all of its users.
         """
         said = self._said_by_all()
         if said is None or not (present or (said and self.begins_list)):
@@ -169,7 +179,7 @@ class MemberTypes:
         return due
 
     def lacking(self, present: Calls, calls: Calls) -> str:
-        """Say what a newcomer with `calls` lacks of those in force, or about to be, if anything."""
+        """Describe an active or soon active call that a joining server's `calls` lack, if any."""
         for type_name, listed in sorted(self.calls_due(present, self._levels).items()):
             missing = checksums(listed) - checksums(calls.get(type_name, b""))
             if type_name not in calls:
@@ -183,7 +193,7 @@ class MemberTypes:
         return ""
 
     def check(self, type_name: str, version: int) -> None:
-        """Raise BadCommand where a member may not know a type, or that version of it."""
+        """Raise BadCommand if any member might not support this version of a machine type."""
         in_force = level_of(self._levels, type_name) if type_name in self._in_force else 0
         for node_id in self._others:
             said = self._linked.get(node_id)
@@ -195,19 +205,19 @@ class MemberTypes:
                 raise self._refusal(node_id, f"version {version} of resource type {type_name!r}")
 
     def check_call(self, type_name: str, command: Operation, args: Sequence[object]) -> None:
-        """Raise BadCommand where a member may not have a command, or not for such `args`.
+        """Raise BadCommand if any member might not support a command with this many arguments.
 
-        One that has it with fewer arguments takes the calls that need no more.
+        A member whose version of the command has fewer parameters still supports the shorter calls.
         """
         node_id = self.differing.get((type_name, command.name, len(args)))
         if node_id is not None:
             if type_name not in self._in_force:
-                self.check(type_name, 1)  # where all of it is missing, that says more
+                self.check(type_name, 1)  # prefer the error that the whole type is missing
             what = f"this call of {command.name!r} of resource type {type_name!r}"
             raise self._refusal(node_id, what)
 
     def check_settings(self, type_name: str, config: Mapping[str, object]) -> None:
-        """Raise BadCommand where a member may not have a setting: it could not make the machine."""
+        """Raise BadCommand if a member might lack a setting, and so fail to create the resource."""
         for name in config:
             node_id = self.differing.get((type_name, SETTING + name, 1))
             if node_id is not None:

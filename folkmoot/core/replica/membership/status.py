@@ -46,7 +46,10 @@ class MemberStatus:
         }
 
     def _members(self, sending: Mapping[NodeId, object]) -> list[dict[str, object]]:
-        """Each member, with what a leader knows of it; `sending` are snapshots under way."""
+        """Describe each member, with its progress if this server leads.
+
+        `sending` describes the snapshot transfers in progress.
+        """
         raft = self._local.raft
         progress = raft.status().get("progress", {})
         members, said = [], self._peer_handshake.members()
@@ -74,7 +77,7 @@ class MemberStatus:
         return members
 
     def _configuration(self) -> dict[str, object]:
-        """Which entry said last who the members are, and what became of changes."""
+        """Describe the active configuration and the recent membership changes."""
         raft, waiting = self._local.raft, self._lifecycle.waiting()
         present = raft.configuration
         return {

@@ -1,4 +1,4 @@
-"""Finishes an upgrade: raises the levels that do not rise by themselves.
+"""Finishes an upgrade, by raising the feature levels that do not rise automatically.
 
 Pure: no I/O, no clock, no randomness.
 
@@ -9,8 +9,8 @@ feature's level, through its client's server (serving/feature_gate.py):
     2. the leader appends a configuration with the new levels
     3. the client resends the frame until its server has applied that entry
 
-No server remembers a request. One that is lost is repeated in step 3, and one that cannot be
-fulfilled does not end the way back at some later time.
+No server stores a request. Step 3 repeats a lost one, and a request that cannot be met now will not
+unexpectedly make a rollback impossible later.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from folkmoot.core.state.machine import operates
 
 
 class Upgrade:
-    """Takes requests to finish the upgrade, and reports whether it is finished."""
+    """Handles requests to finish the upgrade, and reports whether it is finished."""
 
     def __init__(
         self,
@@ -49,13 +49,13 @@ class Upgrade:
 
     @operates
     def finish_upgrade(self, now: float) -> int | None:
-        """Return the newest feature level once it is in force. None: ask again."""
+        """Activate the newest feature level. Return it once it is applied, and None until then."""
         self._finish(self._newest, now, "`folkmoot upgrade finish`")
         applied = self._local.multiplexer.levels
         return level_of(applied, PROGRAM) if higher(applied, self._newest) == applied else None
 
     def request(self, now: float, feature: str) -> None:
-        """Ask the leader to finish, for a client of this server. All members must be ready."""
+        """Ask the leader to activate a feature that a client uses. All members must support it."""
         leader = self._local.raft.leader
         if leader is None or leader == self._local.node_id:
             self.requested(now, feature)
@@ -82,7 +82,7 @@ class Upgrade:
 
     def status(self) -> dict[str, object]:
         """Return this part of the server's status."""
-        # Even an uncommitted entry keeps an earlier release from starting.
+        # Use the latest configuration: even uncommitted, it stops an earlier release from starting.
         present = self._local.raft.configuration.levels
         level = level_of(present, PROGRAM)
         is_finished = higher(present, self._newest) == present

@@ -38,33 +38,33 @@ from folkmoot.core.state.resources.directory import REFUSALS
 from folkmoot.core.state.sessions.table import hash_secret
 
 METRICS = "folkmoot/metrics"
-"""The name on which "read" lets a client see the metrics."""
+"""A client needs the "read" right on this name to see the metrics."""
 _OF_METRICS = ("metrics", "count_queues", "queues")
 UNNAMED: Mapping[str, Sequence[object]] = {"broken_resources": [], "differing_resources": []}
-"""What takes the place of the parts of a status that name resources."""
+"""Empty replacements for the status fields that contain resource names."""
 _OF_SERVERS = ("status", "history", "join")
-"""All that a server's certificate may ask at the address for clients."""
+"""The only admin operations that a server's certificate may use on the client port."""
 _CERTIFICATE = 8
-"""Where that stands among the arguments of `join`."""
+"""The position of `certificate` among the arguments of a `join` request."""
 _UNPROVED = (
     "this client has no certificate, and its token is missing, unknown, revoked or expired: an "
     "administrator can issue one with `folkmoot token issue NAME`"
 )
 EXCESS_PER_S = 2000
-"""Commands and KiB that an identity may send beyond its rate. They take room in the log though they
-are refused, or give something back; who sends more is disconnected.
+"""How many commands plus KiB per second an identity may send over its rate quota before it is
+disconnected. Excess commands still use log space, as error markers or because they free something.
 """
 _BUCKETS_MAX = 100_000
 _WORD_MAX = 64
-"""Characters of an operation's name in the audit trail."""
+"""The maximum length of an operation's name in the audit trail."""
 _REASON_MAX = 300
-"""Characters of an error in a marker."""
+"""The maximum length of the error message that is logged in place of a denied command."""
 
 
 class AccessControl:
     """The access control of one server.
 
-    - A connection that has said hello with a token is closed when that is revoked or ends.
+    - A connection that authenticated with a token is closed when the token is revoked or expires.
     """
 
     def __init__(self, local: LocalMember, table: ConnectionTable, counts: Counts) -> None:
@@ -72,29 +72,29 @@ class AccessControl:
         self._table = table
         self._counts = counts
         self.record: Callable[[Audited], None] | None = None
-        """Takes what belongs into the audit trail; None: there is none."""
+        """Writes an event to the audit trail. None if auditing is off."""
         self.is_current = False
-        """Whether this server has had all committed entries applied, at some time since its start.
+        """Whether this server has caught up with the committed log at least once since it started.
         """
         self._full_at: dict[str, float] = {}
-        """By identity: when it will have a whole second's worth of operations to spend again."""
+        """The token buckets for rate quotas: when each identity's bucket will be full again."""
         self._excess_full_at: dict[str, float] = {}
-        """The same for what it sends beyond that."""
+        """Like `_full_at`, for the buckets that limit over-quota traffic to EXCESS_PER_S."""
         self._reviewed = self.policy
         self._review_at = math.inf
-        """Unix time at which the first token ends that a connection has used."""
+        """The earliest expiry, in Unix seconds, of a token that a connection has used."""
 
     @property
     def policy(self) -> Policy:
-        """What this server has applied of it."""
+        """The access policy as of the last applied entry."""
         return self._local.multiplexer.sessions.policy
 
     def must_catch_up(self, connection: ClientConnection) -> bool:
-        """Whether what a connection asks must wait until this server is known to be up to date."""
+        """Whether this server must catch up with the log before it can authorize a connection."""
         return not self.is_current and connection.identity not in ("", LOCAL)
 
     def audit(self, event: str, connection: ClientConnection, /, **details: object) -> None:
-        """Note what a connection has done, or was refused."""
+        """Record a connection's action or denial in the audit trail, and count denials."""
         if event == DENIED:
             self._counts.access_denied += 1
         if self.record is not None:
@@ -102,16 +102,16 @@ class AccessControl:
             self.record(Audited(event, connection.identity, details))
 
     def applied(self, audited: list[Audited]) -> None:
-        """Note what entries have done; they may have revoked tokens."""
+        """Record the audit events of applied entries, and close connections that lost access."""
         if self.record is not None:
             for one in audited:
                 self.record(one)
         self.review()
 
-    # tokens
+    # -- tokens ------------------------------------------------------------------------------------
 
     def identify(self, connection: ClientConnection, token: object) -> None:
-        """Take a connection's HELLO. Raises why it is refused."""
+        """Authenticate a connection at HELLO. Raises PermissionDenied or Unavailable on failure."""
         if connection.needs_token:
             self._take_token(connection, token)
         if self.policy.shuts_out(connection.identity):
@@ -128,13 +128,13 @@ class AccessControl:
         self._review_at = min(self._review_at, found.ends_at)
 
     def review(self) -> None:
-        """Close the connections that are shut out, or whose tokens were revoked or have ended."""
+        """Close connections whose identity is denied everything, or whose token is now invalid."""
         policy, clients = self.policy, self._table
         now_s = self._unix_s()
         if policy is self._reviewed and now_s < self._review_at:
             return
         if policy.quotas != self._reviewed.quotas:
-            self._full_at.clear()  # these debts are in seconds, at the old rates
+            self._full_at.clear()  # the buckets were computed with the old rates
         self._reviewed, self._review_at = policy, math.inf
         for connection in list(clients.connections):
             found = policy.tokens.get(connection.token_hash)
@@ -146,7 +146,7 @@ class AccessControl:
                 clients.refuse(connection, PermissionDenied(_UNPROVED))
 
     def _refusal(self, why: str) -> FolkmootError:
-        """Refuse a connection. A server that may not know the newest policy lets it try again."""
+        """Return the error for a refused connection. It is retryable if the policy may be stale."""
         raft, index = self._local.raft, self._local.multiplexer.index
         known = raft.commit_index if raft.is_leader_ready else raft.last_index
         if raft.leader is not None and index >= known:
@@ -156,10 +156,10 @@ class AccessControl:
     def _unix_s(self) -> float:
         return self._local.raft.state.unix_ms() / 1000
 
-    # commands and reads
+    # -- commands and reads ------------------------------------------------------------------------
 
     def check_client(self, connection: ClientConnection) -> None:
-        """Raise PermissionDenied for a server's certificate where a client's is needed."""
+        """Raise PermissionDenied if the connection authenticated with a server's certificate."""
         if connection.identity.startswith(NODE):
             self.audit(DENIED, connection, operation="connect")
             raise PermissionDenied(
@@ -168,7 +168,7 @@ class AccessControl:
             )
 
     def sift(self, connection: ClientConnection, group: Group, now: float) -> Group:
-        """Return a client's frame with markers in the place of commands that it may not give."""
+        """Replace a frame's unauthorized and over-quota commands with error markers."""
         directory, identity = self._local.multiplexer.directory, connection.identity
         operations = group.decoded
         markers: dict[int, list[object]] = {}
@@ -192,7 +192,7 @@ class AccessControl:
         return marked(group, markers) if markers else group
 
     def audit_commands(self, connection: ClientConnection, group: Group) -> None:
-        """Note those commands of a frame that act on what others hold."""
+        """Audit a frame's administrative commands, such as those that act on others' grants."""
         directory = self._local.multiplexer.directory
         for operation in group.decoded:
             if operation[1] not in directory.types.operating:
@@ -205,7 +205,7 @@ class AccessControl:
                 self.audit("admin", connection, operation=name, name=reference[0])
 
     def spend(self, connection: ClientConnection, count: int, now: float) -> LimitExceeded | None:
-        """Count the operations of a frame against the client's rate; say why they are too many."""
+        """Charge `count` operations to the client's rate quota. Return an error if exceeded."""
         identity = connection.identity
         rate = self.policy.quota_of(identity).get("rate")
         wait_s = 0.0 if rate is None else _spend(self._full_at, identity, count / rate, now)
@@ -223,28 +223,31 @@ class AccessControl:
             raise
 
     def _frees(self, operation: list[Any]) -> bool:
-        """Whether a command gives something back, which no rate keeps it from."""
+        """Return whether a command frees something, which exempts it from the rate quota."""
         return self._local.multiplexer.directory.is_freeing(operation, may_come=True)
 
     def _audit_denial(
         self, connection: ClientConnection, name: str, error: PermissionDenied
     ) -> None:
-        data = error.data if type(error.data) is dict else {}  # a machine may raise one, too
+        # A state machine can also raise PermissionDenied, with arbitrary data.
+        data = error.data if type(error.data) is dict else {}
         what = {key: str(data[key]) for key in ("action", "name", "resource") if key in data}
         self.audit(DENIED, connection, operation=name[:_WORD_MAX], **what)
 
-    # questions of operators
+    # -- admin requests ----------------------------------------------------------------------------
 
     def check_question(
         self, connection: ClientConnection, operation: str, action: str, arguments: list[object]
     ) -> None:
-        """Raise PermissionDenied unless a connection may ask that. What needs "read" is about the
-        name that is its first argument.
+        """Raise PermissionDenied unless the connection may make this admin request.
+
+        The "read" right is checked on the name in the first argument, or on METRICS for metrics.
         """
         if operation not in _OF_SERVERS:
             self.check_client(connection)
         is_joining = operation == "join" and connection.identity.startswith(NODE)
-        if is_joining and arguments[_CERTIFICATE:] != [connection.identity]:  # it may be retired
+        # A removed member's certificate must not be able to join under a different name.
+        if is_joining and arguments[_CERTIFICATE:] != [connection.identity]:
             self.audit(DENIED, connection, operation=operation)
             raise PermissionDenied(f"{connection.identity} may join under that name only")
         name = arguments[0] if action == "read" and arguments else EVERYTHING
@@ -256,7 +259,7 @@ class AccessControl:
             raise error
 
     def censored(self, connection: ClientConnection, status: dict[str, Any]) -> dict[str, Any]:
-        """Return a status without what it says of other clients' resources and sessions."""
+        """Return the status, hiding other identities' resources and sessions from non-admins."""
         identity, state = connection.identity, self._local.multiplexer
         is_admin = self.policy.allows(identity, "admin") and not identity.startswith(NODE)
         if is_admin:
@@ -273,9 +276,12 @@ class AccessControl:
 
 
 def _without_freight(at: int, operation: list[Any]) -> dict[int, list[object]]:
-    """Keep out of the log the arguments of a command that needs no right, as it can only fail."""
+    """Return a small replacement, keyed by position, for a command that is certain to fail.
+
+    Such a command needs no rights, so any client could otherwise fill the log with its arguments.
+    """
     if operation[0] != DIRECTORY:
-        return {at: [operation[0], "", []]}  # its resource is gone
+        return {at: [operation[0], "", []]}  # the resource does not exist
     if operation[1] in REFUSALS:
         return {at: [DIRECTORY, "refuse", ["this command is the servers' own"]]}
     return {}
@@ -286,9 +292,9 @@ def _shut_out(identity: str) -> str:
 
 
 def _spend(full_at: dict[str, float], identity: str, cost_s: float, now: float) -> float:
-    """Take from an identity's bucket, which holds a second; return how long to wait instead.
+    """Charge `cost_s` to an identity's one-second token bucket. Return 0, or the time to wait.
 
-    It is taken as a whole while anything is left, so nothing is too large for ever.
+    A bucket that is not empty may be overdrawn, so even the largest request passes eventually.
     """
     at = max(full_at.get(identity, now), now)
     if at > now + 1:

@@ -1,17 +1,17 @@
-"""Admission of clients' commands: proposed as they are, or replaced in the log by their error.
+"""Validates clients' commands before they enter the log.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/replica/serving/command_gate.py`.
+Pure: no I/O, no clock, no randomness.
 
-A command that no state could make right (an unknown operation, an argument of the wrong type, out
-of range or too large) is refused before it is in the log. But it has a sequence, and those behind
-it wait for that: so a MARKER takes its place, a command of the directory that changes nothing and
-is answered with the error. `core/replica/storage_full.py` marks what is refused for want of room in
-the same way.
+`CommandGate` uses this module to reject commands that are invalid in every state: an unknown
+operation, or an argument that has the wrong type, is out of range or is too large. Such a command
+cannot simply be dropped, because later commands wait for its sequence number. A *marker* takes its
+place: a command of the resource directory that changes nothing and returns the error.
+`core/replica/storage_full.py` uses markers in the same way.
 
-THIS IS THE ONLY JUDGEMENT. Apply trusts it, or the same entry would do one thing on a server of one
-release and another on the next, where a bound was changed in between. It looks only whether the
-machine that it has can be called so, and stops the server where it cannot (`Resource.call`). So
-nothing may pass here that was not judged, unless it will not reach a machine.
+This is the only place where commands are validated. If they were validated during apply, two
+releases with different bounds would give different results for one entry. Apply checks only that
+the local state machine has the call, and stops the server otherwise (`Resource.call`). Every
+command that can reach a state machine must therefore be validated here.
 """
 
 from __future__ import annotations
@@ -50,15 +50,15 @@ if TYPE_CHECKING:
     from folkmoot.core.state.resources.directory import Directory
 
 REASON_MAX = 200
-"""Characters of an error in a marker, lest it be larger than what it stands for."""
+"""The maximum length of a marker's error message, which keeps markers small."""
 MANY = 4
-"""From so many commands on it is worth looking whether they are alike."""
+"""The minimum number of commands in a frame for which bulk validation is worth trying."""
 
 
 def admitted(group: Group, state: Multiplexer, members: MemberTypes) -> Group:
-    """Return a client's frame with markers for the commands that are wrong.
+    """Return a client's frame with its invalid commands replaced by error markers.
 
-    Where there are none this server need not check the frame again when it applies it.
+    If all are valid, the group is flagged so that this server does not check it again during apply.
     Calls of new features are left to feature_gate.py.
     """
     level = level_of(state.levels, PROGRAM)
@@ -79,7 +79,7 @@ def admitted(group: Group, state: Multiplexer, members: MemberTypes) -> Group:
 
 
 def _without_codecs(group: Group) -> Group:
-    """Drop codec claims and refuse `set_codec`, which some member may not understand."""
+    """Remove codec declarations and refuse `set_codec`, which older members may not understand."""
     instead: dict[int, list[object]] = {}
     for position, operation in enumerate(group.decoded):
         reference = operation[0]
@@ -112,7 +112,10 @@ def _needing_leases(operations: list[Any]) -> dict[int, BadCommand]:
 
 
 def wrong_codecs(operations: list[Any], first: int, directory: Directory) -> dict[int, str]:
-    """Return the records that admitted commands failed to follow, by sequence number."""
+    """Find the commands that should use their resource's recorded codec, but assumed another.
+
+    Returns the recorded codec for each of them, by sequence number.
+    """
     found, claimed = {}, set()
     for sequence, (reference, *_) in enumerate(operations, first):
         if type(reference) is not list or not reference[3].get(CODEC_KEY):
@@ -121,7 +124,7 @@ def wrong_codecs(operations: list[Any], first: int, directory: Directory) -> dic
         resource = directory.named(name)
         record = "" if resource is None else resource.codec
         if not claim.follows:
-            claimed.add(name)  # it may set the record first
+            claimed.add(name)  # this command may set the codec before later ones run
         elif (
             claim.codec != followed(record)
             and not claim.is_repeated
@@ -169,7 +172,7 @@ def refusal(error: CommandError) -> list[object]:
 
 
 def _instead(operation: list[Any], error: BadCommand) -> list[object]:
-    """Return what stands in the log for a command that may not."""
+    """Return the replacement for a command: an error marker, or the call at an older version."""
     if isinstance(error, _NewerVersion):
         reference, command, args, *fence = operation
         if type(reference) is list:
@@ -181,7 +184,7 @@ def _instead(operation: list[Any], error: BadCommand) -> list[object]:
 
 
 def marked(group: Group, markers: Mapping[int, list[object]]) -> Group:
-    """Return a client's frame with markers in the place of some commands."""
+    """Return a copy of a client's frame, with the commands at the given positions replaced."""
     operations = [markers.get(at, operation) for at, operation in enumerate(group.decoded)]
     session_id, first, low_water, event_index = COMMANDS_HEADER.unpack_from(group.payload)
     payload = encode_commands(session_id, first, low_water, event_index, operations)
@@ -194,10 +197,10 @@ def _in_version(reference: list[object], version: int) -> list[object]:
 
 
 class _NewerVersion(BadCommand):
-    """A resource exists in `version`, and is asked for in one that is not available yet.
+    """A command asks for a machine version that is not available yet, and must use `version`.
 
-    It is found all the same. But if it is deleted before the command is applied, the command makes
-    a new one: so it asks for the version that all know.
+    The requested version does not matter for a resource that exists. But if the resource is deleted
+    before the command is applied, the command recreates it, in a version that all must support.
     """
 
     def __init__(self, version: int) -> None:
@@ -208,14 +211,15 @@ class _NewerVersion(BadCommand):
 def doubts(
     operations: list[Any], state: Multiplexer, members: MemberTypes
 ) -> dict[int, BadCommand | None]:
-    """Find those commands that no state could make right, each with the reason.
+    """Return the errors of the commands that are invalid in every state, by position.
 
-    None: it will not reach a machine, as its resource was deleted; apply says so.
+    None marks a command that cannot be validated because its resource was deleted. It will fail
+    when it is applied, without reaching a state machine.
     """
     directory, differing = state.directory, members.differing
     found: dict[int, BadCommand | None] = {}
     alone: dict[int, BadCommand | None] = {}
-    """What stands behind a marker that is wrong: each would be done by itself."""
+    """The commands of an invalid transaction. They must fail too, or each would run on its own."""
     if len(operations) >= MANY and not differing and _are_alike(operations, directory):
         return found
     known = directory.resources.get
@@ -224,7 +228,7 @@ def doubts(
         try:
             resource = known(reference) if type(reference) is int else None
             if resource is not None and (command := resource.commands.get(operation[1])):
-                command.check(operation[2])  # the usual, in place
+                command.check(operation[2])  # the common case, inlined for speed
                 if differing:
                     members.check_call(resource.type_name, command, operation[2])
             elif type(reference) is list:
@@ -242,9 +246,9 @@ def doubts(
 
 
 def _are_alike(operations: list[Any], directory: Directory) -> bool:
-    """Say of a frame that asks one thing of one resource again and again that it is right.
+    """Return True if a frame repeats one command on one resource, and every call is valid.
 
-    False: its commands are to be looked at one by one.
+    False means that the commands must be validated one by one.
     """
     if operations[0][0] != operations[1][0]:
         return False
@@ -252,7 +256,8 @@ def _are_alike(operations: list[Any], directory: Directory) -> bool:
     reference, name, count = references[0], names[0], len(operations)
     if type(reference) is not int or references.count(reference) < count:
         return False
-    is_for_leases = reference == DIRECTORY and name in LEASE_COMMANDS  # others need more checks
+    # The directory's other commands need more checks than their signatures.
+    is_for_leases = reference == DIRECTORY and name in LEASE_COMMANDS
     resource = directory.itself if is_for_leases else directory.resources.get(reference)
     command = None if resource is None else resource.commands.get(name)
     return command is not None and names.count(name) == count and command.fits_all(calls)
@@ -275,11 +280,12 @@ def _judge_by_name(
 def _is_judged(
     state: Multiplexer, members: MemberTypes, resource_id: int, name: str, args: list[Any]
 ) -> bool:
-    """Check a command by id; False: there is no machine to check it by, nor will there be."""
+    """Validate a command that addresses a resource by ID. Return False if the resource is gone."""
     if resource_id > state.index:
-        # 1. a client guesses the id that its next entry will have, and commands nonsense of it
-        # 2. unjudged in the log, behind the entry that makes the resource, it would stop all
-        # No honest client comes here: it has its ids from answers, and is served behind those.
+        # A client could guess the ID of a resource that is about to be created, and send it an
+        # invalid command. That command would enter the log unvalidated, and stop every server. A
+        # correct client never gets here: it learns IDs from results, which its server has already
+        # applied.
         raise BadCommand(f"there is no resource {resource_id} yet: open it by name")
     directory = state.directory
     resource = directory.numbered(resource_id)
@@ -287,7 +293,7 @@ def _is_judged(
         return False
     if resource.fault is None:
         command = resource.command(name)
-    else:  # it may be sound elsewhere, or when a server with a mended machine applies this again
+    else:  # the resource may work on other members, or in a replay with a corrected machine
         directory.types.check_type(resource.type_name, resource.version)
         command = directory.types.command(resource.name, resource.type_name, name)
     command.check(args)
@@ -303,14 +309,14 @@ def _is_judged(
 
 
 def behind_marker(operations: list[Any], position: int) -> range:
-    """Return the positions of the commands that a marker is for."""
+    """Return the positions of the commands in the transaction whose header is at `position`."""
     count = next(iter(operations[position][2]), 0)
     count = count if type(count) is int and count > 0 else 0
     return range(position + 1, min(position + 1 + count, len(operations)))
 
 
 def _judge_together(directory: Directory, operations: list[Any]) -> None:
-    """Check what follows a marker: commands of types that can be tried."""
+    """Raise BadCommand unless all of a transaction's resource types support transactions."""
     for operation in operations:
         reference, name = operation[0], operation[1]
         resource = directory.resources.get(reference) if type(reference) is int else None
@@ -330,12 +336,13 @@ def _check_made(
     version: int,
     config: dict[str, object],
 ) -> None:
-    """Check what a command by name may make: also where the resource exists, as it may be deleted
-    before the command is applied.
+    """Check that all members could create the resource that a command addresses by name.
+
+    This is needed even if the resource exists, as it may be deleted before the command is applied.
     """
     if version > 1 and type_name in directory.types.built_in_levels:
         allowed = max(directory.types.automatic_levels[type_name], members.level(type_name))
-        if version > allowed:  # a resource of that version would lock out the previous release
+        if version > allowed:  # such a resource would prevent a rollback to the last release
             _check_made(directory, members, name, type_name, allowed, config)
             raise _NewerVersion(allowed)
     found = directory.named(name)
@@ -344,7 +351,8 @@ def _check_made(
         directory.types.check_machine(type_name, config)
         members.check_settings(type_name, config)
         return
-    if (config or found.config) and pack(found.config) != pack(config):  # packed, as True == 1
+    # Compare the encodings, because True == 1 in Python.
+    if (config or found.config) and pack(found.config) != pack(config):
         directory.types.check_machine(type_name, config)
         members.check_settings(type_name, config)
     if found.version < version:

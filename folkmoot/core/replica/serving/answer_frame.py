@@ -1,4 +1,4 @@
-"""Answers on their way into one RESULTS or READ_RESULTS frame, which so never grows too large.
+"""Builds RESULTS and READ_RESULTS frames of bounded size.
 
 Pure: no I/O, no clock, no randomness. Used by `core/replica/serving/session_delivery.py` for
 commands and by `core/replica/serving/read_queue.py` for reads.
@@ -13,38 +13,40 @@ from folkmoot.core.protocol.client_frames import NIL, FrameType, answers_frame, 
 from folkmoot.transport.codec import pack, pack_checked
 
 FRAME_BYTES = 256 << 10
-"""A frame of answers or events takes no more in once it has this: one answer always fits."""
+"""A frame of results or events is complete once it reaches this size. One result always fits."""
 ANSWER_BYTES_MAX = 16 << 20
-"""One answer. A larger one is replaced by AnswerTooLarge: it would hold up the whole server."""
+"""The maximum size of one result. A larger one would stall the server, and becomes AnswerTooLarge.
+"""
 SLOT_BYTES = 16
-"""What even the smallest answer counts, so that a frame is bounded work, too."""
+"""The overhead charged per result, so that FRAME_BYTES also bounds the number of tiny results."""
 
 
 class AnswerFrame:
-    """The answers of one frame, in order.
+    """The results of one frame, in order.
 
-    - There are as many `values` as answers; beside an error stands a nil.
-    - Who gathers them stops at FRAME_BYTES, so only the last may be too large.
+    - `values` has one item per result. The item for an error is nil.
+    - The caller stops adding at FRAME_BYTES, so only the last value can be oversized.
     """
 
     __slots__ = ("errors", "values")
 
     def __init__(self) -> None:
         self.values: list[bytes] = []
-        """Each packed by itself."""
+        """The results, each encoded separately."""
         self.errors: list[bytes] = []
 
     def add(self, value: object) -> int:
-        """Take an answer, which is known to be plain data; return what it counts."""
+        """Add a result, which must be plain data. Return its cost towards FRAME_BYTES."""
         data = pack_checked(value)
         self.values.append(data)
         return SLOT_BYTES + len(data)
 
     def fail(self, fields: Sequence[object]) -> int:
-        """Take an error as an answer, [code, message, data]; return what it counts."""
+        """Add an error, given as [code, message, data]. Return its cost towards FRAME_BYTES."""
         offset = len(self.values)
         try:
-            data = pack((((offset, *fields),),))[2:]  # as deep as it is in the frame
+            # Encode the error at its depth in the frame, so that the nesting limit applies.
+            data = pack((((offset, *fields),),))[2:]
         except UsageError as error:
             code, message = fields[0], f"an error whose text or data cannot be sent: {error}"
             data = pack((offset, code, message, None))
@@ -55,7 +57,7 @@ class AnswerFrame:
         return SLOT_BYTES + len(data)
 
     def encode(self, frame_type: FrameType, number: int, index: int) -> bytes:
-        """Make the frame; `number` is the first sequence, or the request's."""
+        """Encode the frame. `number` is the first sequence number, or the request ID of a read."""
         if self.values and len(self.values[-1]) > ANSWER_BYTES_MAX:
             self.fail(error_fields(_too_large(len(self.values.pop()))))
         return answers_frame(frame_type, number, index, self.values, self.errors)

@@ -28,26 +28,27 @@ from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
 
 SHARE = 1024
-"""Work of one client in one turn; its first frame is taken however much it is. One unit is a frame,
-an operation, a KiB or a connection that ends: some 10 us.
+"""The work budget of one client per turn. Its first frame is handled whatever it costs. A unit is
+about 10 µs: one frame, one operation, one KiB or one closed connection.
 """
 TURN = 4096
-"""Work of all clients in one turn."""
+"""The work budget of all clients together in one turn."""
 TURN_S = 0.1
-"""And it takes no longer, as far as more than a few clients are concerned: what is little work may
-take long where the processor is busy with other things, and members must be heard meanwhile. Much
-shorter turns did harm: what each costs besides kept thousands from being served.
+"""The time limit for client frames in one turn, checked every _LOOK_CLIENTS clients. On a busy CPU
+even a little work can take long enough to delay Raft messages. With a much lower limit, the fixed
+cost of each turn prevents serving thousands of clients.
 """
 _LOOK_CLIENTS = 64
-"""The clock is looked at after so many clients."""
+"""How many clients are served between two readings of the clock."""
 
 READ_AHEAD_BYTES, READ_AHEAD_FRAMES = 128 << 10, 256
-"""How far to read past blocked commands: four times the window of a client that gets slow answers.
+"""How far a link is read past blocked commands, to find keep-alives. This is four times the send
+window of a client whose responses are slow.
 """
 
 GREETING_WORK = 10
-"""What a connection that begins, and one that resumes a session, counts for. When a server has died
-thousands come to another at once, and members must be heard meanwhile: they elect a leader.
+"""The work units charged for a HELLO or a session resume. When a server dies, thousands of clients
+reconnect at once, and they must not delay the messages of the election.
 """
 
 Frame = tuple[int, int, bytes]
@@ -64,11 +65,11 @@ class WorkMeter:
 
 
 class Backlog:
-    """The frames of each client that wait for their turn.
+    """Queues each client's received frames until they are scheduled.
 
-    - A client's frames are taken in the order in which they came, and its end behind them. Only
-      liveness frames overtake, and only blocked commands.
-    - A link is paused while frames are left waiting after a turn, unless it is read ahead.
+    - A client's frames are handled in arrival order, followed by its disconnection. The only
+      exception is that keep-alives and liveness probes overtake blocked commands.
+    - A link with frames left after a turn is paused, unless it is being read past blocked commands.
     """
 
     def __init__(
@@ -83,13 +84,13 @@ class Backlog:
         self._outstanding = outstanding
         self.meter = meter
         self.waiting: dict[ClientConnection, list[Frame]] = {}
-        """Longest waiting first."""
+        """The unhandled frames of each connection, with the longest-waiting connection first."""
         self._ended: set[ClientConnection] = set()
-        """Their links have ended behind the frames that wait."""
+        """Connections whose link has closed, but which may still have queued frames."""
         self._paused: set[ClientConnection] = set()
 
     def add(self, connection: ClientConnection, frames: list[Frame]) -> None:
-        """Take what a client's link has brought. Of a connection that was closed, nothing."""
+        """Queue the frames received from a client. They are ignored if the connection is closed."""
         waiting = self.waiting.get(connection)
         if waiting is not None:
             waiting.extend(frames)
@@ -97,18 +98,18 @@ class Backlog:
             self.waiting[connection] = frames
 
     def end(self, connection: ClientConnection) -> None:
-        """A client's link has ended: it leaves once its last frames had a turn."""
+        """Record that a client's link has closed. Its queued frames get one more share of work."""
         self.waiting.setdefault(connection, [])
         self._ended.add(connection)
 
     def forget(self, connection: ClientConnection) -> None:
-        """A connection is gone, and what it has sent."""
+        """Drop a closed connection and its queued frames."""
         self.waiting.pop(connection, None)
         self._ended.discard(connection)
         self._paused.discard(connection)
 
     def turn(self, now: float, dispatch: Dispatch) -> None:
-        """Give each client its share, as far as the turn's work goes."""
+        """Handle each client's share of frames, until the turn's budget is spent."""
         self.meter.work = 0
         ends_at, clock = now + TURN_S, self._local.clock
         for count, connection in enumerate(list(self.waiting), 1):
@@ -116,7 +117,7 @@ class Backlog:
                 break
             frames = self.waiting.pop(connection, None)
             if frames is None:
-                continue  # another client's frame has closed it
+                continue  # handling another client's frame closed this connection
             taken = self._take_share(connection, frames, now, dispatch)
             if connection in self._ended:
                 self.meter.work += 1
@@ -138,7 +139,7 @@ class Backlog:
 
     @property
     def is_due(self) -> bool:
-        """Whether a client waits for nothing but its turn."""
+        """Whether any client has queued input that is not blocked by backpressure."""
         return bool(self.waiting) and any(
             not frames or not self._must_wait(connection, frames[0])
             for connection, frames in self.waiting.items()
@@ -147,7 +148,7 @@ class Backlog:
     def _take_share(
         self, connection: ClientConnection, frames: list[Frame], now: float, dispatch: Dispatch
     ) -> int:
-        """Handle a client's next frames; return how many."""
+        """Handle a client's next frames, up to its work budget. Return how many were handled."""
         end = self.meter.work + SHARE
         outstanding = self._outstanding
         taken = 0
@@ -167,7 +168,7 @@ class Backlog:
         return taken
 
     def _may_read_ahead(self, connection: ClientConnection) -> bool:
-        """Whether the client's commands are blocked, and there is room for what follows them."""
+        """Whether the client's commands are blocked, and its queue has room to read ahead."""
         frames = self.waiting[connection]
         return (
             0 < len(frames) < READ_AHEAD_FRAMES
@@ -176,7 +177,7 @@ class Backlog:
         )
 
     def _must_wait(self, connection: ClientConnection, frame: Frame) -> bool:
-        """Whether these are commands that others would stand behind. Nothing is behind the last."""
+        """Whether backpressure blocks a frame. It blocks only commands, and only on open links."""
         outstanding = self._outstanding
         if frame[0] != COMMANDS or not outstanding.size_bytes:
             return False

@@ -29,7 +29,7 @@ from folkmoot.core.replica.serving.output import ClientOutput
 Handler = Callable[[ClientConnection, bytes, float], None]
 
 _ORDINARY = frozenset({FrameType.COMMANDS, FrameType.READ, FrameType.KEEP_ALIVE})
-"""Frames that give nothing to do but to route and answer them."""
+"""The common frame types, which do not trigger maintenance."""
 
 
 class Clients:
@@ -52,7 +52,7 @@ class Clients:
         self._handlers = handlers
 
     def receive(self, connection: ClientConnection, frames: list[tuple[int, int, bytes]]) -> bool:
-        """Take what a client's link has brought, between turns. Return whether it needs a turn."""
+        """Accept a client's frames between turns. Return whether they need a turn."""
         if (
             len(frames) == 1
             and frames[0][0] == READ
@@ -67,7 +67,7 @@ class Clients:
     def frames(
         self, connection: ClientConnection, frames: list[tuple[int, int, bytes]], now: float
     ) -> None:
-        """Take a client's frames in order; a wrong one closes the connection with the reason."""
+        """Dispatch a client's frames in order. On an error, send it and close the connection."""
         try:
             for frame_type, _, body in frames:
                 handler = self._handlers.get(frame_type)

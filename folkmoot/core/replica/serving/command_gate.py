@@ -56,11 +56,11 @@ _CODEC_KEY_BYTES = CODEC_KEY.encode()
 _CANCELLED: list[object] = [DIRECTORY, "refuse", ["cancelled"]]
 _DEFERRED = "a command waits for a feature level: send it again"
 ACKNOWLEDGE_S = 30.0
-"""So long a client may leave answers unacknowledged that keep its next commands out of the log."""
+"""How long a client may leave its result buffer full, unacknowledged, before it is disconnected."""
 
 
 class CommandGate:
-    """Takes and refuses the commands of a server's clients."""
+    """Accepts or refuses the commands of this server's clients."""
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class CommandGate:
         self._parts_max = frame_parts_max(self._limits)
 
     def take(self, connection: ClientConnection, body: bytes, now: float) -> None:
-        """Take a COMMANDS frame, or refuse it."""
+        """Validate a COMMANDS frame and queue it for the log, or refuse it."""
         session_id, first, low_water, _ = commands_header(body)
         outstanding = self._outstanding
         is_own = session_id != 0 and session_id == connection.session_id
@@ -100,7 +100,8 @@ class CommandGate:
         operations = decode_operations(body, self._parts_max)
         count = len(operations)
         self._meter.work += count
-        # A client that acknowledges what it cannot have is taken to have what came before.
+        # A client cannot have results for this frame yet, so cap its acknowledgement at `first -
+        # 1`.
         unacknowledged = first + count - 1 - min(low_water, first - 1)
         if unacknowledged > self._limits.session_window or outstanding.size_bytes:
             overload = self._overload(session_id, unacknowledged, len(body))
@@ -108,7 +109,8 @@ class CommandGate:
                 self._refuse(connection, first, Overloaded.code, overload)
                 return
         group = Group(Kind.COMMANDS, count, body, operations)
-        if self._local.multiplexer.sessions.policy.is_active:  # first: other refusals tell more
+        # Authorize first, because other errors could reveal information to a denied client.
+        if self._local.multiplexer.sessions.policy.is_active:
             group = self._access_control.sift(connection, group, now)
         group = admitted(group, self._local.multiplexer, self._member_types)
         if _CODEC_KEY_BYTES in body:  # cheaper than a loop over the operations
@@ -145,7 +147,7 @@ class CommandGate:
         outstanding.add_commands(session_id, group, now)
 
     def cancel(self, connection: ClientConnection, body: bytes, now: float) -> None:
-        """Take a CANCEL frame. Commands that are already routed are unaffected."""
+        """Handle a CANCEL frame. Commands that are already routed are unaffected."""
         session_id, sequences = decode(FrameType.CANCEL, body)
         if any(type(one) is not int for one in sequences):
             raise RemoteProtocolError("CANCEL: sequence numbers must be integers")
@@ -153,7 +155,7 @@ class CommandGate:
             self._outstanding.rewrite_queued(session_id, partial(self._without, set(sequences)))
 
     def _without(self, sequences: set[int], first: int, group: Group) -> Group:
-        """Return a group with markers in place of these commands."""
+        """Return the group with the commands in `sequences` replaced by cancellation markers."""
         self._meter.work += group.count
         found = sequences.intersection(range(first, first + group.count))
         if not found:
@@ -164,9 +166,9 @@ class CommandGate:
         return marked(group, {sequence - first: _CANCELLED for sequence in found})
 
     def look_at_held(self, now: float) -> None:
-        """Let sessions go on that have acknowledged their answers; give up on those that do not.
+        """Release held sessions that have acknowledged results, and disconnect those that time out.
 
-        Half of the room must be free, so that each time much is done of what is routed again.
+        Half of the result buffer must be free, so that each retry can apply many commands.
         """
         for session_id, since in list(self._outstanding.held.items()):
             sessions = self._local.multiplexer.sessions
@@ -183,11 +185,11 @@ class CommandGate:
                 self._table.refuse(self._table.by_session[session_id], Overloaded(text))
 
     def _may_skip_to(self, connection: ClientConnection, first: int) -> bool:
-        """Whether commands may go on from sequence `first`, which is not the next one.
+        """Return whether to accept a frame whose `first` sequence number is not the expected one.
 
-        They may where earlier copies of those between were applied while the client was sending
-        again what came before. False where they were sent before the client learned that an earlier
-        frame was refused. Raises RemoteProtocolError for any other gap, and for what came already.
+        A gap is allowed if earlier copies of the skipped commands were applied while the client was
+        resending. Returns False for a frame that was sent before the client learned of a refusal.
+        Raises RemoteProtocolError for any other gap, and for a repeated sequence number.
         """
         session_id = connection.session_id
         expected = self._outstanding.expected(session_id)
@@ -202,10 +204,10 @@ class CommandGate:
         return True
 
     def _overload(self, session_id: int, unacknowledged: int, size_bytes: int) -> str | None:
-        """Say which limit keeps commands out; None: they may be taken.
+        """Describe the limit that a frame would exceed, or return None if it fits.
 
-        `unacknowledged` are the session's commands whose answers the client does not have, with
-        these. No more answers than the window has are kept: what lies beyond could never be
+        `unacknowledged` counts the session's commands without an acknowledged result, including
+        this frame's. A session stores at most `session_window` results, so more could not be
         applied.
         """
         window = self._limits.session_window
@@ -225,7 +227,7 @@ class CommandGate:
         return None
 
     def _refuse(self, connection: ClientConnection, first: int, code: str, why: str) -> None:
-        """Take nothing from sequence `first` on, until it comes again."""
+        """Refuse all commands from sequence number `first` on, until the client resends them."""
         connection.refused_from = first
         if connection.reads_behind:
             self._read_gate.commands_refused(connection, first)

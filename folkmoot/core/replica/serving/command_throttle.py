@@ -19,15 +19,16 @@ BURST_S = 1.0
 """Unused allowance accumulates for at most this long."""
 SMALL_BYTES = 256
 SMALL_SHARE = 0.5
-"""Small frames, such as releases, keep this share of the rate after a large one overdraws it."""
+"""The fraction of the rate left for small frames, such as releases, while the bucket is overdrawn.
+"""
 
 
 class CommandThrottle:
-    """A token bucket that serves sessions in turn, and keeps the order within each."""
+    """A token bucket that serves sessions round-robin, and preserves each session's order."""
 
     def __init__(self) -> None:
         self.waiting: dict[int, OrderedDict[tuple[int, int], Group]] = {}
-        """By session, then by (first sequence, count): servers resend what is not answered."""
+        """Delayed groups by session ID, then by (first sequence, count), which merges retries."""
         self._allowance = 0.0
         """Bytes that may pass now. One frame may overdraw it, so no frame is too large."""
         self._small_allowance = 0.0

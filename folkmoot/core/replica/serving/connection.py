@@ -1,13 +1,14 @@
-"""One client's connection on a server: its state, and what leaves on it next.
+"""The server's state for one client connection, and its pending output.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/replica/serving/clients.py` (what comes in)
-and `core/replica/serving/output.py` (what leaves).
+Pure: no I/O, no clock, no randomness.
 
-PULL, NOT PUSH. Answers, events and reads are made into frames only while the link has room for
-them; until then they wait where they are small: in the replicated session (see
-`session_delivery.py`), or as the question that was asked. A read's answer leaves after all events
-up to the index at which it was read: so reads wait until the session's client has been told
-everything.
+`clients.py` handles the connection's input, and `output.py` pulls its output. Results, events and
+read responses are encoded only while the link has buffer space. Until then they need no extra
+memory: results and events stay in the replicated session (`session_delivery.py`), and a read stays
+an unevaluated request.
+
+A read's response must follow all events up to the index at which it was evaluated. Reads therefore
+wait until the session's pending results and events have been sent.
 """
 
 from __future__ import annotations
@@ -32,91 +33,89 @@ class ClientLink(Protocol):
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes sent that the operating system has not taken yet."""
+        """The number of buffered bytes that the operating system has not accepted yet."""
 
     def send(self, data: bytes) -> None:
-        """Buffer; never blocks."""
+        """Buffer data for sending, without blocking."""
 
     def pause_reading(self) -> None:
-        """Bring nothing more, until `resume_reading`."""
+        """Stop receiving frames until `resume_reading` is called."""
 
     def resume_reading(self) -> None:
-        """Go on."""
+        """Start receiving frames again."""
 
     def close(self, reason: str = "") -> None:
-        """Flush, then close."""
+        """Send the buffered data, then close the link."""
 
     def abort(self, reason: str) -> None:
-        """Close, and drop what is unsent."""
+        """Close the link, discarding the buffered data."""
 
 
 @lazy_attrs.define(eq=False)
 class ClientConnection:
     """A server's record of one client's connection.
 
-    - `session_id` is 0 until SESSION was sent; one session is on at most one connection of a
-      server.
-    - `delivery` is there from then on, until the client was told that the session has ended. (Not
-      for one that had ended already when its client was told of it.)
+    - `session_id` is 0 until SESSION is sent. A session has at most one connection per server.
+    - `delivery` is set from then until SESSION_ENDED is sent. It stays None if the session had
+      already ended when SESSION was sent.
     """
 
     link: ClientLink
     unflushed: list[ClientConnection] = attrs.field(repr=False)
     """The server's list of connections with output; this one is in it while `out` is not empty."""
     origin: str = ""
-    """Where the client connects from (see `transport/address.py`); empty: unknown."""
+    """Where the client connects from (see `transport/address.py`), or empty if that is unknown."""
     identity: str = ""
-    """Who it has proved to be (core/state/access/policy.py)."""
+    """The client's authenticated identity (core/state/access/policy.py)."""
     needs_token: bool = False
-    """It is encrypted and has no certificate: its HELLO has to prove who it is."""
+    """Whether HELLO must carry a token, because the link uses TLS without a client certificate."""
     token_hash: bytes = attrs.field(default=b"", repr=False)
     greeted: bool = False
     session_id: int = 0
     delivery: SessionDelivery | None = None
     ending: bytes = b""
-    """The frame that says that the session has ended; it leaves behind the last answers."""
+    """A pending SESSION_ENDED frame, which is sent after the session's last results."""
     opening: bytes = b""
     """Secret hash of the session that this connection is opening."""
     is_resuming: bool = False
-    """The client wants to have a session back, and has not been told yet whether it has it."""
+    """Whether the client is waiting for the response to RESUME_SESSION."""
     reads_waiting: int = 0
-    """Reads that have not been answered to the end, whatever they wait for."""
+    """The number of this connection's reads that are not fully answered."""
     read_bytes: int = 0
-    """What these take."""
+    """The memory charged for this connection's pending reads."""
     reads_behind: deque[PendingRead] = attrs.field(factory=deque, repr=False)
-    """Those of them that wait for commands of this client, in the order in which they came."""
+    """Reads that wait for this client's earlier commands to be applied, in arrival order."""
     due_reads: deque[PendingRead] = attrs.field(factory=deque)
-    """Those of them that only wait for room, or for what is told before them."""
+    """Reads that can be evaluated, and wait only for buffer space or for earlier output."""
     refused_from: int = 0
-    """First sequence of commands that were refused and have not come again (0: none)."""
+    """The first sequence number that was refused and has not been resent, or 0."""
     resumed_at: int = 0
-    """First unanswered sequence when a session was resumed here (0: it was not). A frame whose low
-    water lies below it was made before anything was answered here: it may be a repetition.
+    """The first unanswered sequence number when the session was resumed here, or 0 if it was not. A
+    frame with a lower `low_water` predates this connection's results, and may be a retransmission.
     """
     current_for: int = attrs.field(default=0, kw_only=True)
-    """The last sequence for which this server has started to catch up (feature_gate.py)."""
+    """The last sequence number that the latest catch-up with the log covers (feature_gate.py)."""
     current_until: float = attrs.field(default=0.0, kw_only=True)
-    """Until when that counts. Infinite while the server is still catching up."""
+    """When the catch-up for `current_for` becomes stale. Infinite while it is in progress."""
     sign: int = 0
-    """The number of the keep-alive that this server sent for the client when it resumed (0: none).
-    """
+    """The number of the keep-alive that this server sent on behalf of a resuming client, or 0."""
     ended_session: int = 0
-    """The session that ended last on this connection: frames for it may still be under way."""
+    """The last session that ended on this connection. Frames for it may still be in flight."""
     later: bytes = b""
-    """Who leads: a frame that has no hurry, and leaves with the next one."""
+    """A LEADER frame that is held back, to be sent together with the next frame."""
     out: list[bytes] = attrs.field(factory=list)
-    """Frames of this turn that have not left."""
+    """The frames that are queued until the next `flush`."""
 
     @property
     def has_session(self) -> bool:
-        """Whether the client has a session here, as far as it knows."""
+        """Whether a session is attached, or is being opened, resumed or ended."""
         return bool(self.session_id or self.ending or self.opening or self.is_resuming)
 
     def is_for(self, session_id: int, frame: FrameType) -> bool:
-        """Whether a frame is for the session that this connection has.
+        """Return whether `session_id` is this connection's current session.
 
-        False where it is for the one before, whose end the client has not heard of yet. Raises
-        RemoteProtocolError for any other.
+        Returns False for the previous session, because the client may not yet know that it has
+        ended. Raises RemoteProtocolError for any other.
         """
         if session_id and session_id == self.session_id:
             return True
@@ -128,11 +127,11 @@ class ClientConnection:
         )
 
     def send(self, frame_type: FrameType, *fields: object) -> None:
-        """Queue one frame for the end of the turn."""
+        """Encode a frame, and queue it for the end of the turn."""
         self.put(encode(frame_type, *fields))
 
     def put(self, frame: bytes) -> None:
-        """Queue one frame for the end of the turn."""
+        """Queue an encoded frame for the end of the turn."""
         if not self.out:
             self.unflushed.append(self)
         if self.later:
@@ -141,7 +140,7 @@ class ClientConnection:
         self.out.append(frame)
 
     def next_frame(self) -> bytes | None:
-        """Make the next frame of what the session is still to be told; None: nothing now."""
+        """Return the session's next frame of results, events or its end. None if nothing is due."""
         delivery, frame = self.delivery, None
         if delivery is not None:
             session = delivery.session
@@ -153,7 +152,7 @@ class ClientConnection:
         return frame
 
     def flush(self) -> None:
-        """One write for everything of this turn."""
+        """Send all queued frames in one write."""
         if self.out:
             out, self.out = self.out, []
             self.link.send(out[0] if len(out) == 1 else b"".join(out))

@@ -23,15 +23,16 @@ class ConnectionTable:
         self.limit = limit
         """The maximum number of connections. The driver lowers it to fit the open file limit."""
         self.connections: dict[ClientConnection, None] = {}
-        """In order of arrival, which keeps iteration deterministic."""
+        """The open connections in order of arrival. Unlike a set, this iterates deterministically.
+        """
         self.origins: Counter[str] = Counter()
         """The number of connections from each origin."""
         self.by_session: dict[int, ClientConnection] = {}
         self.on_closed: list[Callable[[ClientConnection], None]] = []
-        """Each part that keeps state per connection adds its cleanup here."""
+        """Cleanup callbacks of the components that keep state per connection."""
 
     def add(self, connection: ClientConnection) -> None:
-        """Take a client's connection."""
+        """Register a new client connection."""
         self.connections[connection] = None
         self.origins[connection.origin] += 1
 
@@ -43,9 +44,9 @@ class ConnectionTable:
         self.closed(connection)
 
     def closed(self, connection: ClientConnection) -> None:
-        """A connection is gone.
+        """Remove a closed connection, and run the cleanup callbacks.
 
-        Its session lives on until it is resumed, closed or silent for too long.
+        Its session stays open, and can be resumed until it expires.
         """
         if connection in self.connections:
             del self.connections[connection]

@@ -1,10 +1,11 @@
-"""Restores the answers of commands that were rewritten before they entered the log.
+"""Corrects the results of commands that were rewritten before they entered the log.
 
 Pure: no I/O, no clock, no randomness.
 
-The log holds only what the previous release can apply (feature_gate.py), so its answer can lack a
-warning or the class of an error. Corrections belong to a connection. A client that reconnects may
-get the uncorrected answer, which has the same outcome.
+Until an upgrade is finished, feature_gate.py rewrites commands so that the previous release can
+apply them. The result of a rewritten command can lack a warning, or have the wrong error class.
+Corrections are stored per connection, so a client that reconnects may get the uncorrected result,
+which has the same outcome.
 """
 
 from __future__ import annotations
@@ -18,7 +19,9 @@ from folkmoot.core.protocol.client_frames import error_fields
 from folkmoot.core.state.apply_results import Results
 
 Correction = CommandError | Callable[[], str | None]
-"""The error that a marker stands for, or a function that returns the note of a command by name."""
+"""The original error of a command that was replaced by a marker, or a function that returns the
+warning about a resource whose settings differ from the requested ones.
+"""
 
 
 def corrected(results: Results, corrections: dict[int, Correction]) -> Results:

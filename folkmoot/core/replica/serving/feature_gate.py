@@ -1,9 +1,10 @@
-"""Decides what happens to a call that names a feature whose level is not in force.
+"""Handles calls that mention a feature whose feature level is not active yet.
 
 Pure: no I/O, no clock, no randomness.
 
-Raising the level ends the rollback permanently, so only a call that would put the feature to use
-does so. Every other call enters the log in a form that the previous release can apply:
+Raising the level makes a rollback to the previous release impossible, so only a call that would
+really use the feature raises it. Other calls are rewritten into a form that the previous release
+can apply:
 
     a creation setting that would have no effect    the same command without that setting
     a command that would not use the feature        the older command of `LevelRule.instead`
@@ -43,8 +44,9 @@ from folkmoot.core.state.resources.directory import TOGETHER, Directory
 from folkmoot.core.state.sessions.table import Session
 
 CURRENT_S = 5.0
-"""How long a server counts as caught up for a deferred call. Its client may have cancelled that
-call, and may give the sequence number to a later one."""
+"""How long a catch-up with the log stays valid for a deferred call. It must expire, because the
+client may cancel the call and reuse its sequence number for a later one.
+"""
 
 
 class _Rewrite(NamedTuple):
@@ -53,7 +55,7 @@ class _Rewrite(NamedTuple):
 
 
 class _Call:
-    """One command, and those of its rules that are above the level in force."""
+    """One command, with the level rules that it triggers above the active feature level."""
 
     def __init__(self, directory: Directory, operation: list[Any], in_force: int) -> None:
         self._directory = directory
@@ -81,7 +83,7 @@ class _Call:
         return [rule.feature for rule in rules]
 
     def rewritten(self, failure: CommandError | None) -> _Rewrite:
-        """Return the entry of a command that uses no feature, or is expected to fail."""
+        """Rewrite for the active level a command that uses no feature, or is expected to fail."""
         operation = [*self._operation]
         if self._rule is not None:
             if failure is not None:
@@ -112,7 +114,7 @@ class _Call:
 
 
 class FeatureGate:
-    """Keeps new features out of the log until their level is in force."""
+    """Keeps new features out of the log until their feature level is active."""
 
     def __init__(
         self, local: LocalMember, members: MemberTypes, upgrade: Upgrade, read_gate: ReadGate
@@ -122,10 +124,13 @@ class FeatureGate:
         self._upgrade = upgrade
         self._read_gate = read_gate
         self.is_needed = True
-        """False once the newest level is in force. Levels never fall."""
+        """False once the newest feature level is active. Levels never decrease."""
 
     def sift(self, connection: ClientConnection, group: Group, now: float) -> Group:
-        """Return the start of an admitted frame, as it may enter the log. The rest is deferred."""
+        """Return the leading commands that may enter the log now, rewritten where necessary.
+
+        The rest of the frame is deferred.
+        """
         state = self._local.multiplexer
         in_force = level_of(state.levels, PROGRAM)
         self.is_needed = in_force < PROGRAM_LEVEL
@@ -151,7 +156,8 @@ class FeatureGate:
         session = self._local.multiplexer.sessions.get(session_id)
         if session is None:
             return
-        # Resuming has just caught up, and the client must reconnect to resend such a frame.
+        # Avoid deferring a frame that was resent after a resume: this server has just caught up,
+        # and the client would have to reconnect to send it again.
         is_resumed = low_water < connection.resumed_at
         has_predecessor = first > session.sequence + 1
         for unit in _units(group.decoded):
@@ -172,7 +178,10 @@ class FeatureGate:
     def _decide(
         self, session: Session, operations: list[Any], calls: list[_Call], now: float
     ) -> list[_Rewrite] | None:
-        """Return the entries of a command or transaction, or ask for its level and return None."""
+        """Dry-run a command or transaction, and return its rewritten entries.
+
+        If it uses a feature that all members support, request the upgrade and return None instead.
+        """
         state = self._local.multiplexer
         types, levels = state.directory.types, state.directory.level_rules.features
         markers = 1 if len(operations) > 1 else 0
@@ -215,7 +224,7 @@ class FeatureGate:
 
 
 def _units(operations: list[Any]) -> Iterator[slice]:
-    """Split a frame into single commands, and transactions with their markers."""
+    """Split a frame into single commands and whole transactions, including their headers."""
     start = 0
     while start < len(operations):
         is_marker = operations[start][:2] == [DIRECTORY, TOGETHER]

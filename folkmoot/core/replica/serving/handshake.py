@@ -24,8 +24,9 @@ from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
 
 KEEP_ALIVES_PER_S = 2048
-"""Holders send more frequent keep-alives only as far as all sessions together would stay below this
-rate. It takes up to a fifth of the leader's core."""
+"""The budget for the keep-alives of all sessions. Clients that hold grants send keep-alives more
+often only within this budget. At this rate, they use up to a fifth of the leader's CPU core.
+"""
 
 
 class ClientHandshake:
@@ -47,7 +48,7 @@ class ClientHandshake:
         self._access_control = access_control
         self._meter = meter
         self._welcome: tuple[tuple[object, ...], bytes] = ((), b"")
-        """The last WELCOME, and what it was made of: mostly it is the same for all."""
+        """The inputs and encoding of the last WELCOME, cached as most clients get the same one."""
 
     def hello(self, connection: ClientConnection, body: bytes, now: float) -> None:
         """Validate a HELLO frame, and answer with WELCOME."""
@@ -65,9 +66,10 @@ class ClientHandshake:
             self._access_control.identify(
                 connection, told.get("token") if type(told) is dict else 0
             )
-        succeeds = self._lifecycle.succeeds  # their clients go on here, with a new session
+        # Clients of a cluster that was recovered as this one may connect, with a new session.
+        succeeds = self._lifecycle.succeeds
         if cluster_id not in (b"", self._lifecycle.cluster_id, *succeeds):
-            if not self._lifecycle.cluster_id:  # it may yet turn out to be the client's
+            if not self._lifecycle.cluster_id:  # the cluster may yet form with the client's ID
                 raise Unavailable("this server's cluster has not formed yet")
             raise OtherCluster(
                 f"the client belongs to cluster {cluster_id.hex()}, "
@@ -80,7 +82,7 @@ class ClientHandshake:
         connection.put(self._welcome_frame())
 
     def _welcome_frame(self) -> bytes:
-        # To the power of two above, so that few frames differ.
+        # Round the session count up to a power of two, so that the cached frame rarely changes.
         sessions = 1 << len(self._local.multiplexer.sessions).bit_length()
         leader, others = self._peer_handshake.leader_fields(), self._others()
         made_of = (self._lifecycle.cluster_id, *leader, sessions, others)
@@ -97,7 +99,8 @@ class ClientHandshake:
                 "standby": sessions <= self._table.limit,
                 CODEC_KEY: True,
             }
-            if not self._local.config.is_embedded:  # which has no network that could fail
+            # An embedded server has no network that could fail.
+            if not self._local.config.is_embedded:
                 limits["keep_alives_per_s"] = KEEP_ALIVES_PER_S
             fields = (PROTOCOL_VERSION, self._lifecycle.cluster_id, self._local.node_id)
             frame = encode(FrameType.WELCOME, *fields, *leader, limits)
@@ -105,20 +108,22 @@ class ClientHandshake:
         return self._welcome[1]
 
     def _others(self) -> list[str]:
-        """Where clients reach the other members."""
+        """Return the client addresses of the other members."""
         members = sorted(self._peer_handshake.members().items())
         return [one.client_address for node_id, one in members if node_id != self._local.node_id]
 
     def members_changed(self) -> None:
-        """Tell all clients where else they can go from now on."""
+        """Send all clients the current addresses of the other members."""
         frame = encode(FrameType.MEMBERS, self._others())
         for connection in self._table.connections:
             if connection.greeted:
                 connection.put(frame)
 
     def leader_changed(self) -> None:
-        """Tell all clients who leads. Those who wait for their session hear it with that: a write
-        less for each of the thousands that come when a leader has died.
+        """Send all clients the current leader.
+
+        A resuming client gets this frame together with its next response. That saves one write for
+        each of the thousands of clients that reconnect when a leader dies.
         """
         frame = encode(FrameType.LEADER, *self._peer_handshake.leader_fields())
         for connection in self._table.connections:

@@ -39,7 +39,7 @@ _CONSISTENCIES = frozenset(level.value for level in Consistency)
 class InstantReads:
     """Answers reads between turns.
 
-    - An answer overtakes nothing that is owed to its client.
+    - A response never overtakes earlier output for the same client.
     - After TURN_S of work one read is declined, so that a flood of reads cannot postpone turns.
     """
 
@@ -70,7 +70,8 @@ class InstantReads:
             or index < raft.state.commit_index
             or len(body) > BODY_BYTES_MAX
             or not connection.greeted
-            or connection.identity not in ("", LOCAL)  # others have quotas, and can be revoked
+            # Other identities need quota and revocation checks.
+            or connection.identity not in ("", LOCAL)
             or connection.reads_waiting
             or connection.link.is_full
             or answers.ready

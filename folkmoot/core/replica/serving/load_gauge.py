@@ -1,4 +1,4 @@
-"""Tells whether commands wait for this server, as opposed to a disk or the network.
+"""Estimates whether this server's load is delaying commands, rather than a disk or the network.
 
 Pure: no I/O, no clock, no randomness. It answers the latency probes that
 `core/session/congestion.py` describes.
@@ -13,11 +13,11 @@ from folkmoot.core.replica.routing import Counts
 from folkmoot.core.replica.serving.backlog import WorkMeter
 
 BUSY_SHARE = 0.75
-"""A server that spends more of its time in turns is saturated. Socket I/O takes the rest."""
+"""A server is saturated if turns take more than this fraction of its time. I/O takes the rest."""
 SAMPLE_MIN_S, SAMPLE_MAX_S = 0.25, 3.0
-"""The share is measured between two probes that are this far apart."""
+"""The shortest and longest interval between two probes that gives a valid sample of the load."""
 DEFERRED_S = 1.0
-"""How long a turn that left client frames waiting counts as a backlog."""
+"""How long the server counts as backlogged after a turn has left client frames waiting."""
 
 
 class LoadGauge:

@@ -26,27 +26,26 @@ from folkmoot.core.replica.serving.read_queue import PendingRead, Query, ReadQue
 from folkmoot.core.replica.timings import DELAY_MIN_S, Delay, Timings
 
 PULL_BYTES = 512 << 10
-"""One connection is told about so much in one turn."""
+"""The approximate output limit for one connection in one turn."""
 TURN_BYTES = 4 << 20
 TURN_S = 0.02
-"""All connections together are told about so much in one turn; reads are begun, and links written
-to, for so long. Where the processor is busy with other things that is less, so that heartbeats
-leave in time even when thousands are to be told something.
+"""The time limit per turn for evaluating reads, and separately for writing to links. Together with
+TURN_BYTES, it keeps heartbeats on time on a busy CPU, even with output for thousands of clients.
 """
 _FRAME_BYTES_MIN = 2 << 10
-"""What even the smallest frame counts for in that, as it takes some 10 us to make."""
+"""The overhead charged per frame against the byte limits, as building one takes about 10 µs."""
 RESUMED_MAX = 256
-"""So many reads and sessions are looked at in one turn that are due."""
+"""The maximum number of due reads and session resumes that one turn takes from the read queue."""
 _LOOK_WRITES = 32
-"""The clock is looked at after so many writes."""
+"""How many links are written to between two readings of the clock."""
 
 
 class ClientOutput:
-    """The way out of answers, events and reads.
+    """Writes results, events and read responses to the clients' links.
 
-    - A connection with more to tell is ready, or its link is full and will say when it has room.
-    - `_full` holds what the links hold that are full, the one that has been so for the longest
-      first.
+    - A connection with pending output is in `ready`, or its link is full and will report when it
+      has drained.
+    - `_full` holds the unsent bytes of each full link, starting with the one that filled first.
     """
 
     def __init__(
@@ -69,39 +68,39 @@ class ClientOutput:
         """Continues a resume or an admin request that waited for this server to catch up."""
         self.unflushed: list[ClientConnection] = []
         self.ready: dict[ClientConnection, None] = {}
-        """Those that may have something to tell, and room for it."""
+        """The connections that may have output to send, in the order in which they are served."""
         self._full: dict[ClientConnection, int] = {}
         self._full_bytes = 0
         self._ends_at = 0.0
-        """When this turn will have taken TURN_S."""
+        """The deadline for evaluating reads in this turn, or 0 until the clock is first read."""
         self._is_late = False
         self._are_reads_left = False
-        """More reads may be answered than one turn looks at."""
+        """Whether the last turn reached RESUMED_MAX, so that more reads may be due."""
 
     @property
     def is_behind(self) -> bool:
-        """Whether there is more to tell than one turn takes."""
+        """Whether output remains that needs another turn immediately."""
         reads = self._reads
         are_reads_left = self._are_reads_left and reads.count > 0 and reads.are_near
         return bool(self.ready or self.unflushed or are_reads_left)
 
     def news(self, connection: ClientConnection) -> None:
-        """There may be something to tell."""
+        """Mark a connection as possibly having output to send."""
         self.ready[connection] = None
 
     def has_room(self, connection: ClientConnection) -> None:
-        """A link that was full has room again."""
+        """Resume output for a connection whose full link has drained."""
         if connection in self._table.connections:
             self._full_bytes -= self._full.pop(connection, 0)
             self.ready[connection] = None
 
     def forget(self, connection: ClientConnection) -> None:
-        """A connection is gone."""
+        """Drop the output state of a closed connection."""
         self.ready.pop(connection, None)
         self._full_bytes -= self._full.pop(connection, 0)
 
     def turn(self) -> None:
-        """Tell what there is room for, with one write per connection."""
+        """Send pending output within the turn's limits, with one write per connection."""
         reads = self._reads
         if reads.count and reads.are_near:
             self._take_due_reads()
@@ -119,7 +118,7 @@ class ClientOutput:
                 self.ready[connection] = None
 
     def _tell(self, connection: ClientConnection, unfinished: list[ClientConnection]) -> int:
-        """Put the next frames of one connection into its output; return how many bytes."""
+        """Queue a connection's next frames. Return the bytes to charge to the turn's budget."""
         size_bytes = 0
         while size_bytes < PULL_BYTES:
             frame = connection.next_frame()
@@ -138,8 +137,9 @@ class ClientOutput:
         return size_bytes
 
     def _answer_read(self, connection: ClientConnection) -> bytes:
-        """Make the next frame for a client's reads, in turns: a small one, which may ask whether
-        this server serves at all, does not wait until a large one is answered.
+        """Return the next response frame for a client's reads, which are served round-robin.
+
+        A small read, such as a liveness probe, thus does not wait for a large one to finish.
         """
         multiplexer = self._local.multiplexer
         read = connection.due_reads[0]
@@ -161,7 +161,7 @@ class ClientOutput:
         return frame
 
     def _look_at_clock(self) -> bool:
-        """Say whether it is time to end the turn, which begins with the first look."""
+        """Return whether TURN_S has passed since the first call in this turn."""
         now = self._local.clock()
         if not self._ends_at:
             self._ends_at = now + TURN_S
@@ -169,7 +169,7 @@ class ClientOutput:
         return self._is_late
 
     def _take_due_reads(self) -> None:
-        """Let the reads whose moment has come wait for their connections only."""
+        """Move the reads that can now be evaluated to their connections, or run their callbacks."""
         multiplexer, reads = self._local.multiplexer, self._reads
         if reads.leased:
             reads.leases_looked_at(
@@ -179,8 +179,9 @@ class ClientOutput:
         self._are_reads_left = len(due) == RESUMED_MAX
         for read in due:
             if read.connection not in self._table.connections:
-                continue  # its client has left
-            self._access_control.is_current = True  # until then all reads were linearizable
+                continue  # the client has disconnected
+            # Reads that need authorization are linearizable until this flag is set.
+            self._access_control.is_current = True
             if read.then is not None:
                 reads.done(read)
                 read.then()
@@ -192,15 +193,13 @@ class ClientOutput:
                 self.ready[read.connection] = None
 
     def flush(self) -> None:
-        """What was told leaves, with one write per connection; where that takes long, the rest in
-        the next turns.
-        """
+        """Send the queued frames, with one write per connection. After TURN_S, the rest waits."""
         unflushed, done, ends_at = list(self.unflushed), 0, 0.0
         for connection in unflushed:
             connection.flush()
             done += 1
             if connection.link.is_full and connection in self._table.connections:
-                self._note_full(connection)  # else it was closed in this turn
+                self._note_full(connection)  # only for connections that are still open
             if done % _LOOK_WRITES == 0:
                 now = self._local.clock()
                 ends_at = ends_at or now + TURN_S
@@ -209,7 +208,7 @@ class ClientOutput:
         del self.unflushed[:done]
 
     def send(self, connection: ClientConnection, frame: bytes) -> None:
-        """Write one frame between turns, to a connection that is owed nothing else."""
+        """Write one frame between turns, to a connection that has no other pending output."""
         link = connection.link
         link.send(connection.later + frame)
         connection.later = b""
@@ -217,7 +216,7 @@ class ClientOutput:
             self._note_full(connection)
 
     def _note_full(self, connection: ClientConnection) -> None:
-        """Keep to the limit on what all links hold."""
+        """Account for a full link. Over the server's limit, abort the links that filled first."""
         unsent_bytes = connection.link.unsent_bytes
         self._full_bytes += unsent_bytes - self._full.get(connection, 0)
         self._full[connection] = unsent_bytes
@@ -226,5 +225,5 @@ class ClientOutput:
             slowest = next(iter(self._full))
             why = f"{self._full_bytes} bytes wait for clients, the limit is {limit}"
             error = Overloaded(f"{why}: this one has not read for the longest")
-            slowest.link.abort(str(error))  # to flush it first would keep what it holds
+            slowest.link.abort(str(error))  # a graceful close would keep the buffer in memory
             self._table.closed(slowest)

@@ -28,9 +28,9 @@ from folkmoot.core.state.access.policy import LOCAL
 from folkmoot.core.types import Consistency
 
 _BEYOND_ALL = 1 << 64
-"""A sequence that is too large for any frame."""
+"""A sequence number that is higher than any that a frame can contain."""
 _DOES_IT_SERVE = [[DIRECTORY, "count", []]]
-"""The read by which clients find out whether a server serves: no quota may refuse it."""
+"""The read that clients use as a liveness probe. It is exempt from rate quotas."""
 _CONSISTENCIES = {level.value: level for level in Consistency}
 
 
@@ -67,7 +67,8 @@ class ReadGate:
         self._meter.work += len(operations)
         for operation in operations:
             check_operation(operation)
-        if connection.refused_from:  # sent before the client learned of it
+        # The client sent this read before it learned that its commands were refused.
+        if connection.refused_from:
             after_sequence = min(after_sequence, connection.refused_from - 1)
         count = len(operations)
         read = PendingRead(
@@ -84,7 +85,8 @@ class ReadGate:
                 overload = access_control.spend(connection, count, now)
         if overload is not None:
             if connection.link.is_full:
-                raise overload  # it does not read its answers: the refusal would wait, too
+                # The client is not reading, so it would not receive an error response.
+                raise overload
             errors = [[at, *error_fields(overload)] for at in range(count)]
             connection.send(FrameType.READ_RESULTS, request_id, 0, [None] * count, errors)
             return
@@ -103,7 +105,10 @@ class ReadGate:
             self._reads.unconfirmed.append(read)
 
     def when_current(self, read: PendingRead) -> None:
-        """Let what is no read wait like one, for the log's end. Raises Overloaded."""
+        """Queue a request until this server has caught up, like a linearizable read.
+
+        Raises Overloaded if the connection has too many pending reads.
+        """
         reads, limits = self._reads, self._local.config.limits
         overload = reads.overload(read, limits)
         if overload is not None:
@@ -112,12 +117,15 @@ class ReadGate:
         reads.unconfirmed.append(read)
 
     def _sequence_of(self, session_id: int) -> int:
-        """The last sequence that a session has come to; of one that is gone nothing comes."""
+        """Return a session's last applied sequence number.
+
+        If the session is gone, return _BEYOND_ALL, so that no read waits for its commands.
+        """
         session = self._local.multiplexer.sessions.get(session_id)
         return _BEYOND_ALL if session is None else session.sequence
 
     def let_reads_go(self, connection: ClientConnection) -> None:
-        """Commands that a connection's reads waited for were applied, or never will be."""
+        """Release a connection's reads whose preceding commands were applied, or never will be."""
         sequence = self._sequence_of(connection.session_id)
         reads, commit_index = self._reads, self._local.raft.commit_index
         reads.session_came(connection, sequence, commit_index)
@@ -128,8 +136,10 @@ class ReadGate:
         self.let_reads_go(connection)
 
     def make_room_for(self, read: PendingRead) -> None:
-        """Keep to the server's limit on waiting reads: who has the most is sent away, of the origin
-        that has the most.
+        """Disconnect a client if `read` would exceed the server's memory limit for pending reads.
+
+        The victim is the connection that uses the most, within the origin that uses the most.
+        Raises Overloaded if that is the read's own connection.
         """
         limit, reads = self._local.config.limits.pending_read_bytes_max, self._reads
         if reads.count and reads.size_bytes + read.size_bytes > limit:

@@ -1,23 +1,22 @@
-"""Reads that wait on this server for their moment (§6.4).
+"""Holds reads until this server's state satisfies their consistency level (§6.4).
 
-Pure: no I/O, no clock, no randomness. Driven by `core/replica/replica.py`.
+Pure: no I/O, no clock, no randomness.
 
-A linearizable read waits for a READ INDEX: a commit index that a leader had after the read arrived,
-confirmed by a majority in a round that began after it arrived. All reads of one turn share one
-token, so one round. Then, like every other read, it waits until this server has applied that far,
-and is answered from the local state.
+A linearizable read waits for a *read index*: the leader's commit index, confirmed by a majority in
+a heartbeat round that began after the read arrived. All reads of one turn share a round. Once this
+server has applied that index, it answers from its local state.
 
-A lease read needs no round while the lease holds: at that moment no other leader can have committed
-anything that this server has not applied. The clock is looked at after the read has arrived, so a
-pause before that cannot hide (etcd #20418), and one behind it makes a right answer late.
-Without a lease it becomes a linearizable read.
+A lease read needs no round while the leader's lease is valid, because no other leader can have
+committed anything. The lease is checked after the read arrives. A pause before the check is
+therefore detected (etcd #20418), and a pause after it only delays a correct response. Without a
+valid lease, the read becomes linearizable.
 
-A sequential read waits only for what its own session has seen and done: first, with its connection,
-for the commands that were sent before it, then for the index that its client has seen.
+A sequential read waits only for its own session: first for the commands that were sent before it,
+and then for the highest index that its client has seen.
 
-NOBODY HAS SEEN AN INDEX THAT IS NOT COMMITTED. So a read that names a later one than was committed
-when its round began is answered with an error: it would wait for ever. A sequential read needs a
-round only where this server does not know that its index is committed: it has to wait there anyway.
+A client can only have seen committed indexes. A read that asks for an index above its read index
+therefore fails, instead of possibly waiting forever. A sequential read needs a round for this check
+only if its index is above the local commit index, in which case it must wait anyway.
 """
 
 from __future__ import annotations
@@ -41,56 +40,56 @@ from folkmoot.core.replica.serving.answer_frame import FRAME_BYTES, SLOT_BYTES, 
 from folkmoot.transport.codec import elements, pack_answer
 
 Query = Callable[[int, list[Any]], Any]
-"""Answers one operation of a session from the present state. Raises CommandError, only that."""
+"""Evaluates one query for a session against the current state. Raises only CommandError."""
 
 _DECODED = 80
-"""So many times its bytes a frame may take when it is decoded (see transport/codec.py)."""
+"""The worst-case ratio of a frame's decoded size to its encoded size (see transport/codec.py)."""
 DECODED_BYTES_MAX = 4 << 20
-"""While reads take more on a server, further ones wait as the bytes that came."""
+"""Once pending reads use this much memory, further ones are kept only in encoded form."""
 
 OPERATIONS_UNTIMED = 16
-"""After so many operations of a read, and after 1, 2, 4 and 8, the clock is looked at: one may take
-a machine long, and then the next does, too.
+"""The most operations that are evaluated between two readings of the clock. The interval doubles
+from 1 up to this, because if one query of a frame is slow, the next probably is too.
 """
 
 
 @lazy_attrs.define(eq=False)
 class PendingRead:
-    """One READ frame."""
+    """A READ frame that is not fully answered, or another request that waits for a read index."""
 
     connection: Any
     request_id: int
     at_least: int
-    """Index that must have been applied."""
+    """The log index that must be applied before the read is evaluated."""
     session_id: int
     after_sequence: int
-    """Sequence of the session that must have been applied (0: none)."""
+    """The sequence number of the session's command that must be applied first, or 0."""
     body: bytes = attrs.field(repr=False)
     left: int
     """How many operations have not been answered."""
     resume: tuple[int, bytes, int, int] | None = None
-    """Not a read but a session that wants to be resumed: it needs the log's end just the same."""
+    """The fields of a RESUME_SESSION request, if that is waiting here instead of a read."""
     is_question: bool = attrs.field(default=False, kw_only=True)
-    """Not a read but an ADMIN frame, which is to be judged by the newest access rules."""
+    """Whether `body` is an ADMIN request, which waits here for the latest access rules."""
     then: Callable[[], None] | None = attrs.field(default=None, kw_only=True)
-    """Not a read but a function to call once this server has caught up."""
+    """If set, a function to call once this server has caught up, instead of evaluating a read."""
     arrived_at: float = attrs.field(default=0.0, kw_only=True)
     refusal: str = ""
-    """Why its operations are not asked, but refused."""
+    """If not empty, every operation fails with this message instead of being evaluated."""
     operations: Iterator[Any] | None = attrs.field(default=None, repr=False)
-    """Those that are left; None: they are to be decoded anew."""
+    """The remaining operations, or None if they must be decoded from `body` again."""
     size_bytes: int = attrs.field(init=False)
-    """What it takes while it waits."""
+    """The memory charged for this read while it waits."""
 
     @size_bytes.default
     def _size_bytes(self) -> int:
         return READ_OVERHEAD_BYTES + len(self.body)
 
     def next_frame(self, query: Query, index: int, is_late: Callable[[], bool]) -> bytes:
-        """Answer as many operations as fit into one frame, from the state of `index`.
+        """Evaluate as many operations as fit in one frame, against the state at `index`.
 
-        The others are answered in the next frames, each from the state of its moment. Once it
-        `is_late`, no more go into this frame.
+        The frame ends early once `is_late()` is true. The remaining operations go into later
+        frames, and may see a newer state.
         """
         if self.operations is None:
             self.operations = elements(self.body, 4)
@@ -105,7 +104,7 @@ class PendingRead:
                 except CommandError as error:
                     size_bytes += frame.fail(error_fields(error))
                 else:
-                    add(data)  # in place, as this is the hot path
+                    add(data)  # inlined, as this is the hot path
                     size_bytes += SLOT_BYTES + len(data)
                 if size_bytes >= FRAME_BYTES:
                     break
@@ -121,35 +120,35 @@ class PendingRead:
 
 @lazy_attrs.define
 class ReadQueue:
-    """All reads that wait here.
+    """The pending reads of one server.
 
-    - A read is in exactly one place: with its connection, unconfirmed, leased, in a round, or
-      confirmed.
-    - It counts in its connection's `reads_waiting`. Where that is 0 its client has left, and the
-      read is passed over where it is met.
+    - A read is in exactly one place: a queue of its connection, `unconfirmed`, `leased`, `rounds`
+      or `_confirmed`.
+    - Each read is counted in its connection's `reads_waiting`. If that is 0, the client has
+      disconnected and the read is skipped.
     """
 
     unconfirmed: list[PendingRead] = attrs.field(factory=list)
-    """Need a read index and are in no round yet."""
+    """Reads that need a read index, and are not yet part of a round."""
     leased: list[PendingRead] = attrs.field(factory=list)
-    """Of this turn: due at its end if the lease still holds, else unconfirmed."""
+    """This turn's lease reads. They move to `unconfirmed` if the lease is invalid at its end."""
     rounds: dict[int, list[PendingRead]] = attrs.field(factory=dict)
-    """Token -> the reads that wait for that round."""
+    """The reads that wait for each read index round, by the round's token."""
     _confirmed: list[tuple[int, int, PendingRead]] = attrs.field(factory=list)
-    """Heap by the index that they need."""
+    """A heap of the reads that wait only for an index to be applied, ordered by that index."""
     count: int = 0
-    """Reads that have not been answered to the end."""
+    """The number of reads that are not fully answered."""
     size_bytes: int = 0
-    """What these take."""
+    """The memory charged for all pending reads."""
     _left_bytes: int = 0
-    """What those took whose clients have left, since they were swept away last."""
+    """The total size of the reads that disconnected clients have left since the last `_sweep`."""
     _number: int = 0
     _token: int = 0
 
     def overload(self, read: PendingRead, limits: LimitsConfig) -> Overloaded | None:
-        """Say which limit of its connection keeps a read out; None: it may wait.
+        """Return an error if a read would exceed its connection's limits, otherwise None.
 
-        The first one always may, however large.
+        A connection without pending reads may always add one, however large.
         """
         count = read.connection.reads_waiting
         size_bytes = read.connection.read_bytes + read.size_bytes
@@ -162,9 +161,10 @@ class ReadQueue:
         )
 
     def take(self, read: PendingRead, operations: list[Any], limits: LimitsConfig) -> None:
-        """A read has come in: it counts until `done`, or until its client goes away.
+        """Count a new read against the limits, until `done` is called or its client disconnects.
 
-        What was decoded is kept as long as it leaves its client half of the room.
+        The decoded operations are kept only if they fit in DECODED_BYTES_MAX and leave half of the
+        client's allowance free.
         """
         decoded_bytes = _DECODED * len(read.body)
         own_bytes = limits.read_bytes_max // 2 - read.connection.read_bytes
@@ -177,7 +177,7 @@ class ReadQueue:
         read.connection.reads_waiting += 1
 
     def done(self, read: PendingRead) -> None:
-        """A read has been answered to the end."""
+        """Stop counting a read that is fully answered."""
         self.count -= 1
         self.size_bytes -= read.size_bytes
         read.connection.read_bytes -= read.size_bytes
@@ -185,7 +185,7 @@ class ReadQueue:
 
     @property
     def are_near(self) -> bool:
-        """Whether any read may be answered in this turn: all others wait for a round."""
+        """Whether any read is confirmed or under a lease, and so may be answered in this turn."""
         return bool(self._confirmed or self.leased)
 
     def begin_round(self) -> int:
@@ -196,7 +196,7 @@ class ReadQueue:
         return self._token
 
     def confirmed(self, token: int, index: int) -> None:
-        """The round ended: its reads may be answered from `index` on, the last committed one."""
+        """Finish a round. Its reads can be answered once the read index `index` is applied."""
         for read in self.rounds.pop(token, ()):
             if read.at_least > index:
                 read.refusal = (
@@ -207,11 +207,11 @@ class ReadQueue:
             self.add_confirmed(read)
 
     def lost(self, token: int) -> None:
-        """The round was lost with its leader: its reads need another."""
+        """Requeue the reads of a round that failed, for example because the leader changed."""
         self.unconfirmed.extend(self.rounds.pop(token, ()))
 
     def add_sequential(self, read: PendingRead, sequence: int, commit_index: int) -> None:
-        """A sequential read; its session has come to `sequence`, the log to `commit_index`."""
+        """Queue a sequential read. `sequence` is its session's last applied sequence number."""
         if read.after_sequence > sequence:
             read.connection.reads_behind.append(read)
         elif read.at_least > commit_index:
@@ -220,18 +220,18 @@ class ReadQueue:
             self.add_confirmed(read)
 
     def session_came(self, connection: Any, sequence: int, commit_index: int) -> None:
-        """The session of a connection has come to `sequence`."""
+        """Release a connection's reads that waited for commands up to `sequence`."""
         behind = connection.reads_behind
         while behind and behind[0].after_sequence <= sequence:
             self.add_sequential(behind.popleft(), sequence, commit_index)
 
     def add_confirmed(self, read: PendingRead) -> None:
-        """A read that only has to wait for its index."""
+        """Queue a read that waits only for its `at_least` index to be applied."""
         self._number += 1
         heapq.heappush(self._confirmed, (read.at_least, self._number, read))
 
     def leases_looked_at(self, applied: int, *, is_valid: bool) -> None:
-        """The lease still holds, or does not, while `applied` is the last index applied here."""
+        """Confirm the lease reads at index `applied`, or make them linearizable without a lease."""
         leased, self.leased = self.leased, []
         if not is_valid:
             self.unconfirmed += leased
@@ -241,8 +241,9 @@ class ReadQueue:
             self.add_confirmed(read)
 
     def due(self, applied: int, count_max: int) -> Sequence[PendingRead]:
-        """Take the reads that may be answered now, in the order in which they were confirmed per
-        index; of very many the first.
+        """Remove and return up to `count_max` reads whose index is applied.
+
+        They are ordered by index, and then by when they were confirmed.
         """
         found: list[PendingRead] = []
         heap = self._confirmed
@@ -251,13 +252,15 @@ class ReadQueue:
         return found
 
     def refused(self, connection: Any, first_sequence: int) -> None:
-        """Commands of a client from `first_sequence` on were not taken: no read waits for them.
+        """Stop reads from waiting for the refused commands from `first_sequence` on.
 
-        1. a client sends commands 5..9 and a sequential read behind them, which names 9
-        2. the commands are refused, as too many wait; the client gives them up
-        3. nothing with the sequence 9 may come for hours, and the read would wait for it
+        Otherwise a read could wait indefinitely:
 
-        What is refused later never has a lower sequence, so each read is looked at once.
+        1. A client sends commands 5..9, and then a sequential read that waits for 9.
+        2. The server is overloaded and refuses the commands, and the client abandons them.
+        3. The client may not use sequence number 9 again for hours.
+
+        A later refusal never starts at a lower sequence number, so each read is adjusted only once.
         """
         for read in reversed(connection.reads_behind):
             if read.after_sequence < first_sequence:
@@ -265,10 +268,10 @@ class ReadQueue:
             read.after_sequence = first_sequence - 1
 
     def forget(self, connection: Any) -> None:
-        """A client went away.
+        """Stop counting the reads of a disconnected client.
 
-        What it leaves is swept out once that is more than what others have here: so a client that
-        leaves costs in proportion to what it left, however much the others have.
+        They are removed lazily, once abandoned reads use more memory than live ones. The amortized
+        cost of a disconnection thus depends only on that client's reads.
         """
         self.count -= connection.reads_waiting
         self.size_bytes -= connection.read_bytes
@@ -279,7 +282,7 @@ class ReadQueue:
             self._sweep()
 
     def _sweep(self) -> None:
-        """Let go of the reads of all clients that have left."""
+        """Remove the reads of all disconnected clients."""
         self._left_bytes = 0
         self.unconfirmed, self.leased = _living(self.unconfirmed), _living(self.leased)
         rounds = {token: _living(reads) for token, reads in self.rounds.items()}

@@ -1,13 +1,13 @@
-"""One session's answers and events on their way to its client, in log order.
+"""Delivers one session's results and events to its client, in log order.
 
-Pure: no I/O, no clock, no randomness. Part of `core/replica/serving/connection.py`.
+Pure: no I/O, no clock, no randomness.
 
-NOTHING IS QUEUED. Answers and events are in the replicated session until the client acknowledges
-them, so a connection only remembers how far it has told them. A client that does not read costs
-what its link holds, and what it has missed it gets when there is room, here or elsewhere.
+There is no output queue. Results and events stay in the replicated session until the client
+acknowledges them, so a connection only tracks how far it has sent them. A client that stops reading
+costs no further memory beyond its link's buffer, and can get the rest later from any server.
 
-THE ORDER ON THE WIRE IS THE ORDER OF DELIVERY. An event of index i leaves before the answer to any
-command with an index above i, and after the answer to its own entry.
+The client delivers frames in the order in which they are sent. An event with index i is sent after
+the result of entry i, and before the result of any later entry.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ from folkmoot.transport.frame import encode_frame
 class SessionDelivery:
     """The progress of delivery to one session.
 
-    - `next_sequence` and `event_index` only rise, and all before them is on the wire, in order.
+    - `next_sequence` and `event_index` never decrease, and everything before them was sent in
+      order.
     """
 
     session: Session
@@ -37,7 +38,7 @@ class SessionDelivery:
     event_index: int
     """Index of the last event batch that was sent."""
     _corrections: dict[int, Correction] = attrs.field(factory=dict)
-    """By sequence, for answers that have not been sent. The session's window bounds them."""
+    """Corrections for unsent results, by sequence number. The session window bounds their count."""
 
     def correct(self, sequence: int, correction: Correction) -> None:
         """Correct the answer of a rewritten command when it is sent."""
@@ -45,7 +46,7 @@ class SessionDelivery:
             self._corrections[sequence] = correction
 
     def next_frame(self) -> bytes | None:
-        """Make the next frame; None when there is nothing to tell now."""
+        """Return the next frame of events or results, or None if there is nothing to send."""
         session, last_index = self.session, None
         if session.events.last > self.event_index and not session.ended:
             first = session.index_of(self.next_sequence)
@@ -65,7 +66,7 @@ class SessionDelivery:
         return frame
 
     def _answers(self, results: Results) -> bytes:
-        """Make a frame of as many of these answers as fit into one."""
+        """Encode as many of these results as fit in one frame, and advance `next_sequence`."""
         count = len(results.values)
         if results.size_bytes + count <= FRAME_BYTES:
             self.next_sequence = results.first_sequence + count

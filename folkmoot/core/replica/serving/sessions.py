@@ -39,15 +39,15 @@ from folkmoot.core.state.journal import DISCONNECTED, SILENT, LossReport
 from folkmoot.core.state.sessions.table import Kept, encode_close, encode_open, hash_secret
 
 DISCONNECTED_MAX = 10_000
-"""So many sessions without their connection are remembered: those that lost it last."""
+"""How many of the most recent disconnections are remembered, to explain expired sessions."""
 ELSEWHERE_MS = 1000
-"""Who was heard of so long after his connection here had ended had one elsewhere."""
+"""A session that was active this long after disconnecting must have moved to another server."""
 _OWN_SIGNS = 1 << 62
-"""Keep-alives that servers send for clients have numbers from here on."""
+"""The lowest number of the keep-alives that servers send on behalf of resuming clients."""
 
 
 class ClientSessions:
-    """Handles session frames, and tells clients what the log did to their sessions."""
+    """Handles session frames, and notifies clients when their sessions open, renew or end."""
 
     def __init__(
         self,
@@ -74,7 +74,8 @@ class ClientSessions:
         self._load = LoadGauge(router.counts, outstanding, meter)
         self._why_closed = why_closed
         self._disconnected: dict[int, float] = {}
-        """Sessions whose connection was here last, as far as is known, and when it ended."""
+        """When each session lost its connection to this server, unless it has resumed here since.
+        """
         self._opening: dict[bytes, ClientConnection] = {}
 
     def open_session(self, connection: ClientConnection, body: bytes, now: float) -> None:
@@ -100,9 +101,9 @@ class ClientSessions:
         self._outstanding.add_open(secret_hash, group)
 
     def resume_session(self, connection: ClientConnection, body: bytes, now: float) -> None:
-        """Take a session over.
+        """Handle a RESUME_SESSION frame.
 
-        This server may lag behind the one that opened it, so it first reads the log's end.
+        This server may lag behind the client's previous one, so it catches up with the log first.
         """
         self._meter.work += GREETING_WORK
         session_id, secret, event_index, first_sequence = decode(FrameType.RESUME_SESSION, body)
@@ -122,7 +123,7 @@ class ClientSessions:
             raise Unavailable(f"{reason}: it takes no sessions")
 
     def resume(self, connection: ClientConnection, resume: tuple[int, bytes, int, int]) -> None:
-        """Hand a session over to this connection; what it has missed is told behind SESSION."""
+        """Attach an existing session to a connection. Missed output follows the SESSION frame."""
         session_id, secret_hash, event_index, first_sequence = resume
         connection.is_resuming = False
         session = self._local.multiplexer.sessions.get(session_id)
@@ -159,11 +160,11 @@ class ClientSessions:
         self._keep_resumed(connection)
 
     def _keep_resumed(self, connection: ClientConnection) -> None:
-        """Put a sign of life into the log for a client that was alive when it asked to resume: so
-        thousands that come at once need not each be heard once more.
+        """Queue a keep-alive on behalf of a client that has just resumed its session.
 
-        Its number is that of no other, as one of an earlier connection may still be under way, here
-        or elsewhere: that is no sign of this one.
+        The request shows that the client was alive, and this saves a frame from each of the
+        thousands that may reconnect at once. The keep-alive gets a unique number, so that it is not
+        confused with one that is still in flight for an earlier connection, on any server.
         """
         session_id = connection.session_id
         moment = int(self._local.clock() * 1_000_000)
@@ -201,7 +202,7 @@ class ClientSessions:
             self._outstanding.add_close(session_id, encode_close(session_id))
 
     def touched(self, session_id: int) -> None:
-        """The session has answers or events that its client, if it is here, is to be told."""
+        """Schedule delivery of a session's new results or events, if it is connected here."""
         connection = self._table.by_session.get(session_id)
         if connection is not None:
             if connection.reads_behind:
@@ -209,7 +210,7 @@ class ClientSessions:
             self._answers.news(connection)
 
     def session_opened(self, opened: Opened) -> None:
-        """Tell the client that waits for it, if it is still here."""
+        """Send the outcome of an applied open request, if its client is still connected here."""
         connection = self._opening.pop(opened.secret_hash, None)
         if connection is None:
             return
@@ -226,7 +227,8 @@ class ClientSessions:
             self._table.refuse(connection, PermissionDenied("this secret is another identity's"))
             return
         self._access_control.is_current = True
-        # One that was opened before may have ended in the same batch: the client hears so next.
+        # After a repeated open request, the session may have ended in this same batch. The client
+        # then receives SESSION_ENDED next.
         sequence = 0 if session is None else session.sequence
         delivery = None if session is None else SessionDelivery(session, sequence + 1, 0)
         self._attach(connection, opened.session_id, delivery)
@@ -240,7 +242,7 @@ class ClientSessions:
         )
 
     def kept(self, kept: Kept) -> None:
-        """Tell the client that its sign of life is in the log."""
+        """Confirm to the client that its keep-alive has been applied."""
         connection = self._table.by_session.get(kept.session_id)
         if connection is None:
             return
@@ -252,7 +254,7 @@ class ClientSessions:
         connection.put(kept_frame(number, kept.index, len(self._local.multiplexer.sessions)))
 
     def session_ended(self, ended: Ended) -> None:
-        """Tell the client, after the last answers; its connection may open another session."""
+        """Queue SESSION_ENDED after the last results. The connection may then open another."""
         connection = self._table.by_session.pop(ended.session_id, None)
         self._outstanding.detach(ended.session_id)
         self._report_loss(ended, connection)
@@ -266,7 +268,7 @@ class ClientSessions:
             self._answers.news(connection)
 
     def _report_loss(self, ended: Ended, connection: ClientConnection | None) -> None:
-        """Tell all servers how the connection was of a session that was not heard of any more."""
+        """Report through the log whether an expired session was disconnected or merely silent."""
         disconnected_at = self._disconnected.pop(ended.session_id, None)
         if ended.reason != "expired" or (connection is None and disconnected_at is None):
             return
@@ -276,13 +278,14 @@ class ClientSessions:
         node_id, ago_ms = self._local.node_id, round(1000 * ago_s)
         known = self._local.multiplexer.journal.ended.get(ended.session_id)
         if known is None or ago_ms > known.ended_at - known.last_seen + ELSEWHERE_MS:
-            return  # it was heard of since, from another server
+            return  # the session is forgotten, or was later active on another server
         report = LossReport(ended.session_id, node_id, what, ago_ms, "")
         self._outstanding.add_report(report.session, report.as_group())
 
     def forget(self, connection: ClientConnection) -> None:
         """Detach a closed connection from its session, which stays open."""
-        if self._opening.get(connection.opening) is connection:  # else its client asked again
+        # The client may have repeated the open request on a newer connection.
+        if self._opening.get(connection.opening) is connection:
             del self._opening[connection.opening]
             self._outstanding.forget_open(connection.opening)
         if self._table.by_session.get(connection.session_id) is connection:
