@@ -589,7 +589,7 @@ def _(it: SortedKeys[Any]) -> None:
 
 @holds(Maintenance)
 def _(it: Maintenance) -> None:
-    if it._timer.look_at == -math.inf:
+    if it._timer.poll_at == -math.inf:
         return  # all parts are asked in the next turn anyway
     due = it._deadline(it._local.clock())
     due_at = it._timer.due_at
@@ -633,7 +633,7 @@ def _(it: ReadQueue) -> None:
     assert len(waiting) == len(set(map(id, waiting))), "a read waits in two places"
     counts = Counter(id(read.connection) for read in waiting)
     for key, connection in connections.items():
-        elsewhere = {*map(id, connection.reads_behind), *map(id, connection.due_reads)}
+        elsewhere = {*map(id, connection.blocked_reads), *map(id, connection.due_reads)}
         assert not elsewhere & set(map(id, waiting))
         if connection.reads_waiting:
             assert connection.reads_waiting == counts[key] + len(elsewhere)
@@ -654,11 +654,11 @@ def _(it: OutstandingCommands) -> None:
         waits = session.routed < len(session.groups) and session_id not in it.held
         assert waits == (session_id in it.waiting)
     assert it.size_bytes == sum(session.size_bytes for session in it.sessions.values())
-    assert it.under_way_bytes == under_way
+    assert it.in_flight_bytes == under_way
     sessions = it.sessions.values()
     counts = [([group.count for _, group in one.groups], one.routed) for one in sessions]
     assert it.count == sum(sum(each) for each, _ in counts)
-    assert it.under_way_count == sum(sum(each[:routed]) for each, routed in counts)
+    assert it.in_flight_count == sum(sum(each[:routed]) for each, routed in counts)
     assert it.waiting.keys() <= it.sessions.keys()
 
 

@@ -36,7 +36,7 @@ BYTES = (1, 16, 64)
 PORTIONS: Bounds = {
     "core.replica.serving.output": {"RESUMED_MAX": FEW},
     "core.replica.serving.sessions": {"DISCONNECTED_MAX": FEW},
-    "core.replica.outstanding_commands": {"DECODED_BYTES_MAX": BYTES, "UNDER_WAY_COMMANDS": FEW},
+    "core.replica.outstanding_commands": {"DECODED_BYTES_MAX": BYTES, "IN_FLIGHT_COMMANDS": FEW},
     "core.replica.serving.read_queue": {"DECODED_BYTES_MAX": BYTES},
     "core.replica.routing": {"BATCH_ENTRIES_MAX": FEW},
     "core.replica.maintenance.state_comparison": {"STATE_BYTES_MAX": BYTES},

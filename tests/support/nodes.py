@@ -111,7 +111,7 @@ def remove(nodes: list[Node], node_id: int) -> bool:
 
 async def abandon(leader: Node) -> None:
     """Let the leader run out of patience with the joining member 2."""
-    with mock.patch.object(changes, "GIVE_UP_S", 0.0):
+    with mock.patch.object(changes, "CATCH_UP_TIMEOUT_S", 0.0):
         await until(lambda: 2 in leader.server.replica.raft.committed_configuration.abandoned)
 
 

@@ -103,7 +103,7 @@ class ClusterSpace:
         """Record another member's measurement."""
         self._reports[report.node_id] = report, now
         if report.is_full and self._local.raft.role is Role.LEADER:
-            self._tell(report.node_id)
+            self._send_shortage(report.node_id)
 
     def heard_shortage(
         self, sender: NodeId, term: int, shortage: Shortage | None, now: float
@@ -174,7 +174,7 @@ class ClusterSpace:
             return
         self._successor_deadline = min(self._successor_deadline, now + SUCCESSOR_WAIT_S)
         with_space = [one for one in self._reachable_reports(now) if one.shortage is None]
-        successors = self._roomier(self._own_report, with_space)
+        successors = self._with_more_space(self._own_report, with_space)
         self.awaits_successor = bool(successors) and now < self._successor_deadline
 
     @property
@@ -188,9 +188,9 @@ class ClusterSpace:
             return
         for node_id in sorted(self._local.raft.configuration.members):
             if node_id != self._local.node_id:
-                self._tell(node_id)
+                self._send_shortage(node_id)
 
-    def _tell(self, node_id: NodeId) -> None:
+    def _send_shortage(self, node_id: NodeId) -> None:
         term, is_listener = self._local.raft.term, node_id in self._listeners
         frame = encode_shortage(term, self._enforced_shortage, names_member=is_listener)
         self._post(node_id, frame)
@@ -225,7 +225,9 @@ class ClusterSpace:
             return set()
         # Members may share a disk, so ignore reports that predate this server's shortage.
         since = self._low_since if node_id == local.node_id else -math.inf
-        return self._roomier(report, [self._own_report, *self._reachable_reports(now, since)])
+        return self._with_more_space(
+            report, [self._own_report, *self._reachable_reports(now, since)]
+        )
 
     def _reachable_reports(self, now: float, since: float = -math.inf) -> list[SpaceReport]:
         """Return the reports of reachable followers that arrived after `since`."""
@@ -235,7 +237,7 @@ class ClusterSpace:
             if (report := self._report(one, now)) is not None and self._reports[one][1] > since
         ]
 
-    def _roomier(self, report: SpaceReport, candidates: list[SpaceReport]) -> set[NodeId]:
+    def _with_more_space(self, report: SpaceReport, candidates: list[SpaceReport]) -> set[NodeId]:
         local, others = self._local, {one.node_id: one for one in candidates}
         margin_bytes = 2 * local.config.storage.segment_bytes
         return better_leaders(report, others, local.raft.configuration.quorums, margin_bytes)

@@ -14,7 +14,7 @@ class MaintenanceTimer:
     def __init__(self) -> None:
         self.due_at = -math.inf
         """When the next turn must run, even without input."""
-        self.look_at = -math.inf
+        self.poll_at = -math.inf
         """Turns from this time on include maintenance. It precedes `due_at` while a task must be
         polled after every input.
         """
@@ -23,11 +23,11 @@ class MaintenanceTimer:
 
     def look(self) -> None:
         """Request maintenance in the next turn. A caller outside a turn must also wake the loop."""
-        self.due_at = self.look_at = -math.inf
+        self.due_at = self.poll_at = -math.inf
         self.was_requested = True
 
     def by(self, at: float) -> None:
         """Request maintenance no later than `at`."""
         if at < self.due_at:
             self.due_at = at
-            self.look_at = min(self.look_at, at)
+            self.poll_at = min(self.poll_at, at)

@@ -12,7 +12,7 @@ sessions deduplicate commands by sequence number (§6.3):
 2. M is elected. S sees the new term and forwards 5..7 again, in order.
 3. If L had already replicated them to M, the second copy is skipped when it is applied.
 
-The log is first come, first served, so fairness has to be enforced before it. About UNDER_WAY_BYTES
+The log is first come, first served, so fairness has to be enforced before it. About IN_FLIGHT_BYTES
 of commands may be in flight, and the rest wait here under fair queueing. Each waiting session earns
 ROUND_BYTES per round, and a frame is routed in the round that pays for its last byte. A session
 with 100 KB frames thus sends one about every third round, while another session's 1 KB frame leaves
@@ -30,7 +30,7 @@ Invariants:
 - A session's outstanding commands have consecutive sequence numbers, apart from applied ones that
   `skip_to` has skipped. They are routed in order, followed by the session's close request.
 - A group is removed only when it is applied here, its session ends or its client disconnects.
-- `under_way_bytes` is the total size of the first `routed` groups of every session.
+- `in_flight_bytes` is the total size of the first `routed` groups of every session.
 """
 
 from __future__ import annotations
@@ -58,20 +58,20 @@ ROUTE_BYTES = 512 << 10
 """The byte budget for routing in one turn. Without it, a backlog that built up during an election
 could exceed the frame size limit or delay heartbeats.
 """
-UNDER_WAY_BYTES = 4 << 20
+IN_FLIGHT_BYTES = 4 << 20
 """The limit on bytes that are routed but not yet applied. Every later command queues after them."""
-UNDER_WAY_COMMANDS = 16_384
+IN_FLIGHT_COMMANDS = 16_384
 """The limit on commands that are routed but not yet applied. A subscriber's acknowledgement queues
-after them, so this limit and UNDER_WAY_BYTES are a quarter of a session's default event buffer.
+after them, so this limit and IN_FLIGHT_BYTES are a quarter of a session's default event buffer.
 """
 BATCH_S = 0.05
 """The target time for applying one batch."""
-UNDER_WAY_BATCHES = 5
+IN_FLIGHT_BATCHES = 5
 """How many batches of the target size may be in flight."""
 BATCH_BYTES_MIN = 8 << 10
-LITTLE = 256
+LIGHT_SESSION_DIVISOR = 256
 """A session may use the reserved quarter of `bytes_max` only while its own commands take at most
-`bytes_max // LITTLE`.
+`bytes_max // LIGHT_SESSION_DIVISOR`.
 """
 ROUND_BYTES = 32 << 10
 """The bytes that each session may send per round of fair queueing."""
@@ -93,7 +93,7 @@ class SessionCommands:
     `routed` is positive.
     """
     size_bytes: int = 0
-    turn_bytes: int = 0
+    finish_bytes: int = 0
     """The virtual finish time of the last scheduled group, in bytes. A round lasts ROUND_BYTES."""
 
 
@@ -106,10 +106,10 @@ class OutstandingCommands:
     retry_s: float
     timings: Timings = attrs.field(factory=Timings, kw_only=True)
     size_bytes: int = 0
-    under_way_bytes: int = 0
+    in_flight_bytes: int = 0
     count: int = 0
     """The number of outstanding commands."""
-    under_way_count: int = 0
+    in_flight_count: int = 0
     batch_bytes: float = math.inf
     """The estimated bytes of commands that can be applied in BATCH_S, based on recent batches."""
     sessions: dict[int, SessionCommands] = attrs.field(factory=dict)
@@ -128,7 +128,7 @@ class OutstandingCommands:
     """The sessions that have commands to route and are not held, longest waiting first. Each maps
     to the round in which it began to wait.
     """
-    is_crowded: bool = False
+    has_backlog: bool = False
     """Whether the last `take` left groups waiting, or found the route unavailable."""
     _round: int = 0
     """The current round of fair queueing."""
@@ -139,15 +139,15 @@ class OutstandingCommands:
     @property
     def is_behind(self) -> bool:
         """Whether groups are waiting that could be routed now."""
-        has_room = self._has_room(self._under_way_bytes_max)
+        has_room = self._has_capacity(self._in_flight_bytes_max)
         return self._route is not None and bool(self.first or (self.waiting and has_room))
 
-    def _has_room(self, bytes_max: float) -> bool:
-        return self.under_way_bytes < bytes_max and self.under_way_count < UNDER_WAY_COMMANDS
+    def _has_capacity(self, bytes_max: float) -> bool:
+        return self.in_flight_bytes < bytes_max and self.in_flight_count < IN_FLIGHT_COMMANDS
 
     @property
-    def _under_way_bytes_max(self) -> float:
-        return min(UNDER_WAY_BYTES, UNDER_WAY_BATCHES * self.batch_bytes)
+    def _in_flight_bytes_max(self) -> float:
+        return min(IN_FLIGHT_BYTES, IN_FLIGHT_BATCHES * self.batch_bytes)
 
     def pace(self, size_bytes: int, took_s: float) -> None:
         """Adjust `batch_bytes`, given that a batch of `size_bytes` took `took_s` to apply."""
@@ -166,11 +166,11 @@ class OutstandingCommands:
         """
         gone = self.sessions.pop(session_id, None)
         if gone is not None:
-            if session_id in self.waiting and not self.is_crowded:
+            if session_id in self.waiting and not self.has_backlog:
                 for first, group in islice(gone.groups, gone.routed, None):
                     self.first[session_id, first] = group
-            self._has_left(session_id)
-            self._take_back(gone)
+            self._stop_waiting(session_id)
+            self._mark_unrouted(gone)
             self.size_bytes -= gone.size_bytes
             self.count -= sum([group.count for _, group in gone.groups])
         self.held.pop(session_id, None)
@@ -197,8 +197,8 @@ class OutstandingCommands:
         session = self.sessions.get(session_id)
         if session is not None:
             self.held.setdefault(session_id, now)
-            self._take_back(session)
-            self._has_left(session_id)
+            self._mark_unrouted(session)
+            self._stop_waiting(session_id)
 
     def release(self, session_id: int) -> None:
         """Resume routing for a held session, which has now acknowledged its results."""
@@ -222,7 +222,9 @@ class OutstandingCommands:
         if session.groups and own_bytes > self.session_bytes_max + overhead_bytes:
             return True
         is_last = all_bytes > self.bytes_max // 4 * 3
-        return all_bytes > self.bytes_max or (is_last and own_bytes > self.bytes_max // LITTLE)
+        return all_bytes > self.bytes_max or (
+            is_last and own_bytes > self.bytes_max // LIGHT_SESSION_DIVISOR
+        )
 
     def must_wait(self, session_id: int, size_bytes: int) -> bool:
         """Return whether a session's next frame must stay unprocessed until capacity is free.
@@ -256,7 +258,7 @@ class OutstandingCommands:
 
     def rewrite_queued(self, session_id: int, rewrite: Callable[[int, Group], Group]) -> None:
         """During a backlog, replace each unrouted group with `rewrite(first sequence, group)`."""
-        if not self.is_crowded:
+        if not self.has_backlog:
             return
         session = self.sessions[session_id]
         queued = list(islice(session.groups, session.routed, None))
@@ -283,11 +285,11 @@ class OutstandingCommands:
             self.count -= group.count
             if session.routed:
                 session.routed -= 1
-                self.under_way_bytes -= size_bytes
-                self.under_way_count -= group.count
+                self.in_flight_bytes -= size_bytes
+                self.in_flight_count -= group.count
             session.since = now
         if self.waiting and session.routed == len(groups):
-            self._has_left(session_id)
+            self._stop_waiting(session_id)
 
     def add_open(self, secret_hash: bytes, group: Group) -> None:
         """Queue a request to open a session. `secret_hash` identifies it until it has an ID."""
@@ -329,16 +331,16 @@ class OutstandingCommands:
             self._repeat(now, 0.0 if route != self._route else self.retry_s)
         self._route = route
         if route is None or is_full:
-            self.is_crowded = True
+            self.has_backlog = True
             return []
         taken = self._take_first() if self.first else []
         if self.waiting and not self.first:
             is_small = self.size_bytes <= ROUTE_BYTES and self.size_bytes <= self.batch_bytes
-            if is_small and self.count <= UNDER_WAY_COMMANDS:
+            if is_small and self.count <= IN_FLIGHT_COMMANDS:
                 self._take_all(taken, now)
             else:
-                self._take_turns(taken, now)
-        self.is_crowded = bool(self.first or self.waiting)
+                self._take_fairly(taken, now)
+        self.has_backlog = bool(self.first or self.waiting)
         return taken
 
     def _take_first(self) -> list[Group]:
@@ -360,63 +362,63 @@ class OutstandingCommands:
             if not session.routed:
                 session.since = now
             for _, group in islice(session.groups, session.routed, None):
-                self.under_way_bytes += len(group.payload)
-                self.under_way_count += group.count
+                self.in_flight_bytes += len(group.payload)
+                self.in_flight_count += group.count
                 taken.append(group)
             session.routed = len(session.groups)
             if session_id in self.closes:
                 taken.append(self.closes[session_id])
         self.waiting.clear()
 
-    def _take_turns(self, taken: list[Group], now: float) -> None:
+    def _take_fairly(self, taken: list[Group], now: float) -> None:
         """Append waiting commands to `taken`, ordered by round and then by arrival."""
         turns = [
-            (self._turn_of(session_id), number, session_id)
+            (self._schedule_key(session_id), number, session_id)
             for number, session_id in enumerate(self.waiting)
         ]
         heapify(turns)
-        end_bytes = min(self.under_way_bytes + ROUTE_BYTES, self._under_way_bytes_max)
-        while turns and self._has_room(end_bytes):
-            (its_round, _), number, session_id = turns[0]
-            self._round = max(self._round, its_round)
+        end_bytes = min(self.in_flight_bytes + ROUTE_BYTES, self._in_flight_bytes_max)
+        while turns and self._has_capacity(end_bytes):
+            (group_round, _), number, session_id = turns[0]
+            self._round = max(self._round, group_round)
             session = self.sessions[session_id]
             group = session.groups[session.routed][1]
-            session.turn_bytes = self._end_of_turn(session_id)
+            session.finish_bytes = self._finish_bytes(session_id)
             if not session.routed:
                 session.since = now
             session.routed += 1
-            self.under_way_bytes += len(group.payload)
-            self.under_way_count += group.count
+            self.in_flight_bytes += len(group.payload)
+            self.in_flight_count += group.count
             taken.append(group)
             if session.routed < len(session.groups):
-                heapreplace(turns, (self._turn_of(session_id), number, session_id))
+                heapreplace(turns, (self._schedule_key(session_id), number, session_id))
                 continue
             heappop(turns)
             del self.waiting[session_id]
             if session_id in self.closes:
                 taken.append(self.closes[session_id])
 
-    def _has_left(self, session_id: int) -> None:
+    def _stop_waiting(self, session_id: int) -> None:
         """Remove a session from `waiting`, and queue its close request if it has one."""
         if session_id in self.waiting:
             del self.waiting[session_id]
             if session_id in self.closes:
                 self.first[session_id] = self.closes[session_id]
 
-    def _turn_of(self, session_id: int) -> tuple[int, bool]:
+    def _schedule_key(self, session_id: int) -> tuple[int, bool]:
         """Return the sort key of a session's next group: by round, with large groups last."""
         session = self.sessions[session_id]
         is_large = len(session.groups[session.routed][1].payload) > ROUND_BYTES
-        return self._end_of_turn(session_id) // ROUND_BYTES, is_large
+        return self._finish_bytes(session_id) // ROUND_BYTES, is_large
 
-    def _end_of_turn(self, session_id: int) -> int:
+    def _finish_bytes(self, session_id: int) -> int:
         """Return the virtual finish time of a waiting session's next group, in bytes.
 
         It is measured from the round in which the session began to wait. If it were measured from
         the current round, a stream of small groups could postpone a large one forever.
         """
         session = self.sessions[session_id]
-        begin_bytes = max(session.turn_bytes, self.waiting[session_id] * ROUND_BYTES)
+        begin_bytes = max(session.finish_bytes, self.waiting[session_id] * ROUND_BYTES)
         return begin_bytes + len(session.groups[session.routed][1].payload)
 
     def take_keep_alives(self) -> list[list[int]]:
@@ -437,16 +439,16 @@ class OutstandingCommands:
             if session.routed and now - session.since < older_than_s:
                 oldest = min(oldest, session.since)
             elif session.routed:
-                self._take_back(session)
+                self._mark_unrouted(session)
                 self.waiting.setdefault(session_id, self._round)
         self.check_at = oldest + self.retry_s
         self.first.update(self.opens)
         closes = self.closes.items()
         self.first.update((one, group) for one, group in closes if one not in self.waiting)
 
-    def _take_back(self, session: SessionCommands) -> None:
+    def _mark_unrouted(self, session: SessionCommands) -> None:
         """Mark all of a session's groups as no longer in flight."""
         for _, group in islice(session.groups, session.routed):
-            self.under_way_bytes -= len(group.payload)
-            self.under_way_count -= group.count
+            self.in_flight_bytes -= len(group.payload)
+            self.in_flight_count -= group.count
         session.routed = 0

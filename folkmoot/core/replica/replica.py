@@ -160,7 +160,7 @@ class Replica:
         self.member_types.follow(self.node_id, raft.configuration, raft.committed_configuration)
         self._outbox: dict[NodeId, list[bytes]] = {}
         """The frames queued for each member during this turn."""
-        self._told_leader: NodeId | None = None
+        self._announced_leader: NodeId | None = None
         self._wants_commit = False
         """Whether this server has sessions or pending reads, and so needs commits promptly."""
         self._defers_apply = False
@@ -198,20 +198,33 @@ class Replica:
         )
 
     def _create_compaction(self) -> None:
-        local, raft, storage, kept = self.local, self.raft, self.storage, self.config.storage
+        local, raft, storage, settings = self.local, self.raft, self.storage, self.config.storage
         state, disk, memory = local.multiplexer, self.space.disk, self.space.memory
-        limit_us = replay_limit_us(kept, has_custom_machines=state.has_custom_types)
+        limit_us = replay_limit_us(settings, has_custom_machines=state.has_custom_types)
         self.compacting = CompactionPolicy(
-            kept, raft, state, storage, disk, local.clock, limit_us if local.is_persistent else None
+            settings,
+            raft,
+            state,
+            storage,
+            disk,
+            local.clock,
+            limit_us if local.is_persistent else None,
         )
         self.snapshots = Snapshots(
-            raft, self.compacting, storage, kept, memory, self._free_memory, self.post, self._trace
+            raft,
+            self.compacting,
+            storage,
+            settings,
+            memory,
+            self._free_memory,
+            self.post,
+            self._trace,
         )
 
     def _create_membership(self, identity: Identity) -> None:
         local, table = self.local, self.table
         self.lifecycle = MemberLifecycle(
-            local, identity, self.storage, self.peers, table.cluster_begun
+            local, identity, self.storage, self.peers, table.cluster_formed
         )
         self.peer_handshake = PeerHandshake(local, self.lifecycle)
         self.member_changes = MemberChanges(
@@ -412,16 +425,16 @@ class Replica:
             raise RemoteProtocolError(f"frame type {frame_type} is unknown among members")
         self.timer.look()
 
-    def peer_up(self, node_id: NodeId, told: Mapping[str, Any]) -> None:
+    def peer_up(self, node_id: NodeId, announced: Mapping[str, Any]) -> None:
         """Handle a new link to a member. Groups forwarded over the previous link may be lost.
 
-        `told` holds the details of the member's WELCOME, including the state machines it supports.
+        `announced` holds the details of the member's WELCOME, including its state machines.
         """
-        self.peer_handshake.regained(node_id, told)
-        self.member_types.heard(node_id, told.get("types", {}), told.get("calls"))
-        self.comparison.peer_up(node_id, told.get("types", {}))
+        self.peer_handshake.regained(node_id, announced)
+        self.member_types.heard(node_id, announced.get("types", {}), announced.get("calls"))
+        self.comparison.peer_up(node_id, announced.get("types", {}))
         self.router.peer_up(node_id)
-        self.space.cluster.peer_up(node_id, level_of(told.get("types", {}), PROGRAM))
+        self.space.cluster.peer_up(node_id, level_of(announced.get("types", {}), PROGRAM))
         if self.peer_handshake.members() != self.raft.configuration.members:
             self.client_handshake.members_changed()
         self.timer.look()
@@ -450,7 +463,7 @@ class Replica:
             and self.raft.state.leader != self.node_id
             and self.applicable - self.local.multiplexer.index < DEFER_ENTRIES
         )
-        self._pass_on(now)
+        self._process_ready(now)
         # A slow write counts as a stall. Keep a missed deadline, so the next turn detects it.
         was_due = min(self.due_at, now)
         self.due_at = was_due if self._is_behind else max(self.timer.due_at, was_due)
@@ -477,18 +490,18 @@ class Replica:
         clients, maintenance, state = self.clients, self.maintenance, self.raft.state
         if clients.backlog.waiting:
             clients.backlog.turn(now, clients.frames)
-        is_look = now >= self.timer.look_at
-        if is_look:
+        is_maintenance = now >= self.timer.poll_at
+        if is_maintenance:
             self.router.notice_stall(now, now - self.due_at)
             maintenance.before(now)
-        if is_look or self.router.is_due:
-            self._route(now, is_look=is_look)
+        if is_maintenance or self.router.is_due:
+            self._route(now, is_maintenance=is_maintenance)
         if self.reads.unconfirmed and state.leader is not None:
             self._begin_round(now)
-        if state.leader != self._told_leader:
-            self._tell_leader(now)
-        self._pass_on(now)
-        if is_look:
+        if state.leader != self._announced_leader:
+            self._announce_leader(now)
+        self._process_ready(now)
+        if is_maintenance:
             maintenance.after(now, self.applicable)
             if self._outbox:
                 self._flush_peers()
@@ -498,7 +511,7 @@ class Replica:
         is_behind = not self._defers_apply and self._is_behind
         self.due_at = now if is_behind else max(self.timer.due_at, now)
 
-    def _pass_on(self, now: float) -> None:
+    def _process_ready(self, now: float) -> None:
         """Issue Raft's messages and writes, apply committed entries, and send client output."""
         ready, answers, reads = self.raft.ready(), self.clients.answers, self.reads
         if ready.is_news:
@@ -519,9 +532,9 @@ class Replica:
             self.applier.apply(self.applicable, now)
             if self.on_applied is not None:
                 self.on_applied()
-            if self.maintenance.awaits_office and self.raft.is_leader_ready:
+            if self.maintenance.awaits_leader_ready and self.raft.is_leader_ready:
                 self.timer.look()  # this leader can now propose the waiting commands
-        if answers.ready or answers.unflushed or (reads.count and reads.are_near):
+        if answers.ready or answers.unflushed or (reads.count and reads.may_be_due):
             answers.turn()
 
     @property
@@ -536,8 +549,8 @@ class Replica:
             or (clients.backlog.waiting and clients.backlog.is_due)
         )
 
-    def _route(self, now: float, *, is_look: bool) -> None:
-        forward = self.router.route(now, is_look=is_look)
+    def _route(self, now: float, *, is_maintenance: bool) -> None:
+        forward = self.router.route(now, is_maintenance=is_maintenance)
         if forward is not None:
             self.post(forward[0], encode_forward(forward[1]))
         if self.outstanding.check_at < self.timer.due_at:
@@ -593,10 +606,10 @@ class Replica:
         for node_id, frames in outbox.items():
             self.peers.send(node_id, frames[0] if len(frames) == 1 else b"".join(frames))
 
-    def _tell_leader(self, now: float) -> None:
-        if self._told_leader is None:
+    def _announce_leader(self, now: float) -> None:
+        if self._announced_leader is None:
             self.timings.delayed(Delay.NO_LEADER, self._leader_since, now)
-        self._told_leader, self._leader_since = self.raft.leader, now
+        self._announced_leader, self._leader_since = self.raft.leader, now
         self.client_handshake.leader_changed()
         if not self.findings.is_quiet:
             self.findings.leader_changed()

@@ -32,7 +32,7 @@ BATCH_ENTRIES_MAX = 2048
 """The maximum number of entries in a batch, however small, because a batch is applied in one turn.
 A single group (one client frame) is never split, and may exceed this.
 """
-WAIT_SHARE = 10
+KEEP_ALIVE_DELAY_DIVISOR = 10
 """A keep-alive may be delayed by at most its session's timeout divided by this number. Each batch
 costs a disk sync on all members, so the leader holds keep-alives until the next batch or heartbeat.
 """
@@ -113,7 +113,7 @@ class Router:
         self._forwarded: list[Group] = []
         self._is_full = is_full
         self._keep_alives: list[list[int]] = []
-        self._is_hurried = False
+        self._has_urgent_keep_alive = False
         """Whether a queued keep-alive is too urgent to wait for the next batch or heartbeat."""
         self._next_sequence: dict[int, int] = {}
         """The next sequence number to propose, by session ID. It is reset in each term."""
@@ -139,7 +139,7 @@ class Router:
             or own.first
             or self._forwarded
             or (own.keep_alives and self.raft.state.role is not Role.LEADER)
-            or self._is_hurried
+            or self._has_urgent_keep_alive
         )
 
     @property
@@ -166,7 +166,7 @@ class Router:
     @property
     def is_ending_sessions(self) -> bool:
         """Whether a session expiry or a TICK that this leader proposed is still unapplied."""
-        return self._expiry.is_under_way(self._local.multiplexer)
+        return self._expiry.is_in_flight(self._local.multiplexer)
 
     @property
     def is_deadline_in_log(self) -> bool:
@@ -177,8 +177,8 @@ class Router:
         """Mark a new keep-alive as urgent, unless its session can afford to wait a heartbeat."""
         session = self._local.multiplexer.sessions.get(session_id)
         heartbeat_ms = 1000 * self.config.raft.heartbeat_s
-        if session is None or session.timeout_ms < WAIT_SHARE * heartbeat_ms:
-            self._is_hurried = True
+        if session is None or session.timeout_ms < KEEP_ALIVE_DELAY_DIVISOR * heartbeat_ms:
+            self._has_urgent_keep_alive = True
 
     def notice_stall(self, now: float, late_s: float) -> None:
         """Postpone session expiry if this leader has stalled, making the turn `late_s` late.
@@ -189,10 +189,12 @@ class Router:
             self.counts.stalls += 1
             self._expiry.grant(now, late_s)
 
-    def route(self, now: float, *, is_look: bool = True) -> tuple[NodeId, list[Group]] | None:
+    def route(
+        self, now: float, *, is_maintenance: bool = True
+    ) -> tuple[NodeId, list[Group]] | None:
         """Propose the pending groups, or on a follower return the leader and the groups to forward.
 
-        `is_look` is true in maintenance turns, in which a leader also checks for expired sessions.
+        If `is_maintenance` is true, a leader also checks for expired sessions.
         """
         raft, state = self.raft, self.raft.state
         if state.role is Role.LEADER:
@@ -202,13 +204,13 @@ class Router:
                 self._throttle = CommandThrottle()
                 self._expiry.begin_term()
             if raft.is_leader_ready:
-                self._lead(now, is_look=is_look)
+                self._lead(now, is_maintenance=is_maintenance)
             else:
                 self._hold_commands(now)
             return None
         leader, self._throttle.waiting = raft.leader, {}
         self._take_all_forwarded()
-        self._keep_alives, self._is_hurried = [], False
+        self._keep_alives, self._has_urgent_keep_alive = [], False
         route = None if leader is None else (raft.term, leader, self._peer_epochs.get(leader, 0))
         is_full = leader is not None and self._is_full(leader)
         groups = self.outstanding.take(route, now, is_full=is_full)
@@ -226,7 +228,7 @@ class Router:
         if self.forwarded_bytes > self.config.limits.pending_bytes_max:
             self.counts.groups_dropped += len(self._take_all_forwarded())  # senders retry
 
-    def _lead(self, now: float, *, is_look: bool) -> None:
+    def _lead(self, now: float, *, is_maintenance: bool) -> None:
         """Propose this turn's groups, in as few batches as the limits allow."""
         groups: list[Group] = []
         if self.dead_origins:
@@ -248,24 +250,24 @@ class Router:
             fresh = self.outstanding.take((self.raft.state.term, self.config.node_id), now)
             if self._forwarded:
                 fresh = self._take_all_forwarded() + fresh
-        are_there = self._keep_alives or self.outstanding.keep_alives
-        if are_there and (fresh or is_look or self._is_hurried):
+        has_keep_alives = self._keep_alives or self.outstanding.keep_alives
+        if has_keep_alives and (fresh or is_maintenance or self._has_urgent_keep_alive):
             # Keep-alives go first, so that they renew their sessions before any expiry in this
             # batch.
             keep_alives = self._keep_alives + self.outstanding.take_keep_alives()
-            self._keep_alives, self._is_hurried = [], False
+            self._keep_alives, self._has_urgent_keep_alive = [], False
             groups.append(encode_keep_alive(keep_alives))
         commands = filter(self._in_order, fresh)
         shortage = self._space.cluster.own_shortage
         if shortage is not None:
-            freeing = [self._sifted(group, shortage) for group in commands]
+            freeing = [self._filtered(group, shortage) for group in commands]
             groups += self._throttle.admit(freeing, shortage.command_bytes_per_s, now)
         elif self._throttle.waiting:
             groups += self._throttle.admit(commands, math.inf, now)
         else:
             groups.extend(commands)
         due: list[Group] = []
-        if is_look:
+        if is_maintenance:
             due = self._expiry.due(self._local.multiplexer, now, has_entries=bool(groups))
             groups.extend(due)
         if groups:
@@ -275,7 +277,7 @@ class Router:
         if due:
             self._expiry.proposed()
 
-    def _sifted(self, group: Group, shortage: Shortage) -> Group:
+    def _filtered(self, group: Group, shortage: Shortage) -> Group:
         if group.kind != Kind.COMMANDS:
             return group
         return sift_late(group, shortage, self._local.multiplexer)
@@ -302,13 +304,13 @@ class Router:
             session = self._local.multiplexer.sessions.get(session_id)
             expected = max(expected, 1 if session is None else session.sequence + 1)
         end = first + group.count
-        if first > expected or (end <= expected and self._is_under_way(session_id, end - 1)):
+        if first > expected or (end <= expected and self._is_in_flight(session_id, end - 1)):
             self.counts.groups_dropped += 1
             return False
         self._next_sequence[session_id] = max(expected, end)
         return True
 
-    def _is_under_way(self, session_id: int, sequence: int) -> bool:
+    def _is_in_flight(self, session_id: int, sequence: int) -> bool:
         """Whether a command that was proposed in this term is still to be applied here."""
         session = self._local.multiplexer.sessions.get(session_id)
         return session is not None and session.sequence < sequence
@@ -355,7 +357,7 @@ class Router:
         has_commands = any(group.kind == Kind.COMMANDS for group in groups)
         if has_commands and self._space.cluster.awaits_successor:
             raise Unavailable("the leader's disk is low, and another member is about to lead")
-        groups = [self._sifted(group, shortage) for group in groups]
+        groups = [self._filtered(group, shortage) for group in groups]
         if not self._space.can_store(sum(len(group.payload) for group in groups), len(groups)):
             raise StorageFull(shortage.message())
         return groups

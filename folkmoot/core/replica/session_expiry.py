@@ -25,7 +25,7 @@ from folkmoot.core.state.leases.table import BOOT_TICK
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.sessions.table import encode_expire
 
-GRANTED_MAX_S = 5.0
+GRACE_MAX_S = 5.0
 """The longest grace period after a stall. Live clients have made contact by then, and a longer
 period would delay releasing the locks of dead ones.
 """
@@ -54,8 +54,8 @@ class SessionExpiry:
         self._offsets.clear()
 
     def grant(self, now: float, lost_s: float) -> None:
-        """Postpone all expiries after a stall of `lost_s`, by at most GRANTED_MAX_S."""
-        hold = self._raft.leader_time(now) + int(min(lost_s, GRANTED_MAX_S) * 1000)
+        """Postpone all expiries after a stall of `lost_s`, by at most GRACE_MAX_S."""
+        hold = self._raft.leader_time(now) + int(min(lost_s, GRACE_MAX_S) * 1000)
         self._hold_until = max(self._hold_until, hold)
 
     def due(self, state: Multiplexer, now: float, *, has_entries: bool) -> list[Group]:
@@ -96,7 +96,7 @@ class SessionExpiry:
         """Record that the entries from `due` have been proposed."""
         self._proposed_to = self._raft.last_index
 
-    def is_under_way(self, state: Multiplexer) -> bool:
+    def is_in_flight(self, state: Multiplexer) -> bool:
         """Return whether entries from `due` are still unapplied, which blocks further expiries."""
         return state.index < self._proposed_to
 
@@ -131,7 +131,7 @@ class SessionExpiry:
             abs(offset - (state.unix_offset or 0)) <= WALL_ERROR_MAX_MS
             or len(offsets) != offsets.maxlen
             or not self._raft.is_leader_ready
-            or self.is_under_way(state)
+            or self.is_in_flight(state)
             or level_of(state.levels, PROGRAM) < 3
         ):
             return []
@@ -140,7 +140,7 @@ class SessionExpiry:
     def _next_expiry(self, state: Multiplexer) -> int | None:
         """Return the log time at which the next session may be ended."""
         expiry = state.next_expiry()
-        if expiry is None or self.is_under_way(state):
+        if expiry is None or self.is_in_flight(state):
             return None
         return max(expiry, self._hold_until)
 

@@ -37,7 +37,7 @@ async def stall(machines, first, monkeypatch, received, **joining):
     """Start server 2, and let it receive only so much."""
 
     with monkeypatch.context() as patch:
-        patch.setattr(changes.MemberChanges, "_is_close", lambda *_: False)
+        patch.setattr(changes.MemberChanges, "_is_caught_up", lambda *_: False)
         if received in ("nothing", "a term"):
             patch.setattr(first.server.peers, "_reach", lambda *_: None)
         second = await machines.start(2, "m1:2", **joining)
@@ -91,7 +91,7 @@ async def test_server_with_entries_but_no_member_list_retries_too(machines, monk
 async def test_running_server_is_told_that_a_restart_retries(machines, monkeypatch):
     first = await leader_with_data(machines)
     with monkeypatch.context() as patch:
-        patch.setattr(changes.MemberChanges, "_is_close", lambda *_: False)
+        patch.setattr(changes.MemberChanges, "_is_caught_up", lambda *_: False)
         second = await machines.start(2, "m1:2")
         await until(lambda: 2 in second.server.replica.raft.committed_configuration.members)
         await abandon(first)

@@ -170,7 +170,7 @@ def removed_leader_counts_itself(self: LeaderState) -> None:
 
 @plants(
     MemberChanges,
-    "_is_close",
+    "_is_caught_up",
     test="test_bug_d6_a_newcomer_that_never_catches_up_gets_no_vote",
     hidden=Hidden.ONLY_SLOWER,
 )
@@ -178,7 +178,7 @@ def newcomers_vote_at_once(self: MemberChanges, known: Any) -> bool:
     return True
 
 
-@plants(MemberChanges, "_have_answered", part_of="newcomers_vote_at_once")
+@plants(MemberChanges, "_have_responded", part_of="newcomers_vote_at_once")
 def _taken_to_answer(*_: Any) -> bool:
     return True
 
@@ -209,12 +209,12 @@ _next = Founding.next
 @plants(Founding, "next", test="test_bug_d11_nobody_votes_before_all_have_come")
 def begins_before_all_have_agreed(self: Founding) -> Identity | None:
     for node_id in self._others - self._heard.keys():
-        self.heard(Introduction(NodeId(node_id), bytes(16), bytes(16), False, self._begins))
+        self.heard(Introduction(NodeId(node_id), bytes(16), bytes(16), False, self._settings))
     wanted = _next(self)
     return wanted and attrs.evolve(wanted, is_founded=True)
 
 
-@plants(MemberChanges, "_follow_told")
+@plants(MemberChanges, "_record_announcements")
 def moved_servers_not_written_down(self: MemberChanges, now: float) -> bool:
     return False
 

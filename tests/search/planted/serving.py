@@ -132,16 +132,16 @@ def leader_needs_no_lease(self: WatchedRaft, now: float) -> bool:
     return self._leader is not None and self.is_leader_ready
 
 
-_leases_looked_at = ReadQueue.leases_looked_at
+_resolve_leased = ReadQueue.resolve_leased
 
 
 @plants(
     ReadQueue,
-    "leases_looked_at",
+    "resolve_leased",
     test="test_bug_c6_a_pause_after_the_first_look_at_the_lease_holds_the_read_back",
 )
 def lease_checked_only_on_arrival(self: ReadQueue, applied: int, *, is_valid: bool) -> None:
-    _leases_looked_at(self, applied, is_valid=True)
+    _resolve_leased(self, applied, is_valid=True)
 
 
 def _system_clock(name: str) -> Callable[[], float]:

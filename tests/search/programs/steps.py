@@ -366,7 +366,7 @@ async def audit_rate_limiter(turn: Turn) -> None:
             passed.append(simulation.time - start)
 
     # A server that low bounds limit to one command per commit cannot serve 200 callers a second.
-    with patch("folkmoot.core.replica.outstanding_commands.UNDER_WAY_COMMANDS", 100):
+    with patch("folkmoot.core.replica.outstanding_commands.IN_FLIGHT_COMMANDS", 100):
         await asyncio.gather(*(impatient(number / 200) for number in range(100)))
     turn.demand(len(passed) >= 45, f"only {len(passed)} of 50 permits were used")
     turn.demand(len(passed) <= 3 + 100 * passed[-1], f"{len(passed)} have passed at once")

@@ -82,17 +82,17 @@ class AdminRequests:
     def take(self, connection: ClientConnection, body: bytes, now: float) -> None:
         """Handle an ADMIN frame. If the access rules may be stale, catch up with the log first."""
         self._meter.work += ADMIN_WORK
-        question = decode(FrameType.ADMIN, body)
-        if self._access_control.must_catch_up(connection) and action_of(question[1]) != ANYBODY:
-            read = PendingRead(connection, 0, 0, 0, 0, body, 0, is_question=True)
-            self._read_gate.make_room_for(read)
+        request = decode(FrameType.ADMIN, body)
+        if self._access_control.must_catch_up(connection) and action_of(request[1]) != ANYBODY:
+            read = PendingRead(connection, 0, 0, 0, 0, body, 0, is_admin_request=True)
+            self._read_gate.evict_for(read)
             self._read_gate.when_current(read)
         else:
-            self._answer(connection, question, now)
+            self._answer(connection, request, now)
 
-    def _answer(self, connection: ClientConnection, question: list[Any], now: float) -> None:
+    def _answer(self, connection: ClientConnection, request: list[Any], now: float) -> None:
         """Run an admin request and send its result. Backup operations may reply in a later turn."""
-        request_id, operation, arguments = question
+        request_id, operation, arguments = request
 
         def reply(result: object) -> None:
             frame = encode(FrameType.ADMIN_RESULT, request_id, None, result)
@@ -103,7 +103,7 @@ class AdminRequests:
         access_control, action = self._access_control, action_of(operation)
         is_repeated = operation in backups and self._backups.is_saving(connection)
         try:
-            access_control.check_question(connection, operation, action, arguments)
+            access_control.check_admin_request(connection, operation, action, arguments)
             if operation in ADMIN_OPERATIONS:
                 ADMIN_OPERATIONS[operation].check(arguments)
                 result = self._handlers[operation](now, *arguments)

@@ -13,7 +13,7 @@ from folkmoot.core.errors import BadCommand, FolkmootError, Overloaded, Unavaila
 from folkmoot.core.raft.membership import LEVELS_MAX, MemberInfo
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.member_frames import encode_transfer
-from folkmoot.core.replica.membership.changes import TRANSFER_REST, MemberChanges, MemberNews
+from folkmoot.core.replica.membership.changes import TRANSFER_COOLDOWN, MemberChanges, MemberNews
 from folkmoot.core.replica.membership.handshake import PeerHandshake
 from folkmoot.core.replica.ports import Post
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
@@ -123,11 +123,11 @@ class MemberRequests:
                 f"member {node_id} has stored nothing for {stalled_s:.0f} s, so it cannot lead: "
                 "check its log and its disk, or choose another member"
             )
-        rest_s = TRANSFER_REST * self._local.config.raft.election_timeout_s
-        wait_s = self._local.raft.transferred_at + rest_s - now
+        cooldown_s = TRANSFER_COOLDOWN * self._local.config.raft.election_timeout_s
+        wait_s = self._local.raft.transferred_at + cooldown_s - now
         if wait_s > 0:
             raise Overloaded(
-                f"leadership was moved {rest_s - wait_s:.1f} s ago, and writes wait whenever "
+                f"leadership was moved {cooldown_s - wait_s:.1f} s ago, and writes wait whenever "
                 f"it moves: ask again in {wait_s:.1f} s"
             )
         self._local.raft.transfer_leadership(NodeId(node_id) if node_id else None, now)
@@ -166,7 +166,7 @@ class MemberRequests:
         if is_drained != self._peer_handshake.own.is_drained:
             self.set_drained(is_drained=is_drained)
         if is_drained:
-            self._table.send_away(DRAINED_MAX)
+            self._table.disconnect_sessions(DRAINED_MAX)
         leader, _ = self._peer_handshake.leader_fields()
         return {"sessions": len(self._table.by_session), "leads": leader == self._local.node_id}
 

@@ -23,9 +23,9 @@ SESSIONS_MAX = 1000
 """The maximum number of sessions in a response to `sessions`."""
 OWNERS_MAX = 50
 """The maximum number of sessions in a response to `owners`."""
-ASKED_MAX, LISTED_MAX = 5000, 200
+INSPECTED_MAX, LISTED_MAX = 5000, 200
 """How many resources one response may inspect, and may list, over all of its sessions."""
-_COUNTED_PER_ASKED = 10
+_ITEMS_PER_INSPECTION = 10
 """Counting this many owned items costs about as much as inspecting one more resource."""
 _WORDS_MAX = 8
 
@@ -60,8 +60,8 @@ class SessionRequests:
         state = self._local.multiplexer
         matching = (one for one in state.sessions if one.id > after and search in one.client_name)
         found = list(islice(matching, limit))
-        self._meter.work += len(state.sessions) // 100 + ASKED_MAX // 10
-        return [_row(one, state.time) | _property(one, len(found)) for one in found]
+        self._meter.work += len(state.sessions) // 100 + INSPECTED_MAX // 10
+        return [_row(one, state.time) | _holdings(one, len(found)) for one in found]
 
     @operates
     def lease(self, now: float, number: int) -> dict[str, object] | None:
@@ -70,7 +70,7 @@ class SessionRequests:
         found = state.sessions.get(number) or state.sessions.leaving.get(number)
         if not isinstance(found, Lease):
             return None
-        self._meter.work += ASKED_MAX // 10
+        self._meter.work += INSPECTED_MAX // 10
         return {
             "number": found.id,
             "label": found.label,
@@ -80,7 +80,7 @@ class SessionRequests:
             "ttl_ms": found.timeout_ms,
             "remaining_ms": max(state.sessions.leases.expiry(found) - state.time, 0),
             "has_ended": found.ended,
-            **_property(found, 1),
+            **_holdings(found, 1),
         }
 
     @needs("read")
@@ -129,14 +129,14 @@ def _row(session: Session, time: int) -> dict[str, object]:
     }
 
 
-def _property(session: Session, sharing: int) -> dict[str, object]:
+def _holdings(session: Session, sharing: int) -> dict[str, object]:
     """List a session's holdings. The response's limits are divided among `sharing` sessions."""
-    work, owns = ASKED_MAX // sharing, list[object]()
+    work, owns = INSPECTED_MAX // sharing, list[object]()
     for resource in session.opened.values():
         if work <= 0 or len(owns) >= LISTED_MAX // sharing:
             return {"owns": owns, "is_cut": True}
         counts = _counts(resource, session.id)
-        work -= 1 + sum(counts.values()) // _COUNTED_PER_ASKED
+        work -= 1 + sum(counts.values()) // _ITEMS_PER_INSPECTION
         if counts:
             owns.append({"name": resource.name, "type": resource.type_name, "counts": counts})
     return {"owns": owns, "is_cut": False}

@@ -22,19 +22,19 @@ class FaultReporter:
         self._local = local
         self.findings = findings
         self._outstanding = outstanding
-        self._begun_with = local.raft.last_index
+        self._startup_index = local.raft.last_index
         """The last log index at startup."""
 
     def turn(self, now: float) -> None:
         """Queue this member's fault report for the log, if one is due."""
-        if not self.findings.is_quiet and self._may_tell_findings:
+        if not self.findings.is_quiet and self._may_report:
             found = self.findings.next_report(now)
             if found is not None:
                 self._outstanding.add_findings(found)
 
     def deadline(self, now: float) -> float:
         """Return when `turn` is next due."""
-        if not self.findings.is_quiet and self._may_tell_findings:
+        if not self.findings.is_quiet and self._may_report:
             return max(self.findings.deadline(), now)
         return math.inf
 
@@ -60,11 +60,11 @@ class FaultReporter:
         )
 
     @property
-    def _may_tell_findings(self) -> bool:
+    def _may_report(self) -> bool:
         """Whether a leader is known, and the entries that existed at startup are applied.
 
         Those entries may already contain this member's report.
         """
         raft = self._local.raft
-        told = min(self._begun_with, raft.last_index)
-        return raft.leader is not None and self._local.multiplexer.index >= told
+        replay_end = min(self._startup_index, raft.last_index)
+        return raft.leader is not None and self._local.multiplexer.index >= replay_end

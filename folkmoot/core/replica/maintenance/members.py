@@ -42,7 +42,7 @@ class MemberMaintenance:
         """Whether to run in every turn: until the cluster has formed, a membership change has
         committed, or a sole member has finished starting.
         """
-        self._begun_with = local.raft.last_index
+        self._startup_index = local.raft.last_index
         """The last log index at startup."""
 
     def turn(self, now: float) -> None:
@@ -75,7 +75,7 @@ class MemberMaintenance:
         # An embedded server is upgraded with its application, whose first command may need a new
         # feature level. Run in every turn during startup, so that the level rises promptly.
         is_starting = (
-            len(present.members) == 1 and self._local.multiplexer.index <= self._begun_with
+            len(present.members) == 1 and self._local.multiplexer.index <= self._startup_index
         )
         self.is_waiting = lifecycle.founding is not None or not is_committed or is_starting
         # A leader runs this at each heartbeat, and needs no turn of its own for it. Half the

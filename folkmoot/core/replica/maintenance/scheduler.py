@@ -52,7 +52,7 @@ class Maintenance:
         self._gate = gate
         self._access_control = access_control
         self._outstanding = router.outstanding
-        self.awaits_office = False
+        self.awaits_leader_ready = False
         """Whether this server is the leader, but is not yet ready to propose."""
         self.awaits_deadline = False
         """Whether the timer omits the state machines' deadlines, because an unapplied entry will
@@ -64,7 +64,7 @@ class Maintenance:
         """Run the tasks that may produce messages and writes."""
         self._timer.was_requested = False
         if self._outstanding.held:
-            self._gate.look_at_held(now)
+            self._gate.review_held(now)
         self._storage.before(now)
         self._access_control.review()
         self._local.raft.tick(now)
@@ -78,9 +78,9 @@ class Maintenance:
         self._storage.after(now, applicable)
         self._local.history.turn(raft.state, self._router.counts.sessions_lost, now)
         timer.due_at = now if timer.was_requested else self._deadline(now)
-        self.awaits_office = raft.role is Role.LEADER and not raft.is_leader_ready
+        self.awaits_leader_ready = raft.role is Role.LEADER and not raft.is_leader_ready
         self.awaits_deadline = self._router.is_deadline_in_log
-        timer.look_at = -math.inf if self._is_waiting else timer.due_at
+        timer.poll_at = -math.inf if self._is_waiting else timer.due_at
 
     def compare(self, applied: Applied) -> None:
         """Handle the machine faults and fault reports of an applied batch."""
@@ -96,7 +96,7 @@ class Maintenance:
             or not self._faults.findings.is_quiet
             or self._storage.is_waiting
             or self._members.is_waiting
-            or self.awaits_office
+            or self.awaits_leader_ready
             or self._router.is_ending_sessions
         )
 

@@ -38,7 +38,7 @@ ROUND_WORK_S = 0.005
 STATE_BYTES_MAX = 1 << 20
 """A resource whose state machine reports a larger size is compared by size only."""
 SLOW_S = 0.02
-REST_MS = 60 * ROUND_MS
+SKIP_MS = 60 * ROUND_MS
 """A resource that took SLOW_S to hash is skipped until log time reaches a multiple of this."""
 ROUNDS_KEPT = 4
 """How many rounds of digests are kept. A member that lags further is not compared."""
@@ -85,7 +85,7 @@ class StateComparison:
         self._heard: dict[NodeId, tuple[int, Digests]] = {}
         """Each member's latest unmatched index and digests, in case that member is ahead."""
         self._differing: dict[int, set[NodeId]] = {}
-        self._resting: dict[int, int] = {}
+        self._skipped_until: dict[int, int] = {}
         """The log time until which each slow resource is skipped. A round adds at most one."""
 
     def differing(self) -> dict[int, list[NodeId]]:
@@ -127,7 +127,9 @@ class StateComparison:
         if not others or self._local.raft.log_time - state.time > ROUNDS_KEPT * ROUND_MS:
             return  # nobody to compare with, or hashing would slow down catching up
         self._differing = {i: {*ids} for i, ids in self.differing().items()}
-        self._resting = {i: until for i, until in self._resting.items() if until > state.time}
+        self._skipped_until = {
+            i: until for i, until in self._skipped_until.items() if until > state.time
+        }
         self._heard = {i: one for i, one in self._heard.items() if i in members}
         window = _window(state.directory.resources, state.time // ROUND_MS)
         self.versions.take_round(window, self._differing)
@@ -153,12 +155,12 @@ class StateComparison:
         found = {resource.id: UNREAD for resource in window}
         began = now = clock()
         for resource in window:
-            if resource.id in self._resting:
+            if resource.id in self._skipped_until:
                 continue
             found[resource.id] = _digest(resource)
             before, now = now, clock()
             if now - before >= SLOW_S:
-                self._resting[resource.id] = _next(state.time, REST_MS)
+                self._skipped_until[resource.id] = _next(state.time, SKIP_MS)
             if now - began >= ROUND_WORK_S:
                 break
         return found

@@ -47,13 +47,13 @@ from folkmoot.core.snapshot.sender import SnapshotSender
 from folkmoot.core.types import STALL_S, NodeId
 from folkmoot.transport.address import check_reachable
 
-GIVE_UP_S = 60.0
+CATCH_UP_TIMEOUT_S = 60.0
 """A join or promotion is abandoned if the learner's lag does not shrink for this long."""
-TRANSFER_REST = 10
+TRANSFER_COOLDOWN = 10
 """The minimum interval between leadership transfers, in election timeouts. Each delays writes."""
-LOW_DISK_REST = 2
-"""Replaces TRANSFER_REST while writes are already waiting for a leader with more disk space."""
-NEWCOMERS_MAX = 16
+LOW_DISK_COOLDOWN = 2
+"""Replaces TRANSFER_COOLDOWN while writes are already waiting for a leader with more disk space."""
+JOINING_MAX = 16
 """The maximum number of servers that may join at once. Each must be sent the entire state."""
 NEWS_MAX = 16
 """How many recent membership messages are kept for the status report."""
@@ -71,7 +71,7 @@ class MemberNews(TraceEvent):
 
 
 @lazy_attrs.frozen
-class _Asked:
+class _QuorumCheck:
     """A proposed set of voters, and when the leader began waiting for their majority to respond."""
 
     voters: frozenset[NodeId]
@@ -79,11 +79,11 @@ class _Asked:
 
 
 @lazy_attrs.define
-class _Patience:
+class _CatchUp:
     """A learner's lag in entries, and the time at which it last made progress."""
 
     since: float
-    behind: int
+    lag: int
 
 
 class MemberChanges:
@@ -117,8 +117,8 @@ class MemberChanges:
         """A (time, last log index) sample, renewed every election timeout. A follower must reach
         this index to count as caught up.
         """
-        self._patience: dict[NodeId, _Patience] = {}
-        self._asked = _Asked(frozenset(), -math.inf)
+        self._catch_ups: dict[NodeId, _CatchUp] = {}
+        self._quorum_check = _QuorumCheck(frozenset(), -math.inf)
 
     # -- automatic changes -------------------------------------------------------------------------
 
@@ -127,13 +127,13 @@ class MemberChanges:
         raft = self._local.raft
         self.progress.turn(now)
         if raft.role is not Role.LEADER:
-            self._patience.clear()
+            self._catch_ups.clear()
             return
         if now - self._mark[0] >= self._local.config.raft.election_timeout_s:
             self._mark = now, raft.last_index
         if self._is_settled() and not self._hand_over(now):
-            acts = self._follow_told, self._raise_levels, self._replace_lost
-            for act in (*acts, self._see_to_newcomers):
+            acts = self._record_announcements, self._raise_levels, self._replace_lost
+            for act in (*acts, self._advance_learners):
                 if act(now):
                     break
 
@@ -145,8 +145,8 @@ class MemberChanges:
 
     def _hand_over(self, now: float) -> bool:
         """Transfer leadership to a preferred, caught-up member. Return whether a transfer began."""
-        rest = LOW_DISK_REST if self._space.awaits_successor else TRANSFER_REST
-        raft, rest_s = self._local.raft, rest * self._local.config.raft.election_timeout_s
+        cooldown = LOW_DISK_COOLDOWN if self._space.awaits_successor else TRANSFER_COOLDOWN
+        raft, cooldown_s = self._local.raft, cooldown * self._local.config.raft.election_timeout_s
         members = raft.configuration.members
         if self._local.node_id not in members:
             return False  # a removed leader transfers leadership anyway
@@ -162,29 +162,29 @@ class MemberChanges:
             (members[node_id].rank, known["match_index"], node_id)
             for node_id, known in raft.status()["progress"].items()
             if node_id in members and node_id in wanted
-            if raft.configuration.may_lead(node_id) and self._is_close(known)
+            if raft.configuration.may_lead(node_id) and self._is_caught_up(known)
         ]
-        if not better or now < raft.transferred_at + rest_s:
+        if not better or now < raft.transferred_at + cooldown_s:
             return False
         target = max(better)[2]
         try:
             raft.transfer_leadership(target, now)
         except FolkmootError:
             return False
-        self._tell(f"member {target} will become the leader", target)
+        self._log_change(f"member {target} will become the leader", target)
         return True
 
-    def _follow_told(self, now: float) -> bool:
+    def _record_announcements(self, now: float) -> bool:
         """Write changes that members have announced, such as addresses, into the configuration."""
-        present, said = self._local.raft.configuration, self._peer_handshake.members()
-        if said == present.members:
+        present, reported = self._local.raft.configuration, self._peer_handshake.members()
+        if reported == present.members:
             return False
         moved = [
             f"member {node_id} is at {one.peer_address} now"
-            for node_id, one in said.items()
+            for node_id, one in reported.items()
             if one.peer_address != present.members[node_id].peer_address
         ]
-        return self._begin(attrs.evolve(present, members=said), ", ".join(moved), now)
+        return self._begin(attrs.evolve(present, members=reported), ", ".join(moved), now)
 
     def _raise_levels(self, now: float) -> bool:
         """Activate the levels that all members support, as far as a rollback stays possible."""
@@ -194,7 +194,7 @@ class MemberChanges:
         """Activate `wanted` as far as all members support it, unless another change is running."""
         automatic = self._local.multiplexer.directory.types.automatic_levels
         if self._is_settled() and self._raise_to(higher(automatic, wanted), now):
-            self._tell(news, 0)
+            self._log_change(news, 0)
 
     def _raise_to(self, wanted: Levels, now: float) -> bool:
         present = self._local.raft.configuration
@@ -220,22 +220,22 @@ class MemberChanges:
 
     def _replace_lost(self, now: float) -> bool:
         """Replace a voter that has long been unreachable or stalled with a learner."""
-        patience_s = self._local.config.replace_after_s
-        if not patience_s:
+        timeout_s = self._local.config.replace_after_s
+        if not timeout_s:
             return False
         present = self._local.raft.configuration
         progress, members = self._local.raft.status()["progress"], present.members
         planned = {info.replaces for info in members.values()}
         lost: dict[NodeId, str] = {}
         for node_id in sorted(present.voters - planned):
-            if progress.get(node_id, {}).get("silent_s", 0.0) >= patience_s:
+            if progress.get(node_id, {}).get("silent_s", 0.0) >= timeout_s:
                 lost[node_id] = "was unreachable"
-            elif self.progress.stalled_s(node_id) >= max(patience_s, STALL_S):
+            elif self.progress.stalled_s(node_id) >= max(timeout_s, STALL_S):
                 lost[node_id] = "stored nothing"
         standing_by = [
             node_id
             for node_id in sorted(present.learners)
-            if not members[node_id].will_vote and self._is_close(progress.get(node_id, {}))
+            if not members[node_id].will_vote and self._is_caught_up(progress.get(node_id, {}))
         ]
         if not lost or not standing_by:
             return False
@@ -243,34 +243,34 @@ class MemberChanges:
         other = min(standing_by, key=lambda i: (members[i].zone != members[one].zone, i))
         info = attrs.evolve(members[other], will_vote=True, replaces=one)
         text = (
-            f"member {one} {lost[one]} for {patience_s:g} s (replace_after_s): learner {other}"
+            f"member {one} {lost[one]} for {timeout_s:g} s (replace_after_s): learner {other}"
             f" of zone {members[other].zone!r} takes its place"
         )
         target = attrs.evolve(present, members={**members, other: info})
         return self._begin(target, text, now)
 
-    def _see_to_newcomers(self, now: float) -> bool:
+    def _advance_learners(self, now: float) -> bool:
         """Finish the joins and promotions of caught-up learners, or abandon one that is stuck."""
         raft = self._local.raft
         present = raft.configuration
         infos = {i: present.members[i] for i in sorted(present.learners)}
-        newcomers = {i: one for i, one in infos.items() if one.is_new or one.will_vote}
-        self._patience = {i: one for i, one in self._patience.items() if i in newcomers}
-        if not newcomers:
+        joining = {i: one for i, one in infos.items() if one.is_new or one.will_vote}
+        self._catch_ups = {i: one for i, one in self._catch_ups.items() if i in joining}
+        if not joining:
             return False
         progress = raft.status()["progress"]
-        close = [i for i in newcomers if self._is_close(progress.get(i, {}))]
+        ready = [i for i in joining if self._is_caught_up(progress.get(i, {}))]
         # Promote them together, so that one voter can become three without a two-voter stage.
-        target = caught_up(present, close)
-        if close and self._have_answered(target.voters, now):
-            text = ", ".join(f"member {node_id} has caught up" for node_id in close)
-            return self._begin(target, text, now, close[0])
-        for node_id, info in newcomers.items():
+        target = caught_up(present, ready)
+        if ready and self._have_responded(target.voters, now):
+            text = ", ".join(f"member {node_id} has caught up" for node_id in ready)
+            return self._begin(target, text, now, ready[0])
+        for node_id, info in joining.items():
             known: Mapping[str, Any] = progress.get(node_id, {})
             if self._is_stuck(node_id, known, now):
                 silent_s = known.get("silent_s", 0.0)
-                behind = raft.last_index - known.get("match_index", 0)
-                why = f"it is {behind} entries behind, and last responded {silent_s:.0f} s ago"
+                lag = raft.last_index - known.get("match_index", 0)
+                why = f"it is {lag} entries behind, and last responded {silent_s:.0f} s ago"
                 text = f"member {node_id} was abandoned because it did not catch up: {why}"
                 if info.is_new:
                     target = without(present.abandoning([node_id]), [node_id])
@@ -280,23 +280,23 @@ class MemberChanges:
                 return self._begin(target, f"{text}. It stays a learner", now, node_id)
         return False
 
-    def _is_close(self, known: Mapping[str, Any]) -> bool:
+    def _is_caught_up(self, known: Mapping[str, Any]) -> bool:
         # Require a recent heartbeat response: a member that has just died must not gain a vote.
         silent_max_s = 2 * self._local.config.raft.heartbeat_s
-        is_there = known.get("silent_s", math.inf) <= silent_max_s
-        return is_there and bool(known["match_index"] >= self._mark[1])
+        is_responding = known.get("silent_s", math.inf) <= silent_max_s
+        return is_responding and bool(known["match_index"] >= self._mark[1])
 
     def _is_stuck(self, node_id: NodeId, known: Mapping[str, Any], now: float) -> bool:
-        """Return whether a learner has made no progress in catching up for GIVE_UP_S."""
-        behind = self._local.raft.last_index - known.get("match_index", 0)
-        patience = self._patience.get(node_id)
+        """Return whether a learner has made no progress in catching up for CATCH_UP_TIMEOUT_S."""
+        lag = self._local.raft.last_index - known.get("match_index", 0)
+        catch_up = self._catch_ups.get(node_id)
         sending = self._sender.status().get(node_id)
         # A snapshot counts as progress only once the learner is receiving it.
         is_sent = sending is not None and sending["received_bytes"] > 0
-        if patience is None or behind < patience.behind or is_sent:
-            self._patience[node_id] = _Patience(now, behind)
+        if catch_up is None or lag < catch_up.lag or is_sent:
+            self._catch_ups[node_id] = _CatchUp(now, lag)
             return False
-        return now - patience.since >= GIVE_UP_S
+        return now - catch_up.since >= CATCH_UP_TIMEOUT_S
 
     def _begin(self, target: Configuration, text: str, now: float, about: int = 0) -> bool:
         """Propose an automatic change and log `text`. Return whether Raft accepted the change."""
@@ -304,10 +304,10 @@ class MemberChanges:
             self._local.raft.change_members(target, self._local.raft.configuration.index, now)
         except FolkmootError:
             return False  # the next turn decides again from the new state
-        self._tell(text, about)
+        self._log_change(text, about)
         return True
 
-    def _tell(self, text: str, about: int) -> None:
+    def _log_change(self, text: str, about: int) -> None:
         if not text:
             return
         self.news.append((self._local.multiplexer.time, about, text))
@@ -348,31 +348,31 @@ class MemberChanges:
             # An earlier replacement at this address has lost its disk too.
             info = attrs.evolve(info, replaces=0)
         if info.replaces:
-            self._check_place(info.replaces, same)
+            self._check_replaceable(info.replaces, same)
         try:
             check_reachable(info.peer_address)
             check_reachable(info.client_address)
         except ConfigError as error:
             raise BadCommand(str(error)) from error
-        newcomers = [i for i in present.learners if present.members[i].is_new]
-        if len(newcomers) >= NEWCOMERS_MAX:
-            raise Overloaded(f"{len(newcomers)} servers are already joining, which is the limit")
+        joining = [i for i in present.learners if present.members[i].is_new]
+        if len(joining) >= JOINING_MAX:
+            raise Overloaded(f"{len(joining)} servers are already joining, which is the limit")
         # An existing member at this address has presumably lost its disk, or never received the
         # response to its join. It can be replaced only if it no longer responds.
-        there = self._answering(same)
-        if there:
-            address = present.members[there[0]].peer_address
-            raise Unavailable(f"member {there[0]} answers at {address}")
+        responding = self._responding(same)
+        if responding:
+            address = present.members[responding[0]].peer_address
+            raise Unavailable(f"member {responding[0]} answers at {address}")
         voters = [i for i in same if i in present.voters]
         if voters and not info.will_vote and info.replaces != voters[0]:
             raise BadCommand(
                 f"member {voters[0]}, a voter, has the address {info.peer_address}: remove it first"
             )
         if voters and not info.replaces:
-            self._check_place(voters[0], same)
+            self._check_replaceable(voters[0], same)
             info = attrs.evolve(info, replaces=voters[0])
         node_id = NodeId(present.last_id + 1)
-        base = present.abandoning(i for i in same if i in newcomers)
+        base = present.abandoning(i for i in same if i in joining)
         base = without(base, [i for i in same if i in present.learners])
         target = attrs.evolve(
             base,
@@ -382,7 +382,7 @@ class MemberChanges:
         )
         self._local.raft.change_members(target, present.index, now)
         place = f" in the place of member {info.replaces}" if info.replaces else ""
-        self._tell(f"member {node_id} at {info.peer_address} joins{place}", node_id)
+        self._log_change(f"member {node_id} at {info.peer_address} joins{place}", node_id)
         return None
 
     def _welcome(self, node_id: NodeId) -> dict[str, object]:
@@ -415,7 +415,7 @@ class MemberChanges:
         """
         present = self._known(node_id)
         if replaces:
-            self._check_place(replaces)
+            self._check_replaceable(replaces)
             # Forbid cycles: a member that replaces itself, or two that replace each other, would
             # wait forever.
             if replaces == node_id:
@@ -458,10 +458,10 @@ class MemberChanges:
             self._check_majority(target.voters, now)
             # Raft refuses a request that is based on an outdated configuration.
             is_current = after == self._local.raft.configuration.index
-            if is_current and not self._have_answered(target.voters, now):
+            if is_current and not self._have_responded(target.voters, now):
                 return None
         batch = self._local.raft.change_members(target, after, now)
-        self._tell(news[1], news[0])
+        self._log_change(news[1], news[0])
         return batch.first_index
 
     def _known(self, node_id: int) -> Configuration:
@@ -477,7 +477,7 @@ class MemberChanges:
             raise Unavailable(f"the membership change at entry {present.index} is in progress")
         return present
 
-    def _check_place(self, node_id: int, leaving: Sequence[int] = ()) -> None:
+    def _check_replaceable(self, node_id: int, leaving: Sequence[int] = ()) -> None:
         """Raise unless `node_id` can be replaced. Replacement plans of `leaving` are ignored."""
         members = self._known(node_id).members
         taking = [i for i, info in members.items() if info.replaces == node_id and i not in leaving]
@@ -490,34 +490,37 @@ class MemberChanges:
         ids = sorted(voters)
         if not ids:
             raise BadCommand("it is the only voter: promote another member first")
-        answering = self._answering(ids)
-        there = [one for one in answering if self.progress.stalled_s(one) < STALL_S]
-        able = "answer" if there == answering else "store entries"
-        if 2 * len(there) <= len(ids):
+        answering = self._responding(ids)
+        responding = [one for one in answering if self.progress.stalled_s(one) < STALL_S]
+        able = "answer" if responding == answering else "store entries"
+        if 2 * len(responding) <= len(ids):
             raise Unavailable(
-                f"the voters would be {ids}, and only {there} {able}, which is not a majority: the "
-                f"cluster would be unavailable. Replace or remove {sorted({*ids} - {*there})} first"
+                f"the voters would be {ids}, and only {responding} {able}, which is not a "
+                "majority: the cluster would be unavailable. Replace or remove "
+                f"{sorted({*ids} - {*responding})} first"
             )
 
-    def _have_answered(self, voters: frozenset[NodeId], now: float) -> bool:
+    def _have_responded(self, voters: frozenset[NodeId], now: float) -> bool:
         """Whether majorities of both the proposed and the present voters have stored a recent
         entry, and have answered since the change was first requested.
 
         Call it again until they have: a member that died a moment ago still looks alive.
         """
         timeout_s = self._local.config.raft.election_timeout_s
-        if self._asked.voters != voters or now - self._asked.at > timeout_s:
-            self._asked = _Asked(voters, now)
+        if self._quorum_check.voters != voters or now - self._quorum_check.at > timeout_s:
+            self._quorum_check = _QuorumCheck(voters, now)
         progress = self._local.raft.status()["progress"]
         # `answered_at` is when the acknowledged message was sent. The reply's arrival time would
         # prove nothing, because the reply may already have been in flight.
-        answered = {i for i, known in progress.items() if known["answered_at"] > self._asked.at}
+        answered = {
+            i for i, known in progress.items() if known["answered_at"] > self._quorum_check.at
+        }
         answered.add(self._local.node_id)
         answered &= self.progress.confirmed(now)
         sets = voters, self._local.raft.configuration.voters
         return all(2 * len(one & answered) > len(one) for one in sets)
 
-    def _answering(self, members: Iterable[NodeId]) -> list[NodeId]:
+    def _responding(self, members: Iterable[NodeId]) -> list[NodeId]:
         """Filter `members` to this server and those that responded within an election timeout."""
         progress = self._local.raft.status()["progress"]
         timeout_s = self._local.config.raft.election_timeout_s

@@ -77,7 +77,9 @@ class Introduction:
         if identity.is_founded:
             return cls(*who, is_founded=True)
         calls = Bootstrap.decode(identity.bootstrap).configuration.calls
-        return cls(*who, False, _beginning(identity), [_checksum(*one) for one in calls.items()])
+        return cls(
+            *who, False, _shared_settings(identity), [_checksum(*one) for one in calls.items()]
+        )
 
 
 def _checksum(type_name: str, calls: bytes) -> int:
@@ -85,17 +87,17 @@ def _checksum(type_name: str, calls: bytes) -> int:
     return zlib.crc32(type_name.encode() + calls)
 
 
-def _beginning(identity: Identity) -> dict[str, Any]:
+def _shared_settings(identity: Identity) -> dict[str, Any]:
     """Return the settings that all initial members must share, under user-facing names."""
     bootstrap = Bootstrap.decode(identity.bootstrap)
     members = sorted(bootstrap.configuration.members.items())
     listed = " ".join(f"{i}={one.peer_address},{one.client_address}" for i, one in members)
     if len(listed) > _LIST_CHARACTERS_MAX:
         listed = f"{len(members)} members, {hashlib.sha256(listed.encode()).hexdigest()}"
-    begins: dict[str, Any] = {"cluster": bootstrap.cluster, "members": listed}
-    begins |= {f"limits.{name}": value for name, value in bootstrap.limits.items()}
-    begins["versions of machines"] = dict(bootstrap.configuration.levels)
-    return begins | {"restored backup": identity.restore_id.hex()}
+    settings: dict[str, Any] = {"cluster": bootstrap.cluster, "members": listed}
+    settings |= {f"limits.{name}": value for name, value in bootstrap.limits.items()}
+    settings["versions of machines"] = dict(bootstrap.configuration.levels)
+    return settings | {"restored backup": identity.restore_id.hex()}
 
 
 class Founding:
@@ -105,7 +107,7 @@ class Founding:
         self.identity = identity
         """The identity that is currently on disk."""
         self._others = self._listed(identity).members.keys() - {identity.node_id}
-        self._begins = _beginning(identity)
+        self._settings = _shared_settings(identity)
         self.refusals: dict[NodeId, str] = {}
         """The reason given by each member that refused this server's handshake."""
         self._heard: dict[NodeId, Introduction] = {}
@@ -175,7 +177,7 @@ class Founding:
 
     def _cluster_id(self) -> bytes:
         """Derive the cluster ID from the shared settings and all members' random directory IDs."""
-        parts = [sorted(self._begins.items()), sorted(self._directories().items())]
+        parts = [sorted(self._settings.items()), sorted(self._directories().items())]
         return hashlib.sha256(pack(["folkmoot", parts])).digest()[:16]
 
     def waiting(self) -> dict[NodeId, str]:
@@ -188,7 +190,7 @@ class Founding:
             return self.refusals.get(node_id, "it has not been reached")
         if theirs.is_founded:
             return f"it belongs to cluster {theirs.cluster_id.hex()} already"
-        different = differences(self._begins, theirs.beginning)
+        different = differences(self._settings, theirs.beginning)
         if different:
             return f"it was started with {different}"
         if own.has_cluster:

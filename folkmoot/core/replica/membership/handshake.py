@@ -82,10 +82,10 @@ class PeerHandshake:
             priority=config.priority,
             zone=config.zone,
         )
-        self.told: dict[NodeId, MemberInfo] = {}
+        self.announced: dict[NodeId, MemberInfo] = {}
         """The latest `MemberInfo` that each member, including this one, has announced."""
         if not config.is_embedded:
-            self.told[identity.node_id] = self.own
+            self.announced[identity.node_id] = self.own
         self.duplicates = DuplicateDetector()
         self._members: _Members = {}
         self._members_from: tuple[_Members, _Members] = ({}, {})
@@ -101,29 +101,31 @@ class PeerHandshake:
                 f"tls.directory has the certificate of {certificate}, but member {node_id} is "
                 f"registered as {known}: use a certificate with that name"
             )
-        self.own = self.told[node_id] = attrs.evolve(self.own, certificate=certificate)
+        self.own = self.announced[node_id] = attrs.evolve(self.own, certificate=certificate)
 
     def hello(self, to: NodeId) -> bytes:
         """Return the HELLO frame that opens a link to member `to`."""
         own = self._lifecycle.identity
-        told = {"to": int(to), **self._introduction()}
-        return encode(FrameType.HELLO, PROTOCOL_VERSION, "peer", own.cluster_id, own.node_id, told)
+        announced = {"to": int(to), **self._introduction()}
+        return encode(
+            FrameType.HELLO, PROTOCOL_VERSION, "peer", own.cluster_id, own.node_id, announced
+        )
 
     def welcome(self) -> bytes:
         """Return the WELCOME frame, which includes this server's state machines and limits."""
         own = self._lifecycle.identity
-        told = self._introduction() | self._local.multiplexer.directory.machines()
-        told["limits"] = replicated_limits(self._local.config.limits)
+        announced = self._introduction() | self._local.multiplexer.directory.machines()
+        announced["limits"] = replicated_limits(self._local.config.limits)
         who = PROTOCOL_VERSION, own.cluster_id, own.node_id
-        return encode(FrameType.WELCOME, *who, *self.leader_fields(), told)
+        return encode(FrameType.WELCOME, *who, *self.leader_fields(), announced)
 
     def _introduction(self) -> dict[str, Any]:
-        said = Introduction.of(self._lifecycle.identity)
+        reported = Introduction.of(self._lifecycle.identity)
         return {
             "info": self.own.encode(),
-            "is_founded": said.is_founded,
-            "beginning": said.beginning,
-            **({"machines": said.machines} if said.machines else {}),
+            "is_founded": reported.is_founded,
+            "beginning": reported.beginning,
+            **({"machines": reported.machines} if reported.machines else {}),
             **({"claim": claim} if (claim := self._lifecycle.claim) else {}),
             "receipts": True,  # see core/server/link_monitor.py
             "started_at": self._local.started_at,
@@ -137,46 +139,46 @@ class PeerHandshake:
 
         `identity` is the name in the link's certificate, or None without TLS.
         """
-        version, role, cluster_id, node_id, told = decode(FrameType.HELLO, body)
+        version, role, cluster_id, node_id, announced = decode(FrameType.HELLO, body)
         self._check_version(node_id, version)
         own = self._lifecycle.identity.node_id
-        if role != "peer" or type(told) is not dict:
+        if role != "peer" or type(announced) is not dict:
             raise RemoteProtocolError(
                 f"this is the peer port, which does not accept role {role!r}; clients connect to "
                 f"{self.own.client_address}"
             )
-        self._check_sender(node_id, cluster_id, told, identity)
-        wanted = told.get("to")
+        self._check_sender(node_id, cluster_id, announced, identity)
+        wanted = announced.get("to")
         if wanted != own:
-            return self._mistaken(node_id, cluster_id, told, wanted)
-        met = self._meet(node_id, cluster_id, told)
+            return self._misdirected(node_id, cluster_id, announced, wanted)
+        met = self._meet(node_id, cluster_id, announced)
         if met.is_up:
-            self.duplicates.connected(met.node_id, told.get("started_at", 0.0))
-        return self._noted(met)
+            self.duplicates.connected(met.node_id, announced.get("started_at", 0.0))
+        return self._record(met)
 
-    def _mistaken(
-        self, node_id: int, cluster_id: bytes, told: Mapping[str, Any], wanted: object
+    def _misdirected(
+        self, node_id: int, cluster_id: bytes, announced: Mapping[str, Any], wanted: object
     ) -> Met:
         """Handle a HELLO that was meant for a different member, as after a change of address.
 
         The link is refused, but the HELLO still gives the sender's address. This lets two members
         find each other even if both have moved.
         """
-        info, theirs = _introduced(node_id, cluster_id, told)
+        info, theirs = _parse_introduction(node_id, cluster_id, announced)
         own = self._lifecycle.identity
         if cluster_id == self._lifecycle.cluster_id and self._is_successor_of(wanted):
             # This server also dials its predecessor's address, and so reaches itself.
             if node_id != own.node_id:
                 self._check_member(theirs)
             taken = Unavailable(f"member {own.node_id} has taken the address of member {wanted}")
-            return Met(theirs.node_id, info, False, told, taken)
+            return Met(theirs.node_id, info, False, announced, taken)
         text = f"member {node_id} wants member {wanted!r:.20} here, this is {own.node_id}"
         refusal = RemoteProtocolError(
             f"{text}: an address is wrong, or it was refused there and tries the others"
         )
         if own.is_founded and theirs.is_founded and node_id != own.node_id:
             self._check_member(theirs)
-            return Met(theirs.node_id, info, False, told, refusal)
+            return Met(theirs.node_id, info, False, announced, refusal)
         if not own.is_founded:
             self._lifecycle.claimed(theirs, wanted)
         raise refusal
@@ -195,25 +197,25 @@ class PeerHandshake:
         self, expected: NodeId, address: str, body: bytes, identity: str | None = None
     ) -> Met:
         """Verify a WELCOME. Raises RemoteProtocolError if invalid or from the wrong member."""
-        version, cluster_id, node_id, _, _, told = decode(FrameType.WELCOME, body)
+        version, cluster_id, node_id, _, _, announced = decode(FrameType.WELCOME, body)
         self._check_version(node_id, version)
         if node_id != expected:
             raise RemoteProtocolError(f"member {node_id} answers at {address}, expected {expected}")
-        _check_abilities(node_id, told)
-        self._check_sender(node_id, cluster_id, told, identity)
-        met = self._meet(node_id, cluster_id, told)
+        _check_abilities(node_id, announced)
+        self._check_sender(node_id, cluster_id, announced, identity)
+        met = self._meet(node_id, cluster_id, announced)
         # During bootstrap, `Founding` reports differing limits, and needs the link to stay open.
         if met.is_up:
-            check_peer_limits(met.node_id, self._local.config.limits, told.get("limits", {}))
-        return self._noted(met)
+            check_peer_limits(met.node_id, self._local.config.limits, announced.get("limits", {}))
+        return self._record(met)
 
     def _check_sender(
-        self, node_id: int, cluster_id: bytes, told: Mapping[str, Any], identity: str | None
+        self, node_id: int, cluster_id: bytes, announced: Mapping[str, Any], identity: str | None
     ) -> None:
         """Refuse a HELLO or WELCOME that does not match the link's certificate."""
         if identity is None:
             return
-        info, theirs = _introduced(node_id, cluster_id, told)
+        info, theirs = _parse_introduction(node_id, cluster_id, announced)
         if info.certificate != identity:
             raise RemoteProtocolError(f"{identity} claims to be {info.certificate!r:.120}")
         if cluster_id != self._lifecycle.cluster_id:
@@ -254,9 +256,9 @@ class PeerHandshake:
         if is_unknown and is_shut_out and present.is_alone(own):
             raise RemoteProtocolError(f"{refused}: a rule denies it everything")
 
-    def _noted(self, met: Met) -> Met:
+    def _record(self, met: Met) -> Met:
         if met.is_up:
-            self.told[met.node_id] = met.info
+            self.announced[met.node_id] = met.info
             timeout_ms = met.told.get("election_timeout_ms")
             if type(timeout_ms) is int:
                 self._local.raft.state.timeouts[met.node_id] = timeout_ms / 1000
@@ -268,9 +270,9 @@ class PeerHandshake:
             text = f"member {node_id} speaks protocol version {version}"
             raise RemoteProtocolError(f"{text}, this server {PROTOCOL_VERSION}")
 
-    def _meet(self, node_id: int, cluster_id: bytes, told: Mapping[str, Any]) -> Met:
+    def _meet(self, node_id: int, cluster_id: bytes, announced: Mapping[str, Any]) -> Met:
         """Check the sender's cluster and membership, and decide whether the link is up."""
-        info, theirs = _introduced(node_id, cluster_id, told)
+        info, theirs = _parse_introduction(node_id, cluster_id, announced)
         own = self._lifecycle.identity
         if node_id == own.node_id:
             raise RemoteProtocolError(f"{node_id} at {info.peer_address} is no other member")
@@ -283,10 +285,10 @@ class PeerHandshake:
         if own.is_founded and theirs.is_founded:
             self._check_member(theirs)
         elif not own.is_founded:
-            self._lifecycle.take_part(theirs)
+            self._lifecycle.record_introduction(theirs)
         elif theirs.cluster_id != own.cluster_id and not self._is_known(theirs):
             raise NotAMember(_new_directory(theirs.node_id, own.cluster_id))
-        return Met(theirs.node_id, info, own.is_founded and theirs.is_founded, told)
+        return Met(theirs.node_id, info, own.is_founded and theirs.is_founded, announced)
 
     def _is_known(self, theirs: Introduction) -> bool:
         """Return whether the sender's data directory is the one registered for its member ID.
@@ -308,7 +310,7 @@ class PeerHandshake:
             )
         known = present.members.get(node_id)
         if present.is_alone(own.node_id) and node_id > present.last_id:
-            self._lifecycle.outgrown(node_id)
+            self._lifecycle.stop_as_stale(node_id)
         if present.has_left(node_id) and present.index <= raft.commit_index:
             raise self._no_member(node_id)
         if known is not None and known.directory_id not in (b"", theirs.directory_id):
@@ -335,27 +337,29 @@ class PeerHandshake:
 
     def change(self, *, is_drained: bool) -> bytes:
         """Update this server's `MemberInfo`, and return the INFO frame that announces it."""
-        self.own = self.told[self._local.node_id] = attrs.evolve(self.own, is_drained=is_drained)
+        self.own = self.announced[self._local.node_id] = attrs.evolve(
+            self.own, is_drained=is_drained
+        )
         return encode_frame(INFO, pack(self.own.encode()))
 
     def heard_info(self, sender: NodeId, body: bytes) -> None:
         """Record a member's INFO frame. Raises RemoteProtocolError if it is malformed."""
         try:
-            self.told[sender] = MemberInfo.decode(*unpack(body))
+            self.announced[sender] = MemberInfo.decode(*unpack(body))
         except (TypeError, ValueError) as error:
             raise RemoteProtocolError(f"INFO of member {sender}: {error}") from error
 
     def lost(self, node_id: NodeId) -> None:
         """Forget a disconnected member's announcement, which may differ when it reconnects."""
-        self.told.pop(node_id, None)
+        self.announced.pop(node_id, None)
 
-    def regained(self, node_id: NodeId, told: Mapping[str, Any]) -> None:
+    def regained(self, node_id: NodeId, announced: Mapping[str, Any]) -> None:
         """Restore a member's announcement when its link comes up.
 
         `lost` has removed it if the old link's end was handled after the new link's handshake.
         """
-        if "info" in told:
-            self.told.setdefault(node_id, MemberInfo.decode(*told["info"]))
+        if "info" in announced:
+            self.announced.setdefault(node_id, MemberInfo.decode(*announced["info"]))
 
     def members(self) -> _Members:
         """Return the configuration's members, updated with their latest announcements.
@@ -365,8 +369,11 @@ class PeerHandshake:
         """
         known = self._local.raft.configuration.members
         # Cache the result, because thousands of clients may connect at once.
-        if (known, self.told) != self._members_from:
-            self._members_from, self._members = (known, dict(self.told)), _as_told(known, self.told)
+        if (known, self.announced) != self._members_from:
+            self._members_from, self._members = (
+                (known, dict(self.announced)),
+                _as_announced(known, self.announced),
+            )
         return self._members
 
     def leader_fields(self) -> tuple[int, str]:
@@ -390,25 +397,25 @@ class PeerHandshake:
             )
 
 
-def _as_told(known: _Members, told: _Members) -> _Members:
-    said = {i: one.saying(told[i]) if i in told else one for i, one in known.items()}
-    places = Counter(one.peer_address for one in said.values())
+def _as_announced(known: _Members, announced: _Members) -> _Members:
+    reported = {i: one.saying(announced[i]) if i in announced else one for i, one in known.items()}
+    places = Counter(one.peer_address for one in reported.values())
     for node_id, one in known.items():
-        address = said[node_id].peer_address
+        address = reported[node_id].peer_address
         if address != one.peer_address and places[address] > 1:
-            said[node_id] = one  # misconfigured: another member has the announced address
-    return said
+            reported[node_id] = one  # misconfigured: another member has the announced address
+    return reported
 
 
-def _introduced(
-    node_id: int, cluster_id: bytes, told: Mapping[str, Any]
+def _parse_introduction(
+    node_id: int, cluster_id: bytes, announced: Mapping[str, Any]
 ) -> tuple[MemberInfo, Introduction]:
     """Parse a member's HELLO or WELCOME details. Raises RemoteProtocolError if malformed."""
-    is_founded: Any = told.get("is_founded")
-    beginning: Any = told.get("beginning")
-    machines, claim = told.get("machines", []), told.get("claim", "")
+    is_founded: Any = announced.get("is_founded")
+    beginning: Any = announced.get("beginning")
+    machines, claim = announced.get("machines", []), announced.get("claim", "")
     try:
-        info = MemberInfo.decode(*told["info"])
+        info = MemberInfo.decode(*announced["info"])
         check_reachable(info.peer_address)
         check_reachable(info.client_address)
         shapes = type(is_founded), type(beginning), len(cluster_id), len(info.directory_id)
@@ -426,12 +433,12 @@ def _introduced(
     return info, Introduction(*who, is_founded, beginning, machines, claim)
 
 
-def _check_abilities(node_id: int, told: Mapping[str, Any]) -> None:
+def _check_abilities(node_id: int, announced: Mapping[str, Any]) -> None:
     """Refuse a WELCOME with malformed machines or limits, before it reaches the main loop."""
-    calls = told.get("calls", {})
+    calls = announced.get("calls", {})
     is_sound = (
-        is_dict_of(int, told.get("limits", {}))
-        and is_dict_of(int, told.get("types", {}))
+        is_dict_of(int, announced.get("limits", {}))
+        and is_dict_of(int, announced.get("types", {}))
         and is_dict_of(dict, calls)
         and all(is_dict_of(list, shapes) for shapes in calls.values())
         and all(one and type(one[0]) is int for shapes in calls.values() for one in shapes.values())

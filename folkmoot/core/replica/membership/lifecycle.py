@@ -32,9 +32,9 @@ ALONE_S = 1.2
 """How long a new server without peers waits before it forms its own cluster. If it is really a
 member that has lost its data directory, the other members will contact it within this time.
 """
-SPOKEN_TO_S = 120.0
+JOIN_SILENCE_MAX_S = 120.0
 """A joining server stops after this long without hearing from a leader, because its join must have
-been abandoned (see GIVE_UP_S in changes.py).
+been abandoned (see CATCH_UP_TIMEOUT_S in changes.py).
 """
 CLAIM_S = 5.0
 """How long a new server delays bootstrapping after another cluster contacts it as a member."""
@@ -48,8 +48,8 @@ class WaitingForMembers(TraceEvent):
     members: Mapping[NodeId, str]
 
     def __str__(self) -> str:
-        told = "; ".join(f"member {node_id}: {why}" for node_id, why in self.members.items())
-        return f"the cluster forms once all initial members have started. Waiting for {told}"
+        reasons = "; ".join(f"member {node_id}: {why}" for node_id, why in self.members.items())
+        return f"the cluster forms once all initial members have started. Waiting for {reasons}"
 
 
 @lazy_attrs.frozen
@@ -115,7 +115,7 @@ class MemberLifecycle:
 
     # -- input from other members ------------------------------------------------------------------
 
-    def take_part(self, theirs: Introduction) -> None:
+    def record_introduction(self, theirs: Introduction) -> None:
         """Record the introduction of another initial member, which may have finished bootstrapping.
 
         Raises RemoteProtocolError if that member belongs to another cluster.
@@ -187,7 +187,7 @@ class MemberLifecycle:
             "directory is not needed any more"
         )
 
-    def outgrown(self, node_id: NodeId) -> None:
+    def stop_as_stale(self, node_id: NodeId) -> None:
         """Stop this server, because an unknown member shows that its data directory is stale.
 
         This server is the only voter in its configuration, so no member could have joined without
@@ -222,7 +222,7 @@ class MemberLifecycle:
             self._local.trace(WaitingForMembers(self.waiting()))
 
     def _notice_silence(self, now: float) -> None:
-        """Stop a joining server that has not heard from a leader for SPOKEN_TO_S.
+        """Stop a joining server that has not heard from a leader for JOIN_SILENCE_MAX_S.
 
         It cannot ask the members instead: it knows none until it has the snapshot, which can take
         hours.
@@ -232,8 +232,8 @@ class MemberLifecycle:
             self._joined_at = None
         elif self._joined_at == math.inf or self._local.raft.is_led(now):
             self._joined_at = now
-        elif now >= self._joined_at + SPOKEN_TO_S:
-            self.join_abandoned(f"no member has contacted this server for {SPOKEN_TO_S:g} s")
+        elif now >= self._joined_at + JOIN_SILENCE_MAX_S:
+            self.join_abandoned(f"no member has contacted this server for {JOIN_SILENCE_MAX_S:g} s")
 
     @property
     def is_joining(self) -> bool:
@@ -258,13 +258,13 @@ class MemberLifecycle:
     def deadline(self) -> float:
         """Return when `turn` is next due."""
         if self._joined_at is not None:
-            return self._joined_at + SPOKEN_TO_S
+            return self._joined_at + JOIN_SILENCE_MAX_S
         if self.founding is None or self._is_storing:
             return math.inf
         if self._reminder is None or self._begins_at is None:
             return -math.inf
-        say_at = self._reminder.at
-        return min(say_at, self._begins_at) if self.founding.is_alone else say_at
+        remind_at = self._reminder.at
+        return min(remind_at, self._begins_at) if self.founding.is_alone else remind_at
 
     def _stored(self, identity: Identity) -> None:
         """Adopt an identity that has become durable, and announce it to the other members."""

@@ -46,7 +46,7 @@ from folkmoot.core.types import NodeId
 
 
 @lazy_attrs.frozen
-class _Said:
+class _Announcement:
     """The state machines that a member announced in its WELCOME."""
 
     versions: Mapping[str, int]
@@ -66,8 +66,8 @@ class MemberTypes:
         self._own = calls_of(self._shapes)
         self._others: Sequence[NodeId] = ()
         self._levels: Levels = {}
-        self._in_force = self._own
-        self._linked: dict[NodeId, _Said] = {}
+        self._active_calls = self._own
+        self._linked: dict[NodeId, _Announcement] = {}
         """The announcement of each connected member. It is sent only once per link, so it is kept
         even if the configuration omits the member: that configuration may be old, or be rolled
         back.
@@ -85,7 +85,7 @@ class MemberTypes:
     def follow(self, own: NodeId, present: Configuration, committed: Configuration) -> None:
         """Adopt a new configuration. A removed member still counts until its removal commits."""
         self._others = sorted({*present.members, *committed.members} - {own})
-        self._levels, self._in_force = present.levels, present.calls or self._own
+        self._levels, self._active_calls = present.levels, present.calls or self._own
         self._compare()
 
     def heard(
@@ -93,7 +93,9 @@ class MemberTypes:
     ) -> None:
         """Record a member's highest version of each machine type, and its call signatures."""
         is_alike = not shapes or shapes == self._shapes
-        self._linked[node_id] = _Said(versions, self._own if is_alike else calls_of(shapes or {}))
+        self._linked[node_id] = _Announcement(
+            versions, self._own if is_alike else calls_of(shapes or {})
+        )
         self._compare()
 
     def left(self, node_id: NodeId) -> None:
@@ -104,12 +106,12 @@ class MemberTypes:
     def _compare(self) -> None:
         self.differing = {}
         for node_id in self._others:
-            said = self._linked.get(node_id)
-            theirs = self._in_force if said is None else said.calls
+            reported = self._linked.get(node_id)
+            theirs = self._active_calls if reported is None else reported.calls
             for type_name, own in self._own.items():
                 # If the member lacks the whole type, assume the active calls. It cannot get past
                 # the creation of such a resource anyway: see `check`.
-                known = theirs.get(type_name, self._in_force.get(type_name, b""))
+                known = theirs.get(type_name, self._active_calls.get(type_name, b""))
                 if known != own:
                     self._note_lacking(node_id, type_name, checksums(known))
 
@@ -118,10 +120,12 @@ class MemberTypes:
             if checksum not in known:
                 self.differing.setdefault((type_name, name, count), node_id)
 
-    def _said_by_all(self) -> list[_Said] | None:
+    def _all_announcements(self) -> list[_Announcement] | None:
         """Return all other members' announcements, or None if any is missing or empty."""
-        said = [self._linked[node_id] for node_id in self._others if node_id in self._linked]
-        return said if sum(bool(one.versions) for one in said) == len(self._others) else None
+        reported = [self._linked[node_id] for node_id in self._others if node_id in self._linked]
+        return (
+            reported if sum(bool(one.versions) for one in reported) == len(self._others) else None
+        )
 
     def known_by_all(self, own: Levels) -> Levels:
         """Lower each level in `own` to the highest that every member supports.
@@ -129,11 +133,13 @@ class MemberTypes:
         The result is empty while a member is disconnected, since it may return with an older
         version. It is also empty while members disagree about which types are custom.
         """
-        said = self._said_by_all()
-        if said is None or any(replaced_types(one.versions) != replaced_types(own) for one in said):
+        reported = self._all_announcements()
+        if reported is None or any(
+            replaced_types(one.versions) != replaced_types(own) for one in reported
+        ):
             return {}
         return {
-            name: min([level, *(one.versions.get(name, 0) for one in said)])
+            name: min([level, *(one.versions.get(name, 0) for one in reported)])
             for name, level in own.items()
         }
 
@@ -144,13 +150,13 @@ class MemberTypes:
     def obstacle(self, levels: Levels) -> str:
         """Name a member that prevents activating `levels`, and the remedy, or return ""."""
         for node_id in self._others:
-            said = self._linked.get(node_id)
-            if said is None:
+            reported = self._linked.get(node_id)
+            if reported is None:
                 return (
                     f"member {node_id} is unreachable and may run an older release: "
                     "start it, or remove it"
                 )
-            if any(said.versions.get(name, 0) < level for name, level in levels.items()):
+            if any(reported.versions.get(name, 0) < level for name, level in levels.items()):
                 return f"member {node_id} runs an older release: upgrade it"
         return ""
 
@@ -164,10 +170,10 @@ class MemberTypes:
         A call is added once all members have it, and removed only once none has it. Otherwise, one
         member that is started without the call by mistake would deactivate it for all of its users.
         """
-        said = self._said_by_all()
-        if said is None or not (present or (said and self.begins_list)):
+        reported = self._all_announcements()
+        if reported is None or not (present or (reported and self.begins_list)):
             return present
-        members = [self._own, *(one.calls for one in said)]
+        members = [self._own, *(one.calls for one in reported)]
         if members.count(self._own) == len(members):
             return self._own
         due = {}
@@ -194,13 +200,15 @@ class MemberTypes:
 
     def check(self, type_name: str, version: int) -> None:
         """Raise BadCommand if any member might not support this version of a machine type."""
-        in_force = level_of(self._levels, type_name) if type_name in self._in_force else 0
+        active_level = level_of(self._levels, type_name) if type_name in self._active_calls else 0
         for node_id in self._others:
-            said = self._linked.get(node_id)
-            if said is None:
-                is_lacking = in_force < version
+            reported = self._linked.get(node_id)
+            if reported is None:
+                is_lacking = active_level < version
             else:
-                is_lacking = bool(said.versions) and said.versions.get(type_name, 0) < version
+                is_lacking = (
+                    bool(reported.versions) and reported.versions.get(type_name, 0) < version
+                )
             if is_lacking:
                 raise self._refusal(node_id, f"version {version} of resource type {type_name!r}")
 
@@ -211,7 +219,7 @@ class MemberTypes:
         """
         node_id = self.differing.get((type_name, command.name, len(args)))
         if node_id is not None:
-            if type_name not in self._in_force:
+            if type_name not in self._active_calls:
                 self.check(type_name, 1)  # prefer the error that the whole type is missing
             what = f"this call of {command.name!r} of resource type {type_name!r}"
             raise self._refusal(node_id, what)

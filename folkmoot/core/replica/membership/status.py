@@ -52,15 +52,15 @@ class MemberStatus:
         """
         raft = self._local.raft
         progress = raft.status().get("progress", {})
-        members, said = [], self._peer_handshake.members()
+        members, reported = [], self._peer_handshake.members()
         for node_id, info in sorted(raft.configuration.members.items()):
             known = progress.get(node_id, {})
             is_self = node_id == self._local.node_id
             members.append(
                 {
                     "node_id": node_id,
-                    "peer_address": said[node_id].peer_address,
-                    "client_address": said[node_id].client_address,
+                    "peer_address": reported[node_id].peer_address,
+                    "client_address": reported[node_id].client_address,
                     "voter": node_id in raft.configuration.voters,
                     "will_vote": info.will_vote,
                     "replaces": info.replaces or None,

@@ -39,14 +39,14 @@ from folkmoot.core.state.sessions.table import hash_secret
 
 METRICS = "folkmoot/metrics"
 """A client needs the "read" right on this name to see the metrics."""
-_OF_METRICS = ("metrics", "count_queues", "queues")
+_METRICS_OPERATIONS = ("metrics", "count_queues", "queues")
 UNNAMED: Mapping[str, Sequence[object]] = {"broken_resources": [], "differing_resources": []}
 """Empty replacements for the status fields that contain resource names."""
-_OF_SERVERS = ("status", "history", "join")
+_SERVER_OPERATIONS = ("status", "history", "join")
 """The only admin operations that a server's certificate may use on the client port."""
 _CERTIFICATE = 8
 """The position of `certificate` among the arguments of a `join` request."""
-_UNPROVED = (
+_UNAUTHENTICATED = (
     "this client has no certificate, and its token is missing, unknown, revoked or expired: an "
     "administrator can issue one with `folkmoot token issue NAME`"
 )
@@ -55,7 +55,7 @@ EXCESS_PER_S = 2000
 disconnected. Excess commands still use log space, as error markers or because they free something.
 """
 _BUCKETS_MAX = 100_000
-_WORD_MAX = 64
+_OPERATION_NAME_MAX = 64
 """The maximum length of an operation's name in the audit trail."""
 _REASON_MAX = 300
 """The maximum length of the error message that is logged in place of a denied command."""
@@ -123,7 +123,7 @@ class AccessControl:
         found = self.policy.tokens.get(digest)
         if found is None or found.ends_at <= self._unix_s():
             self.audit(DENIED, connection, operation="connect", token=token_id(digest))
-            raise self._refusal(_UNPROVED)
+            raise self._refusal(_UNAUTHENTICATED)
         connection.identity, connection.token_hash = found.identity, digest
         self._review_at = min(self._review_at, found.ends_at)
 
@@ -143,7 +143,7 @@ class AccessControl:
             elif found is not None and found.ends_at > now_s:
                 self._review_at = min(self._review_at, found.ends_at)
             elif connection.token_hash:
-                clients.refuse(connection, PermissionDenied(_UNPROVED))
+                clients.refuse(connection, PermissionDenied(_UNAUTHENTICATED))
 
     def _refusal(self, why: str) -> FolkmootError:
         """Return the error for a refused connection. It is retryable if the policy may be stale."""
@@ -185,7 +185,7 @@ class AccessControl:
                 try:
                     check(identity, operation)
                     if type(operation[0]) is int and operation[0] not in directory.resources:
-                        markers |= _without_freight(at, operation)
+                        markers |= _without_arguments(at, operation)
                 except PermissionDenied as error:
                     self._audit_denial(connection, operation[1], error)
                     markers[at] = [DIRECTORY, "deny", [str(error)[:_REASON_MAX], False]]
@@ -232,18 +232,18 @@ class AccessControl:
         # A state machine can also raise PermissionDenied, with arbitrary data.
         data = error.data if type(error.data) is dict else {}
         what = {key: str(data[key]) for key in ("action", "name", "resource") if key in data}
-        self.audit(DENIED, connection, operation=name[:_WORD_MAX], **what)
+        self.audit(DENIED, connection, operation=name[:_OPERATION_NAME_MAX], **what)
 
     # -- admin requests ----------------------------------------------------------------------------
 
-    def check_question(
+    def check_admin_request(
         self, connection: ClientConnection, operation: str, action: str, arguments: list[object]
     ) -> None:
         """Raise PermissionDenied unless the connection may make this admin request.
 
         The "read" right is checked on the name in the first argument, or on METRICS for metrics.
         """
-        if operation not in _OF_SERVERS:
+        if operation not in _SERVER_OPERATIONS:
             self.check_client(connection)
         is_joining = operation == "join" and connection.identity.startswith(NODE)
         # A removed member's certificate must not be able to join under a different name.
@@ -252,7 +252,7 @@ class AccessControl:
             raise PermissionDenied(f"{connection.identity} may join under that name only")
         name = arguments[0] if action == "read" and arguments else EVERYTHING
         name = name if isinstance(name, str) else EVERYTHING
-        name = METRICS if operation in _OF_METRICS else name
+        name = METRICS if operation in _METRICS_OPERATIONS else name
         if action != ANYBODY and not self.policy.allows(connection.identity, action, name):
             error = denied(connection.identity, action, name)
             self._audit_denial(connection, operation, error)
@@ -275,7 +275,7 @@ class AccessControl:
         }
 
 
-def _without_freight(at: int, operation: list[Any]) -> dict[int, list[object]]:
+def _without_arguments(at: int, operation: list[Any]) -> dict[int, list[object]]:
     """Return a small replacement, keyed by position, for a command that is certain to fail.
 
     Such a command needs no rights, so any client could otherwise fill the log with its arguments.

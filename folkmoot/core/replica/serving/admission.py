@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 
 REASON_MAX = 200
 """The maximum length of a marker's error message, which keeps markers small."""
-MANY = 4
+BULK_CHECK_MIN = 4
 """The minimum number of commands in a frame for which bulk validation is worth trying."""
 
 
@@ -74,32 +74,34 @@ def admitted(group: Group, state: Multiplexer, members: MemberTypes) -> Group:
     if not found:
         group.is_checked = True
         return group
-    instead = {at: _instead(group.decoded[at], error) for at, error in found.items() if error}
-    return marked(group, instead) if instead else group
+    replacements = {
+        at: _replacement(group.decoded[at], error) for at, error in found.items() if error
+    }
+    return marked(group, replacements) if replacements else group
 
 
 def _without_codecs(group: Group) -> Group:
     """Remove codec declarations and refuse `set_codec`, which older members may not understand."""
-    instead: dict[int, list[object]] = {}
+    replacements: dict[int, list[object]] = {}
     for position, operation in enumerate(group.decoded):
         reference = operation[0]
         if type(reference) is list and CODEC_KEY in reference[3]:
-            instead[position] = [[*reference[:3], without_claim(reference[3])], *operation[1:]]
+            replacements[position] = [[*reference[:3], without_claim(reference[3])], *operation[1:]]
         elif reference == DIRECTORY and operation[1] == "set_codec":
             text = f"'set_codec' needs feature level {CODEC_LEVEL}. Upgrade all members first."
-            instead[position] = _instead(operation, BadCommand(text))
-    return marked(group, instead) if instead else group
+            replacements[position] = _replacement(operation, BadCommand(text))
+    return marked(group, replacements) if replacements else group
 
 
 def _without_secrets(group: Group) -> Group:
     """Replace the secret in each lease scope with its hash."""
-    instead: dict[int, list[object]] = {}
+    replacements: dict[int, list[object]] = {}
     for position, operation in enumerate(group.decoded):
         if acts_for_lease(operation):
             reference, name, args, (*scope,) = operation
             scope[PROOF_AT] = hash_secret(scope[PROOF_AT])
-            instead[position] = [reference, name, args, scope]
-    return marked(group, instead) if instead else group
+            replacements[position] = [reference, name, args, scope]
+    return marked(group, replacements) if replacements else group
 
 
 def _needing_leases(operations: list[Any]) -> dict[int, BadCommand]:
@@ -135,18 +137,20 @@ def wrong_codecs(operations: list[Any], first: int, directory: Directory) -> dic
 
 
 def _premature(
-    operations: list[Any], state: Multiplexer, doubted: Mapping[int, BadCommand | None]
+    operations: list[Any], state: Multiplexer, errors: Mapping[int, BadCommand | None]
 ) -> dict[int, BadCommand]:
     """Refuse the valid commands that need a higher feature level, and cannot raise it."""
-    directory, in_force = state.directory, level_of(state.levels, PROGRAM)
+    directory, active_level = state.directory, level_of(state.levels, PROGRAM)
     found: dict[int, BadCommand] = {}
-    if in_force >= AUTOMATIC_LEVEL and not directory.level_rules.may_apply(operations, in_force):
+    if active_level >= AUTOMATIC_LEVEL and not directory.level_rules.may_apply(
+        operations, active_level
+    ):
         return found
     for position, (reference, name, args, *_) in enumerate(operations):
-        if position in doubted and not isinstance(doubted[position], _NewerVersion):
+        if position in errors and not isinstance(errors[position], _NewerVersion):
             continue
         rule = command_rule(directory, reference, name)
-        if rule is None or (level := rule.level_for(args)) <= in_force:
+        if rule is None or (level := rule.level_for(args)) <= active_level:
             continue
         if level <= AUTOMATIC_LEVEL:
             text = f"This call of {name!r} needs feature level {level}. Upgrade all members first."
@@ -171,7 +175,7 @@ def refusal(error: CommandError) -> list[object]:
     return [DIRECTORY, "refuse", [str(error)[:REASON_MAX]]]
 
 
-def _instead(operation: list[Any], error: BadCommand) -> list[object]:
+def _replacement(operation: list[Any], error: BadCommand) -> list[object]:
     """Return the replacement for a command: an error marker, or the call at an older version."""
     if isinstance(error, _NewerVersion):
         reference, command, args, *fence = operation
@@ -218,9 +222,13 @@ def doubts(
     """
     directory, differing = state.directory, members.differing
     found: dict[int, BadCommand | None] = {}
-    alone: dict[int, BadCommand | None] = {}
+    aborted: dict[int, BadCommand | None] = {}
     """The commands of an invalid transaction. They must fail too, or each would run on its own."""
-    if len(operations) >= MANY and not differing and _are_alike(operations, directory):
+    if (
+        len(operations) >= BULK_CHECK_MIN
+        and not differing
+        and _is_valid_in_bulk(operations, directory)
+    ):
         return found
     known = directory.resources.get
     for position, operation in enumerate(operations):
@@ -232,20 +240,20 @@ def doubts(
                 if differing:
                     members.check_call(resource.type_name, command, operation[2])
             elif type(reference) is list:
-                _judge_by_name(directory, members, *operation[:3])
-            elif not _is_judged(state, members, *operation[:3]):
+                _validate_by_name(directory, members, *operation[:3])
+            elif not _validate_by_id(state, members, *operation[:3]):
                 found[position] = None
             elif reference == DIRECTORY and operation[1] == TOGETHER:
-                behind = behind_marker(operations, position)
-                _judge_together(directory, operations[behind.start : behind.stop])
+                positions = behind_marker(operations, position)
+                _validate_transaction(directory, operations[positions.start : positions.stop])
         except BadCommand as error:
             found[position] = error
             if operation[:2] == [DIRECTORY, TOGETHER]:
-                alone |= dict.fromkeys(behind_marker(operations, position), error)
-    return found | alone
+                aborted |= dict.fromkeys(behind_marker(operations, position), error)
+    return found | aborted
 
 
-def _are_alike(operations: list[Any], directory: Directory) -> bool:
+def _is_valid_in_bulk(operations: list[Any], directory: Directory) -> bool:
     """Return True if a frame repeats one command on one resource, and every call is valid.
 
     False means that the commands must be validated one by one.
@@ -263,7 +271,7 @@ def _are_alike(operations: list[Any], directory: Directory) -> bool:
     return command is not None and names.count(name) == count and command.fits_all(calls)
 
 
-def _judge_by_name(
+def _validate_by_name(
     directory: Directory, members: MemberTypes, reference: list[Any], name: str, args: list[object]
 ) -> None:
     resource_name, type_name, version, config = reference
@@ -274,10 +282,10 @@ def _judge_by_name(
     command = directory.types.command(resource_name, type_name, name)
     command.check(args)
     members.check_call(type_name, command, args)
-    _check_made(directory, members, resource_name, type_name, version, config)
+    _check_creatable(directory, members, resource_name, type_name, version, config)
 
 
-def _is_judged(
+def _validate_by_id(
     state: Multiplexer, members: MemberTypes, resource_id: int, name: str, args: list[Any]
 ) -> bool:
     """Validate a command that addresses a resource by ID. Return False if the resource is gone."""
@@ -302,7 +310,7 @@ def _is_judged(
         directory.types.check(*args)
         if CODEC_KEY in args[3]:
             raise BadCommand(f"'open' takes no {CODEC_KEY}: send it with a command by name")
-        _check_made(directory, members, *args)
+        _check_creatable(directory, members, *args)
     elif resource is directory.itself and name == "set_rules":
         check_rule(*args)
     return True
@@ -315,7 +323,7 @@ def behind_marker(operations: list[Any], position: int) -> range:
     return range(position + 1, min(position + 1 + count, len(operations)))
 
 
-def _judge_together(directory: Directory, operations: list[Any]) -> None:
+def _validate_transaction(directory: Directory, operations: list[Any]) -> None:
     """Raise BadCommand unless all of a transaction's resource types support transactions."""
     for operation in operations:
         reference, name = operation[0], operation[1]
@@ -328,7 +336,7 @@ def _judge_together(directory: Directory, operations: list[Any]) -> None:
             )
 
 
-def _check_made(
+def _check_creatable(
     directory: Directory,
     members: MemberTypes,
     name: str,
@@ -343,7 +351,7 @@ def _check_made(
     if version > 1 and type_name in directory.types.built_in_levels:
         allowed = max(directory.types.automatic_levels[type_name], members.level(type_name))
         if version > allowed:  # such a resource would prevent a rollback to the last release
-            _check_made(directory, members, name, type_name, allowed, config)
+            _check_creatable(directory, members, name, type_name, allowed, config)
             raise _NewerVersion(allowed)
     found = directory.named(name)
     if found is None or found.type_name != type_name:

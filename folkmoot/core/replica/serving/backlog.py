@@ -34,11 +34,11 @@ about 10 µs: one frame, one operation, one KiB or one closed connection.
 TURN = 4096
 """The work budget of all clients together in one turn."""
 TURN_S = 0.1
-"""The time limit for client frames in one turn, checked every _LOOK_CLIENTS clients. On a busy CPU
+"""The time limit for client frames in one turn, checked after every few dozen clients. On a busy CPU
 even a little work can take long enough to delay Raft messages. With a much lower limit, the fixed
 cost of each turn prevents serving thousands of clients.
 """
-_LOOK_CLIENTS = 64
+_CLIENTS_PER_CLOCK_CHECK = 64
 """How many clients are served between two readings of the clock."""
 
 READ_AHEAD_BYTES, READ_AHEAD_FRAMES = 128 << 10, 256
@@ -46,7 +46,7 @@ READ_AHEAD_BYTES, READ_AHEAD_FRAMES = 128 << 10, 256
 window of a client whose responses are slow.
 """
 
-GREETING_WORK = 10
+HANDSHAKE_WORK = 10
 """The work units charged for a HELLO or a session resume. When a server dies, thousands of clients
 reconnect at once, and they must not delay the messages of the election.
 """
@@ -113,7 +113,9 @@ class Backlog:
         self.meter.work = 0
         ends_at, clock = now + TURN_S, self._local.clock
         for count, connection in enumerate(list(self.waiting), 1):
-            if self.meter.work >= TURN or (count % _LOOK_CLIENTS == 0 and clock() >= ends_at):
+            if self.meter.work >= TURN or (
+                count % _CLIENTS_PER_CLOCK_CHECK == 0 and clock() >= ends_at
+            ):
                 break
             frames = self.waiting.pop(connection, None)
             if frames is None:

@@ -165,7 +165,7 @@ class CommandGate:
             group.decoded = decode_operations(group.payload)
         return marked(group, {sequence - first: _CANCELLED for sequence in found})
 
-    def look_at_held(self, now: float) -> None:
+    def review_held(self, now: float) -> None:
         """Release held sessions that have acknowledged results, and disconnect those that time out.
 
         Half of the result buffer must be free, so that each retry can apply many commands.
@@ -229,6 +229,6 @@ class CommandGate:
     def _refuse(self, connection: ClientConnection, first: int, code: str, why: str) -> None:
         """Refuse all commands from sequence number `first` on, until the client resends them."""
         connection.refused_from = first
-        if connection.reads_behind:
+        if connection.blocked_reads:
             self._read_gate.commands_refused(connection, first)
         connection.send(FrameType.REFUSED_COMMANDS, first, code, why)

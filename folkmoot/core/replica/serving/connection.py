@@ -83,7 +83,7 @@ class ClientConnection:
     """The number of this connection's reads that are not fully answered."""
     read_bytes: int = 0
     """The memory charged for this connection's pending reads."""
-    reads_behind: deque[PendingRead] = attrs.field(factory=deque, repr=False)
+    blocked_reads: deque[PendingRead] = attrs.field(factory=deque, repr=False)
     """Reads that wait for this client's earlier commands to be applied, in arrival order."""
     due_reads: deque[PendingRead] = attrs.field(factory=deque)
     """Reads that can be evaluated, and wait only for buffer space or for earlier output."""
@@ -97,11 +97,11 @@ class ClientConnection:
     """The last sequence number that the latest catch-up with the log covers (feature_gate.py)."""
     current_until: float = attrs.field(default=0.0, kw_only=True)
     """When the catch-up for `current_for` becomes stale. Infinite while it is in progress."""
-    sign: int = 0
+    resume_keep_alive: int = 0
     """The number of the keep-alive that this server sent on behalf of a resuming client, or 0."""
     ended_session: int = 0
     """The last session that ended on this connection. Frames for it may still be in flight."""
-    later: bytes = b""
+    deferred_frame: bytes = b""
     """A LEADER frame that is held back, to be sent together with the next frame."""
     out: list[bytes] = attrs.field(factory=list)
     """The frames that are queued until the next `flush`."""
@@ -134,9 +134,9 @@ class ClientConnection:
         """Queue an encoded frame for the end of the turn."""
         if not self.out:
             self.unflushed.append(self)
-        if self.later:
-            self.out.append(self.later)
-            self.later = b""
+        if self.deferred_frame:
+            self.out.append(self.deferred_frame)
+            self.deferred_frame = b""
         self.out.append(frame)
 
     def next_frame(self) -> bytes | None:
@@ -144,8 +144,8 @@ class ClientConnection:
         delivery, frame = self.delivery, None
         if delivery is not None:
             session = delivery.session
-            told_all = delivery.next_sequence > session.sequence
-            if not told_all or session.events.last > delivery.event_index:
+            sent_all = delivery.next_sequence > session.sequence
+            if not sent_all or session.events.last > delivery.event_index:
                 frame = delivery.next_frame()
         if frame is None and self.ending:
             frame, self.ending, self.delivery = self.ending, b"", None

@@ -56,12 +56,12 @@ class ConnectionTable:
         for forget in self.on_closed:
             forget(connection)
 
-    def send_away(self, count: int) -> None:
+    def disconnect_sessions(self, count: int) -> None:
         """Disconnect up to `count` clients, which resume their sessions on other servers."""
         for connection in list(self.by_session.values())[:count]:
             self.refuse(connection, Unavailable("this server is drained"))
 
-    def cluster_begun(self) -> None:
+    def cluster_formed(self) -> None:
         """Make clients reconnect, so that they learn the ID of the newly founded cluster."""
         for connection in list(self.connections):
             if connection.greeted:

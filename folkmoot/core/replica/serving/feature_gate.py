@@ -57,7 +57,7 @@ class _Rewrite(NamedTuple):
 class _Call:
     """One command, with the level rules that it triggers above the active feature level."""
 
-    def __init__(self, directory: Directory, operation: list[Any], in_force: int) -> None:
+    def __init__(self, directory: Directory, operation: list[Any], active_level: int) -> None:
         self._directory = directory
         self._operation = operation
         reference, name, args = operation[:3]
@@ -65,10 +65,12 @@ class _Call:
         self._target = target = operation[self._name_at]
         self._resource = directory.referred_to(target)
         rule = command_rule(directory, reference, name)
-        self._rule = rule if rule is not None and rule.level_for(args) > in_force else None
+        self._rule = rule if rule is not None and rule.level_for(args) > active_level else None
         self._settings: dict[str, LevelRule] = {}
         if type(target) is list:
-            self._settings = directory.level_rules.settings_above(in_force, target[1], target[3])
+            self._settings = directory.level_rules.settings_above(
+                active_level, target[1], target[3]
+            )
         self.is_gated = bool(self._rule or self._settings)
 
     @property
@@ -132,11 +134,13 @@ class FeatureGate:
         The rest of the frame is deferred.
         """
         state = self._local.multiplexer
-        in_force = level_of(state.levels, PROGRAM)
-        self.is_needed = in_force < PROGRAM_LEVEL
-        if not self.is_needed or not state.directory.level_rules.may_apply(group.decoded, in_force):
+        active_level = level_of(state.levels, PROGRAM)
+        self.is_needed = active_level < PROGRAM_LEVEL
+        if not self.is_needed or not state.directory.level_rules.may_apply(
+            group.decoded, active_level
+        ):
             return group
-        calls = [_Call(state.directory, one, in_force) for one in group.decoded]
+        calls = [_Call(state.directory, one, active_level) for one in group.decoded]
         if not any(call.is_gated for call in calls):
             return group
         rewrites = [*self._rewrites(connection, group, calls, now)]

@@ -19,7 +19,7 @@ from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.membership.handshake import PeerHandshake
 from folkmoot.core.replica.membership.lifecycle import MemberLifecycle
 from folkmoot.core.replica.serving.access_control import AccessControl
-from folkmoot.core.replica.serving.backlog import GREETING_WORK, WorkMeter
+from folkmoot.core.replica.serving.backlog import HANDSHAKE_WORK, WorkMeter
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
 
@@ -52,8 +52,8 @@ class ClientHandshake:
 
     def hello(self, connection: ClientConnection, body: bytes, now: float) -> None:
         """Validate a HELLO frame, and answer with WELCOME."""
-        self._meter.work += GREETING_WORK
-        version, role, cluster_id, _, told = decode(FrameType.HELLO, body)
+        self._meter.work += HANDSHAKE_WORK
+        version, role, cluster_id, _, announced = decode(FrameType.HELLO, body)
         if version != PROTOCOL_VERSION:
             raise RemoteProtocolError(
                 f"the client speaks protocol version {version}, this server {PROTOCOL_VERSION}"
@@ -64,7 +64,7 @@ class ClientHandshake:
             )
         if not connection.greeted:
             self._access_control.identify(
-                connection, told.get("token") if type(told) is dict else 0
+                connection, announced.get("token") if type(announced) is dict else 0
             )
         # Clients of a cluster that was recovered as this one may connect, with a new session.
         succeeds = self._lifecycle.succeeds
@@ -85,8 +85,8 @@ class ClientHandshake:
         # Round the session count up to a power of two, so that the cached frame rarely changes.
         sessions = 1 << len(self._local.multiplexer.sessions).bit_length()
         leader, others = self._peer_handshake.leader_fields(), self._others()
-        made_of = (self._lifecycle.cluster_id, *leader, sessions, others)
-        if self._welcome[0] != made_of:
+        cache_key = (self._lifecycle.cluster_id, *leader, sessions, others)
+        if self._welcome[0] != cache_key:
             limits = limits_for_clients(self._local.config.limits) | {
                 "cluster": self._local.config.cluster,
                 "members": others,
@@ -104,7 +104,7 @@ class ClientHandshake:
                 limits["keep_alives_per_s"] = KEEP_ALIVES_PER_S
             fields = (PROTOCOL_VERSION, self._lifecycle.cluster_id, self._local.node_id)
             frame = encode(FrameType.WELCOME, *fields, *leader, limits)
-            self._welcome = (made_of, frame)
+            self._welcome = (cache_key, frame)
         return self._welcome[1]
 
     def _others(self) -> list[str]:
@@ -128,6 +128,6 @@ class ClientHandshake:
         frame = encode(FrameType.LEADER, *self._peer_handshake.leader_fields())
         for connection in self._table.connections:
             if connection.is_resuming:
-                connection.later = frame
+                connection.deferred_frame = frame
             elif connection.greeted:
                 connection.put(frame)

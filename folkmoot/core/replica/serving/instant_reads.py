@@ -76,7 +76,7 @@ class InstantReads:
             or connection.link.is_full
             or answers.ready
             or answers.unflushed
-            or (began := local.clock()) >= self._timer.look_at
+            or (began := local.clock()) >= self._timer.poll_at
         ):
             return False
         if self._busy_s >= TURN_S:

@@ -40,6 +40,6 @@ class LoadGauge:
             self._sampled_at, self._busy_s = now, self._counts.busy_s
         return (
             self._may_be_saturated
-            or self._outstanding.is_crowded
+            or self._outstanding.has_backlog
             or now < self._meter.deferred_at + DEFERRED_S
         )

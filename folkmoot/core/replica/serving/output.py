@@ -36,7 +36,7 @@ _FRAME_BYTES_MIN = 2 << 10
 """The overhead charged per frame against the byte limits, as building one takes about 10 µs."""
 RESUMED_MAX = 256
 """The maximum number of due reads and session resumes that one turn takes from the read queue."""
-_LOOK_WRITES = 32
+_WRITES_PER_CLOCK_CHECK = 32
 """How many links are written to between two readings of the clock."""
 
 
@@ -81,7 +81,7 @@ class ClientOutput:
     def is_behind(self) -> bool:
         """Whether output remains that needs another turn immediately."""
         reads = self._reads
-        are_reads_left = self._are_reads_left and reads.count > 0 and reads.are_near
+        are_reads_left = self._are_reads_left and reads.count > 0 and reads.may_be_due
         return bool(self.ready or self.unflushed or are_reads_left)
 
     def news(self, connection: ClientConnection) -> None:
@@ -102,7 +102,7 @@ class ClientOutput:
     def turn(self) -> None:
         """Send pending output within the turn's limits, with one write per connection."""
         reads = self._reads
-        if reads.count and reads.are_near:
+        if reads.count and reads.may_be_due:
             self._take_due_reads()
         unfinished: list[ClientConnection] = []
         left_bytes = TURN_BYTES
@@ -111,13 +111,15 @@ class ClientOutput:
             connection = next(iter(self.ready))
             del self.ready[connection]
             if not connection.link.is_full:
-                left_bytes -= self._tell(connection, unfinished)
+                left_bytes -= self._queue_output(connection, unfinished)
         self.flush()
         for connection in unfinished:
             if not connection.link.is_full and connection in self._table.connections:
                 self.ready[connection] = None
 
-    def _tell(self, connection: ClientConnection, unfinished: list[ClientConnection]) -> int:
+    def _queue_output(
+        self, connection: ClientConnection, unfinished: list[ClientConnection]
+    ) -> int:
         """Queue a connection's next frames. Return the bytes to charge to the turn's budget."""
         size_bytes = 0
         while size_bytes < PULL_BYTES:
@@ -131,7 +133,7 @@ class ClientOutput:
             connection.put(frame)
             size_bytes += len(frame)
             if self.ready or connection.due_reads:
-                self._look_at_clock()
+                self._check_deadline()
         if size_bytes >= PULL_BYTES or connection.due_reads:
             unfinished.append(connection)
         return size_bytes
@@ -147,7 +149,7 @@ class ClientOutput:
         if connection.identity:
             query = partial(self._access_control.query, connection)
         timings, began = self._timings, self._local.clock()
-        frame = read.next_frame(query, multiplexer.index, self._look_at_clock)
+        frame = read.next_frame(query, multiplexer.index, self._check_deadline)
         now = self._local.clock()
         if now - began >= DELAY_MIN_S:
             timings.delayed(Delay.ANSWERING, began, now)
@@ -160,7 +162,7 @@ class ClientOutput:
                 timings.was_slow("read", read.session_id, read.arrived_at, now)
         return frame
 
-    def _look_at_clock(self) -> bool:
+    def _check_deadline(self) -> bool:
         """Return whether TURN_S has passed since the first call in this turn."""
         now = self._local.clock()
         if not self._ends_at:
@@ -172,7 +174,7 @@ class ClientOutput:
         """Move the reads that can now be evaluated to their connections, or run their callbacks."""
         multiplexer, reads = self._local.multiplexer, self._reads
         if reads.leased:
-            reads.leases_looked_at(
+            reads.resolve_leased(
                 multiplexer.index, is_valid=self._local.raft.lease_valid(self._local.clock())
             )
         due = reads.due(multiplexer.index, RESUMED_MAX)
@@ -185,7 +187,7 @@ class ClientOutput:
             if read.then is not None:
                 reads.done(read)
                 read.then()
-            elif read.is_question or read.resume is not None:
+            elif read.is_admin_request or read.resume is not None:
                 reads.done(read)
                 self._on_current(read)
             else:
@@ -200,7 +202,7 @@ class ClientOutput:
             done += 1
             if connection.link.is_full and connection in self._table.connections:
                 self._note_full(connection)  # only for connections that are still open
-            if done % _LOOK_WRITES == 0:
+            if done % _WRITES_PER_CLOCK_CHECK == 0:
                 now = self._local.clock()
                 ends_at = ends_at or now + TURN_S
                 if now >= ends_at:
@@ -210,8 +212,8 @@ class ClientOutput:
     def send(self, connection: ClientConnection, frame: bytes) -> None:
         """Write one frame between turns, to a connection that has no other pending output."""
         link = connection.link
-        link.send(connection.later + frame)
-        connection.later = b""
+        link.send(connection.deferred_frame + frame)
+        connection.deferred_frame = b""
         if link.is_full and connection in self._table.connections:
             self._note_full(connection)
 

@@ -29,7 +29,7 @@ from folkmoot.core.types import Consistency
 
 _BEYOND_ALL = 1 << 64
 """A sequence number that is higher than any that a frame can contain."""
-_DOES_IT_SERVE = [[DIRECTORY, "count", []]]
+_LIVENESS_PROBE = [[DIRECTORY, "count", []]]
 """The read that clients use as a liveness probe. It is exempt from rate quotas."""
 _CONSISTENCIES = {level.value: level for level in Consistency}
 
@@ -81,7 +81,7 @@ class ReadGate:
             access_control.check_client(connection)
             if access_control.must_catch_up(connection):
                 level = Consistency.LINEARIZABLE
-            if overload is None and operations != _DOES_IT_SERVE:
+            if overload is None and operations != _LIVENESS_PROBE:
                 overload = access_control.spend(connection, count, now)
         if overload is not None:
             if connection.link.is_full:
@@ -90,7 +90,7 @@ class ReadGate:
             errors = [[at, *error_fields(overload)] for at in range(count)]
             connection.send(FrameType.READ_RESULTS, request_id, 0, [None] * count, errors)
             return
-        self.make_room_for(read)
+        self.evict_for(read)
         self._reads.take(read, operations, self._local.config.limits)
         if level is Consistency.SEQUENTIAL:
             sequence = self._sequence_of(connection.session_id)
@@ -124,18 +124,18 @@ class ReadGate:
         session = self._local.multiplexer.sessions.get(session_id)
         return _BEYOND_ALL if session is None else session.sequence
 
-    def let_reads_go(self, connection: ClientConnection) -> None:
+    def release_reads(self, connection: ClientConnection) -> None:
         """Release a connection's reads whose preceding commands were applied, or never will be."""
         sequence = self._sequence_of(connection.session_id)
         reads, commit_index = self._reads, self._local.raft.commit_index
-        reads.session_came(connection, sequence, commit_index)
+        reads.session_advanced(connection, sequence, commit_index)
 
     def commands_refused(self, connection: ClientConnection, first: int) -> None:
         """Release the reads that waited for commands from sequence `first` on."""
         self._reads.refused(connection, first)
-        self.let_reads_go(connection)
+        self.release_reads(connection)
 
-    def make_room_for(self, read: PendingRead) -> None:
+    def evict_for(self, read: PendingRead) -> None:
         """Disconnect a client if `read` would exceed the server's memory limit for pending reads.
 
         The victim is the connection that uses the most, within the origin that uses the most.

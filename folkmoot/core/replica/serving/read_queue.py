@@ -42,7 +42,7 @@ from folkmoot.transport.codec import elements, pack_answer
 Query = Callable[[int, list[Any]], Any]
 """Evaluates one query for a session against the current state. Raises only CommandError."""
 
-_DECODED = 80
+_DECODED_RATIO = 80
 """The worst-case ratio of a frame's decoded size to its encoded size (see transport/codec.py)."""
 DECODED_BYTES_MAX = 4 << 20
 """Once pending reads use this much memory, further ones are kept only in encoded form."""
@@ -69,7 +69,7 @@ class PendingRead:
     """How many operations have not been answered."""
     resume: tuple[int, bytes, int, int] | None = None
     """The fields of a RESUME_SESSION request, if that is waiting here instead of a read."""
-    is_question: bool = attrs.field(default=False, kw_only=True)
+    is_admin_request: bool = attrs.field(default=False, kw_only=True)
     """Whether `body` is an ADMIN request, which waits here for the latest access rules."""
     then: Callable[[], None] | None = attrs.field(default=None, kw_only=True)
     """If set, a function to call once this server has caught up, instead of evaluating a read."""
@@ -140,7 +140,7 @@ class ReadQueue:
     """The number of reads that are not fully answered."""
     size_bytes: int = 0
     """The memory charged for all pending reads."""
-    _left_bytes: int = 0
+    _abandoned_bytes: int = 0
     """The total size of the reads that disconnected clients have left since the last `_sweep`."""
     _number: int = 0
     _token: int = 0
@@ -166,7 +166,7 @@ class ReadQueue:
         The decoded operations are kept only if they fit in DECODED_BYTES_MAX and leave half of the
         client's allowance free.
         """
-        decoded_bytes = _DECODED * len(read.body)
+        decoded_bytes = _DECODED_RATIO * len(read.body)
         own_bytes = limits.read_bytes_max // 2 - read.connection.read_bytes
         if decoded_bytes <= min(DECODED_BYTES_MAX - self.size_bytes, own_bytes - read.size_bytes):
             read.operations = iter(operations)
@@ -184,7 +184,7 @@ class ReadQueue:
         read.connection.reads_waiting -= 1
 
     @property
-    def are_near(self) -> bool:
+    def may_be_due(self) -> bool:
         """Whether any read is confirmed or under a lease, and so may be answered in this turn."""
         return bool(self._confirmed or self.leased)
 
@@ -213,24 +213,24 @@ class ReadQueue:
     def add_sequential(self, read: PendingRead, sequence: int, commit_index: int) -> None:
         """Queue a sequential read. `sequence` is its session's last applied sequence number."""
         if read.after_sequence > sequence:
-            read.connection.reads_behind.append(read)
+            read.connection.blocked_reads.append(read)
         elif read.at_least > commit_index:
             self.unconfirmed.append(read)
         else:
             self.add_confirmed(read)
 
-    def session_came(self, connection: Any, sequence: int, commit_index: int) -> None:
+    def session_advanced(self, connection: Any, sequence: int, commit_index: int) -> None:
         """Release a connection's reads that waited for commands up to `sequence`."""
-        behind = connection.reads_behind
-        while behind and behind[0].after_sequence <= sequence:
-            self.add_sequential(behind.popleft(), sequence, commit_index)
+        blocked = connection.blocked_reads
+        while blocked and blocked[0].after_sequence <= sequence:
+            self.add_sequential(blocked.popleft(), sequence, commit_index)
 
     def add_confirmed(self, read: PendingRead) -> None:
         """Queue a read that waits only for its `at_least` index to be applied."""
         self._number += 1
         heapq.heappush(self._confirmed, (read.at_least, self._number, read))
 
-    def leases_looked_at(self, applied: int, *, is_valid: bool) -> None:
+    def resolve_leased(self, applied: int, *, is_valid: bool) -> None:
         """Confirm the lease reads at index `applied`, or make them linearizable without a lease."""
         leased, self.leased = self.leased, []
         if not is_valid:
@@ -262,7 +262,7 @@ class ReadQueue:
 
         A later refusal never starts at a lower sequence number, so each read is adjusted only once.
         """
-        for read in reversed(connection.reads_behind):
+        for read in reversed(connection.blocked_reads):
             if read.after_sequence < first_sequence:
                 break
             read.after_sequence = first_sequence - 1
@@ -275,21 +275,24 @@ class ReadQueue:
         """
         self.count -= connection.reads_waiting
         self.size_bytes -= connection.read_bytes
-        self._left_bytes += connection.read_bytes
+        self._abandoned_bytes += connection.read_bytes
         connection.read_bytes = connection.reads_waiting = 0
-        connection.reads_behind.clear()
-        if self._left_bytes > self.size_bytes:
+        connection.blocked_reads.clear()
+        if self._abandoned_bytes > self.size_bytes:
             self._sweep()
 
     def _sweep(self) -> None:
         """Remove the reads of all disconnected clients."""
-        self._left_bytes = 0
-        self.unconfirmed, self.leased = _living(self.unconfirmed), _living(self.leased)
-        rounds = {token: _living(reads) for token, reads in self.rounds.items()}
+        self._abandoned_bytes = 0
+        self.unconfirmed, self.leased = (
+            _still_connected(self.unconfirmed),
+            _still_connected(self.leased),
+        )
+        rounds = {token: _still_connected(reads) for token, reads in self.rounds.items()}
         self.rounds = {token: reads for token, reads in rounds.items() if reads}
         self._confirmed = [item for item in self._confirmed if item[2].connection.reads_waiting]
         heapq.heapify(self._confirmed)
 
 
-def _living(reads: list[PendingRead]) -> list[PendingRead]:
+def _still_connected(reads: list[PendingRead]) -> list[PendingRead]:
     return [read for read in reads if read.connection.reads_waiting]

@@ -25,7 +25,7 @@ from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.process_watch import ProcessWatch
 from folkmoot.core.replica.routing import Router
 from folkmoot.core.replica.serving.access_control import AccessControl
-from folkmoot.core.replica.serving.backlog import GREETING_WORK, WorkMeter
+from folkmoot.core.replica.serving.backlog import HANDSHAKE_WORK, WorkMeter
 from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
 from folkmoot.core.replica.serving.load_gauge import LoadGauge
@@ -42,7 +42,7 @@ DISCONNECTED_MAX = 10_000
 """How many of the most recent disconnections are remembered, to explain expired sessions."""
 ELSEWHERE_MS = 1000
 """A session that was active this long after disconnecting must have moved to another server."""
-_OWN_SIGNS = 1 << 62
+_SERVER_KEEP_ALIVES = 1 << 62
 """The lowest number of the keep-alives that servers send on behalf of resuming clients."""
 
 
@@ -105,7 +105,7 @@ class ClientSessions:
 
         This server may lag behind the client's previous one, so it catches up with the log first.
         """
-        self._meter.work += GREETING_WORK
+        self._meter.work += HANDSHAKE_WORK
         session_id, secret, event_index, first_sequence = decode(FrameType.RESUME_SESSION, body)
         _check_secret(secret)
         self._access_control.check_client(connection)
@@ -157,9 +157,9 @@ class ClientSessions:
             session.sequence,
         )
         self._answers.news(connection)
-        self._keep_resumed(connection)
+        self._renew_resumed(connection)
 
-    def _keep_resumed(self, connection: ClientConnection) -> None:
+    def _renew_resumed(self, connection: ClientConnection) -> None:
         """Queue a keep-alive on behalf of a client that has just resumed its session.
 
         The request shows that the client was alive, and this saves a frame from each of the
@@ -168,8 +168,10 @@ class ClientSessions:
         """
         session_id = connection.session_id
         moment = int(self._local.clock() * 1_000_000)
-        connection.sign = _OWN_SIGNS + (moment << 8 | self._local.node_id & 0xFF)
-        self._outstanding.keep_alives[session_id] = [session_id, 0, 0, connection.sign]
+        connection.resume_keep_alive = _SERVER_KEEP_ALIVES + (
+            moment << 8 | self._local.node_id & 0xFF
+        )
+        self._outstanding.keep_alives[session_id] = [session_id, 0, 0, connection.resume_keep_alive]
         self._router.keep_alive(session_id)
 
     def _attach(
@@ -205,8 +207,8 @@ class ClientSessions:
         """Schedule delivery of a session's new results or events, if it is connected here."""
         connection = self._table.by_session.get(session_id)
         if connection is not None:
-            if connection.reads_behind:
-                self._read_gate.let_reads_go(connection)
+            if connection.blocked_reads:
+                self._read_gate.release_reads(connection)
             self._answers.news(connection)
 
     def session_opened(self, opened: Opened) -> None:
@@ -247,8 +249,8 @@ class ClientSessions:
         if connection is None:
             return
         number = kept.number
-        if number >= _OWN_SIGNS:
-            if number != connection.sign:
+        if number >= _SERVER_KEEP_ALIVES:
+            if number != connection.resume_keep_alive:
                 return
             number = RESUMED
         connection.put(kept_frame(number, kept.index, len(self._local.multiplexer.sessions)))
@@ -261,7 +263,7 @@ class ClientSessions:
         if connection is not None:
             connection.session_id = connection.resumed_at = connection.refused_from = 0
             connection.ended_session = ended.session_id
-            self._read_gate.let_reads_go(connection)
+            self._read_gate.release_reads(connection)
             connection.ending = encode(
                 FrameType.SESSION_ENDED, ended.session_id, ended.reason, ended.index
             )

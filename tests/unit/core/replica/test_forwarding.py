@@ -73,7 +73,7 @@ def test_clients_that_come_and_go_do_not_fill_what_waits_for_room() -> None:
         opening = b"secret %d" % session_id
         outstanding.add_open(opening, Group(Kind.OPEN_SESSION, 1, opening))
         outstanding.forget_open(opening)
-    assert outstanding.size_bytes == outstanding.under_way_bytes == 0
+    assert outstanding.size_bytes == outstanding.in_flight_bytes == 0
     assert outstanding.take("leader", 0.0) == []
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.replica.outstanding_commands import (
+    IN_FLIGHT_BYTES,
     ROUND_BYTES,
-    UNDER_WAY_BYTES,
     OutstandingCommands,
 )
 from tests.support.replica.links import opened
@@ -157,7 +157,7 @@ def test_no_more_is_on_its_way_than_a_newcomer_can_stand_behind() -> None:
     outstanding = crowded(10, 30)
     taken = take_all(outstanding)
     assert (
-        UNDER_WAY_BYTES <= BIG * len(taken) == outstanding.under_way_bytes < UNDER_WAY_BYTES + BIG
+        IN_FLIGHT_BYTES <= BIG * len(taken) == outstanding.in_flight_bytes < IN_FLIGHT_BYTES + BIG
     )
     outstanding.attach(99, 1)
     small = commands()
@@ -202,6 +202,6 @@ def test_what_was_applied_before_it_had_its_turn_is_not_routed() -> None:
     outstanding.add_close(1, closing)
     take_all(outstanding)
     outstanding.answered(1, 60, 0.1)
-    assert outstanding.under_way_bytes == outstanding.size_bytes == 0
+    assert outstanding.in_flight_bytes == outstanding.size_bytes == 0
     assert outstanding.take("leader 1", 0.1) == [closing]
     assert not outstanding.is_behind

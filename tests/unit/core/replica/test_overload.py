@@ -11,8 +11,8 @@ from folkmoot.core.protocol.batch import Group, Kind
 from folkmoot.core.replica.outstanding_commands import (
     BATCH_BYTES_MIN,
     BATCH_S,
+    IN_FLIGHT_BATCHES,
     ROUND_BYTES,
-    UNDER_WAY_BATCHES,
     OutstandingCommands,
 )
 from folkmoot.core.state.machine import Context, Registry, command
@@ -62,7 +62,7 @@ def test_no_batch_holds_heartbeats_up_and_little_stands_before_a_sign_of_life(
         )
         member.write()
     assert most_at_once <= 2 * PER_BATCH
-    assert most_under_way <= UNDER_WAY_BATCHES * PER_BATCH + 2
+    assert most_under_way <= IN_FLIGHT_BATCHES * PER_BATCH + 2
 
 
 def test_one_small_command_that_takes_long_slows_no_others_down(world: Members) -> None:

@@ -15,7 +15,7 @@ from folkmoot.core.raft import Role
 from folkmoot.core.replica.local_member import LocalMember
 from folkmoot.core.replica.outstanding_commands import OutstandingCommands
 from folkmoot.core.replica.routing import Counts, Router
-from folkmoot.core.replica.session_expiry import GRANTED_MAX_S, SessionExpiry
+from folkmoot.core.replica.session_expiry import GRACE_MAX_S, SessionExpiry
 from folkmoot.core.state.sessions import encode_keep_alive
 from folkmoot.core.types import NodeId
 from tests.support.core.members import Members
@@ -63,7 +63,7 @@ def forward(router: Router, *sequences: int) -> list[int]:
         for sequence in sequences
     ]
     router.take_forwarded(NodeId(2), groups)
-    router.route(0.0, is_look=False)
+    router.route(0.0, is_maintenance=False)
     return [
         sequence for sequence, group in zip(sequences, groups, strict=True) if group in proposed
     ]
@@ -111,7 +111,7 @@ def test_a_sign_of_life_waits_for_a_heartbeat_if_that_is_a_tenth_of_the_timeout(
     router = new_router(NewLeader(is_leader_ready=True), SimpleNamespace(sessions={7: session}))
     router.take_forwarded(NodeId(2), [encode_keep_alive([[7, 0, 0, 1]])])
     assert router.is_due is not waits
-    router.route(0.0, is_look=False)
+    router.route(0.0, is_maintenance=False)
     assert bool(router.raft.proposed) is not waits  # type: ignore[attr-defined]
 
 
@@ -142,4 +142,4 @@ def test_a_server_that_was_suspended_grants_its_sessions_a_few_seconds() -> None
     raft: Any = NewLeader()
     expiry = SessionExpiry(raft)
     expiry.grant(0.0, 12 * 3600.0)
-    assert expiry._hold_until == raft.leader_time(0.0) + GRANTED_MAX_S * 1000
+    assert expiry._hold_until == raft.leader_time(0.0) + GRACE_MAX_S * 1000

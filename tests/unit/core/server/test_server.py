@@ -39,7 +39,7 @@ async def test_what_an_answer_of_the_disk_gives_to_do_is_done_in_the_same_turn()
         server = Server(NodeConfig(), Registry.of([]), files, transport, clock=lambda: NOW)
         await tasks.start(server.run)
         replica = server.replica
-        while replica.timer.look_at <= NOW:
+        while replica.timer.poll_at <= NOW:
             await answer(server)
         await answer(server, lambda: setattr(replica.space, "measure_at", NOW))
         assert replica.space.measure_at > NOW
@@ -59,7 +59,7 @@ async def test_a_server_stops_also_where_closing_its_log_fails() -> None:
     async with MemoryTransport(MemoryNetwork()) as transport, anyio.create_task_group() as tasks:
         server = Server(NodeConfig(), Registry.of([]), files, transport, clock=lambda: NOW)
         await tasks.start(run)
-        while server.replica.timer.look_at <= NOW:
+        while server.replica.timer.poll_at <= NOW:
             await answer(server)
         files.fail("sync")
         with anyio.fail_after(5):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from folkmoot.core.errors import Overloaded
-from folkmoot.core.replica.membership.changes import TRANSFER_REST
+from folkmoot.core.replica.membership.changes import TRANSFER_COOLDOWN
 from tests.support.core.members import Members
 
 
@@ -21,7 +21,7 @@ def test_leadership_that_was_moved_stays_for_a_while() -> None:
     second = world.elect()
     with pytest.raises(Overloaded, match="ask again in"):
         second.replica.member_requests.transfer_leader(world.now, first.node_id)
-    world.run(TRANSFER_REST * second.replica.config.raft.election_timeout_s)
+    world.run(TRANSFER_COOLDOWN * second.replica.config.raft.election_timeout_s)
     assert world.leader is second
     second.replica.member_requests.transfer_leader(world.now, first.node_id)
     world.until(lambda: world.leader_id == first.node_id)

@@ -28,7 +28,7 @@ ROOMY = StorageConfig(segment_bytes=1 << 18, reserve_bytes=1 << 20)
 def quiet(world: Members) -> Replica:
     """The leader, when its next turns ask nobody."""
     replica = world.elect().replica
-    world.until(lambda: replica.timer.look_at > world.now + 5 * STEP_S)
+    world.until(lambda: replica.timer.poll_at > world.now + 5 * STEP_S)
     return replica
 
 
@@ -65,7 +65,7 @@ def test_what_is_rare_is_seen_to_at_once(happens: Callable[[Replica, float], Any
     world = started()
     replica = quiet(world)
     happens(replica, world.now)
-    assert replica.timer.look_at <= world.now
+    assert replica.timer.poll_at <= world.now
 
 
 def test_what_was_read_back_for_a_follower_does_not_wait_for_a_heartbeat() -> None:
@@ -92,10 +92,10 @@ def test_of_what_clients_send_only_the_rare_is_a_reason_to_look() -> None:
     client.send(client.commands(ADD))
     client.acknowledge()
     replica.clients.backlog.turn(world.now, replica.clients.frames)
-    assert replica.timer.look_at > world.now
+    assert replica.timer.poll_at > world.now
     client.tell(encode(FrameType.CLOSE_SESSION, client.session_id))
     replica.clients.backlog.turn(world.now, replica.clients.frames)
-    assert replica.timer.look_at <= world.now
+    assert replica.timer.poll_at <= world.now
 
 
 def test_what_other_members_forward_is_no_reason_to_look() -> None:
@@ -113,7 +113,7 @@ def test_what_other_members_forward_is_no_reason_to_look() -> None:
     for _ in range(2):
         world.step()
     assert replica.raft.last_index == last_index + 2
-    assert replica.timer.look_at > world.now
+    assert replica.timer.poll_at > world.now
 
 
 @pytest.mark.parametrize("count", [1, 3])

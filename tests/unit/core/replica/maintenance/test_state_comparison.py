@@ -335,7 +335,7 @@ def test_equal_sizes_do_not_end_an_alarm() -> None:
 
 def test_one_that_was_slow_to_read_rests_for_a_while(monkeypatch: Any) -> None:
     monkeypatch.setattr(state_comparison, "SLOW_S", 0.0)
-    monkeypatch.setattr(state_comparison, "REST_MS", 5 * ROUND_MS)
+    monkeypatch.setattr(state_comparison, "SKIP_MS", 5 * ROUND_MS)
     world = cluster()
     Cell.read.clear()
     rounds(world, 7)

@@ -14,8 +14,8 @@ from folkmoot.core.raft import Role
 from folkmoot.core.raft.membership import MemberInfo
 from folkmoot.core.raft.messages import VoteRequest
 from folkmoot.core.replica.member_frames import FORWARD, decode_consensus
-from folkmoot.core.replica.membership.changes import GIVE_UP_S, TRANSFER_REST
-from folkmoot.core.replica.membership.lifecycle import SPOKEN_TO_S
+from folkmoot.core.replica.membership.changes import CATCH_UP_TIMEOUT_S, TRANSFER_COOLDOWN
+from folkmoot.core.replica.membership.lifecycle import JOIN_SILENCE_MAX_S
 from folkmoot.core.types import NodeId
 from tests.support.core.known import known_by
 from tests.support.core.members import REGISTRY, STEP_S, Members, OneMember, Wired
@@ -94,9 +94,9 @@ def test_the_next_leader_goes_on_with_a_newcomer() -> None:
 def test_a_newcomer_that_does_not_come_closer_is_given_up_with_the_reason() -> None:
     world = cluster()
     world.join().kill()
-    world.run(GIVE_UP_S / 2)
+    world.run(CATCH_UP_TIMEOUT_S / 2)
     assert present(world).learners == {4}
-    world.run(GIVE_UP_S)
+    world.run(CATCH_UP_TIMEOUT_S)
     assert present(world).members.keys() == {1, 2, 3}
     assert "member 4 was abandoned because it did not catch up" in news(world)[-1]
 
@@ -170,7 +170,7 @@ def test_a_newcomer_that_dies_as_it_has_caught_up_takes_no_majority_away() -> No
     world = cluster(1)
     newcomer = world.join()
     world.until(lambda: present(world).learners)
-    while changes(world)._asked.voters != {1, 2}:  # it is close, and asked once more
+    while changes(world)._quorum_check.voters != {1, 2}:  # it is close, and asked once more
         world.step()
     newcomer.kill()
     world.put("after", 1)
@@ -244,7 +244,7 @@ def test_who_says_that_it_is_where_another_one_is_is_not_believed() -> None:
     """Reproduces a copied unit file that cut two members off."""
     world = cluster()
     wrong, right = [n for n in (1, 2, 3) if n != world.leader_id]
-    told = changes(world)._peer_handshake.told
+    told = changes(world)._peer_handshake.announced
     told[NodeId(wrong)] = attrs.evolve(
         told[NodeId(wrong)], peer_address=told[NodeId(right)].peer_address
     )
@@ -359,7 +359,7 @@ def test_a_learner_that_is_promoted_while_it_is_away_stays_a_learner() -> None:
     reader.kill()
     world.run(1)
     begin(world, lambda: changes(world).promote(world.now, 2, present(world).index, 0))
-    world.run(2 * GIVE_UP_S)
+    world.run(2 * CATCH_UP_TIMEOUT_S)
     assert present(world).learners == {2}
     assert not present(world).members[NodeId(2)].will_vote
     assert "It stays a learner" in news(world)[-1]
@@ -421,7 +421,7 @@ def test_a_newcomer_that_no_member_speaks_to_stops() -> None:
     world = cluster(1)
     newcomer = world.join()
     world.pass_on = lambda one: [] if newcomer.node_id in (one.sender, one.target) else [one]
-    world.run(GIVE_UP_S + SPOKEN_TO_S)
+    world.run(CATCH_UP_TIMEOUT_S + JOIN_SILENCE_MAX_S)
     assert newcomer.node_id not in present(world).members
     assert "no member has contacted this server for 120 s" in reason(newcomer)
 
@@ -433,7 +433,7 @@ def test_a_newcomer_waits_for_a_snapshot_that_takes_long() -> None:
     newcomer = world.join()
     world.until(lambda: newcomer.replica.snapshots.install.phase == "restoring")
     newcomer.replica.snapshots.install._steps = repeat(0)
-    world.run(SPOKEN_TO_S + 5)
+    world.run(JOIN_SILENCE_MAX_S + 5)
     assert newcomer.replica.lifecycle.not_a_member is None
     assert newcomer.node_id in present(world).members
 
@@ -444,7 +444,9 @@ def test_a_newcomer_without_room_for_the_snapshot_is_given_up() -> None:
     world.start(1, 2)
     newcomer = world.join()
     newcomer.files.capacity_bytes = used_bytes(newcomer) + 5000
-    world.until(lambda: newcomer.node_id not in present(world).members, seconds=GIVE_UP_S + 5)
+    world.until(
+        lambda: newcomer.node_id not in present(world).members, seconds=CATCH_UP_TIMEOUT_S + 5
+    )
 
 
 def test_who_answered_before_it_was_asked_does_not_count_however_late_it_is_looked_at() -> None:
@@ -469,7 +471,7 @@ def test_a_leader_that_nobody_takes_over_from_tries_seldom() -> None:
         tried_at.add(raft.transferred_at)
     assert raft.role is Role.LEADER
     rests = [later - one for one, later in pairwise(sorted(tried_at)[1:])]
-    rest_s = TRANSFER_REST * world.leader.replica.config.raft.election_timeout_s
+    rest_s = TRANSFER_COOLDOWN * world.leader.replica.config.raft.election_timeout_s
     assert rests == pytest.approx([rest_s] * 3, abs=0.1), "it looks at each heartbeat"
 
 
@@ -486,10 +488,10 @@ def test_a_newcomer_is_not_given_up_while_it_is_sent_a_snapshot(
     world.join().kill()
     sender = world.leader.replica.snapshots.sender
     monkeypatch.setattr(sender, "status", lambda: {4: {"received_bytes": 1, "size_bytes": 2}})
-    world.run(3 * GIVE_UP_S)
+    world.run(3 * CATCH_UP_TIMEOUT_S)
     assert present(world).learners == {4}
     monkeypatch.undo()
-    world.run(2 * GIVE_UP_S)
+    world.run(2 * CATCH_UP_TIMEOUT_S)
     assert present(world).learners == set()
 
 
@@ -554,7 +556,7 @@ def test_a_replaced_link_keeps_the_address_that_its_greeting_announced():
     leader = world.elect().replica
     moved = next(one.replica for one in world.up if one.replica is not leader)
     info = attrs.evolve(moved.peer_handshake.own, peer_address="elsewhere:1")
-    leader.peer_handshake.told[moved.node_id] = info
+    leader.peer_handshake.announced[moved.node_id] = info
     leader.peer_down(moved.node_id)
     leader.peer_up(moved.node_id, {"info": info.encode()})
     assert leader.peer_handshake.members()[moved.node_id].peer_address == "elsewhere:1"

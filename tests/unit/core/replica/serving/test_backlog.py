@@ -313,8 +313,8 @@ def test_the_sign_of_an_earlier_connection_is_none_of_a_later_one() -> None:
     """
     world = served()
     new = resumed(world, Client(world))
-    world.until(lambda: new.connection.sign)
-    earlier = new.connection.sign
+    world.until(lambda: new.connection.resume_keep_alive)
+    earlier = new.connection.resume_keep_alive
     world.until(lambda: new.heard(FrameType.KEPT))
     later = resumed(world, new)
     world.until(lambda: later.heard(FrameType.KEPT))
@@ -322,6 +322,6 @@ def test_the_sign_of_an_earlier_connection_is_none_of_a_later_one() -> None:
     world[1].replica.sessions.kept(Kept(new.session_id, earlier, 50))
     later.clients.answers.flush()
     assert later.heard(FrameType.KEPT) == []
-    world[1].replica.sessions.kept(Kept(new.session_id, later.connection.sign, 51))
+    world[1].replica.sessions.kept(Kept(new.session_id, later.connection.resume_keep_alive, 51))
     later.clients.answers.flush()
     assert later.heard(FrameType.KEPT) == [[RESUMED, 51]]

@@ -71,7 +71,7 @@ def test_a_drained_server_sends_its_clients_away_and_takes_no_new_ones() -> None
     world = served()
     first, second = Client(world), Client(world)
     world[1].replica.peer_handshake.change(is_drained=True)
-    first.clients.table.send_away(1)
+    first.clients.table.disconnect_sessions(1)
     assert ("drained" in first.link.reason, second.link.reason) == (True, "")
     assert "it takes no sessions" in connected(world, HELLO + OPEN).reason
 
@@ -83,7 +83,7 @@ def test_news_go_only_to_those_who_have_said_hello() -> None:
     greeted.writes.clear()
     world[1].replica.client_handshake.members_changed()
     world[1].replica.client_handshake.leader_changed()
-    clients.table.cluster_begun()
+    clients.table.cluster_formed()
     kinds = [kind for kind, _, _ in FrameReader(1 << 20).feed(b"".join(greeted.writes))]
     assert kinds == [FrameType.MEMBERS, FrameType.LEADER, FrameType.REFUSED]
     assert (silent.writes, silent.reason) == ([], "")

@@ -23,7 +23,7 @@ def ready_client(world: Members) -> Client:
     client.send(client.commands([MAP, "set", ["k", b"1"]]))
     world.until(lambda: client.answered)
     world.run(1)
-    world.until(lambda: world.now < world.leader.replica.timer.look_at)
+    world.until(lambda: world.now < world.leader.replica.timer.poll_at)
     return client
 
 
@@ -121,5 +121,5 @@ def test_slow_reads_make_way_for_a_turn(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(MapMachine, "_is_expired", is_expired)
     resource: Any = world[1].replica.multiplexer.directory.named("m")
     resource.machine._uses_wall = True
-    world[1].replica.timer.look_at = world.now + 1
+    world[1].replica.timer.poll_at = world.now + 1
     assert [is_instant(client) for _ in range(3)] == [True, True, False]

@@ -17,7 +17,7 @@ class Connection:
 
     reads_waiting: int = 0
     read_bytes: int = 0
-    reads_behind: deque[PendingRead] = attrs.field(factory=deque)
+    blocked_reads: deque[PendingRead] = attrs.field(factory=deque)
 
 
 class Watched(Connection):
@@ -88,9 +88,9 @@ def test_a_sequential_read_waits_for_its_own_session_and_then_for_its_index() ->
     desk, client = ReadQueue(), Connection()
     desk.add_sequential(read(desk, 1, 5, 3, client), sequence=2, commit_index=9)
     assert due(desk, 9) == []
-    desk.session_came(client, 2, 9)
+    desk.session_advanced(client, 2, 9)
     assert due(desk, 9) == []
-    desk.session_came(client, 3, 9)
+    desk.session_advanced(client, 3, 9)
     assert due(desk, 4) == []
     assert due(desk, 5) == [1]
     assert desk.count == 0
@@ -129,7 +129,7 @@ def test_a_client_that_left_leaves_nothing_behind() -> None:
     desk.add_sequential(read(desk, 8, 0, 5, gone), sequence=4, commit_index=9)
     desk.forget(gone)
     assert (desk.count, desk.size_bytes, gone.reads_waiting) == (0, 0, 0)
-    assert (desk.unconfirmed, desk.rounds, [*gone.reads_behind]) == ([], {}, [])
+    assert (desk.unconfirmed, desk.rounds, [*gone.blocked_reads]) == ([], {}, [])
     assert desk.due(99, 100) == []
 
 
@@ -161,10 +161,10 @@ def test_no_read_waits_for_commands_that_were_refused() -> None:
     desk.add_sequential(read(desk, 3, 6, 9, client), 4, 9)
     desk.refused(client, 5)
     for one in (client, other):
-        desk.session_came(one, 4, 9)
+        desk.session_advanced(one, 4, 9)
     assert due(desk, 5) == [1]
     assert due(desk, 6) == [3]
-    desk.session_came(other, 9, 9)
+    desk.session_advanced(other, 9, 9)
     assert due(desk, 6) == [2]
 
 
@@ -174,7 +174,7 @@ def test_a_refusal_looks_only_at_the_reads_that_it_is_about() -> None:
     for number in range(1, 9):
         desk.add_sequential(read(desk, number, 0, number, client), 0, 9)
     desk.refused(client, 6)
-    assert [one.after_sequence for one in client.reads_behind] == [1, 2, 3, 4, 5, 5, 5, 5]
-    client.reads_behind.appendleft(read(desk, 0, 0, 99, client))  # not looked at any more
+    assert [one.after_sequence for one in client.blocked_reads] == [1, 2, 3, 4, 5, 5, 5, 5]
+    client.blocked_reads.appendleft(read(desk, 0, 0, 99, client))  # not looked at any more
     desk.refused(client, 6)
-    assert client.reads_behind[0].after_sequence == 99
+    assert client.blocked_reads[0].after_sequence == 99

@@ -49,7 +49,7 @@ def test_only_queued_commands_are_cancelled_and_the_rest_keep_their_order():
     world.until(lambda: client.answered == 7)
     assert [sequence for sequence, value in client.answers.items() if value is None] == [4, 5]
     assert [client.answers[sequence][1][0] for sequence in (1, 3, 6, 7)] == [1, 2, 3, 4]
-    assert outstanding.size_bytes == outstanding.under_way_bytes == 0
+    assert outstanding.size_bytes == outstanding.in_flight_bytes == 0
 
 
 @pytest.mark.parametrize(("offset", "sequences"), [(0, [[1]]), (1, [1])])
