@@ -86,7 +86,7 @@ def decode_consensus(frame_type: int, body: bytes) -> Message:
     """Decode the Raft message in a frame. Raises only RemoteProtocolError."""
     decoder = DECODERS.get(frame_type - _CONSENSUS)
     if decoder is None:
-        raise RemoteProtocolError(f"frame type {frame_type} is unknown among members")
+        raise RemoteProtocolError(f"frame type {frame_type} is unknown in the peer protocol")
     return decoder(body)
 
 
@@ -147,7 +147,7 @@ def _decode_group(sender: NodeId, group: Group) -> None:
         group.decoded = decoder(payload)
     else:
         raise RemoteProtocolError(
-            f"a member forwarded a group of kind {group.kind}, which only a leader makes"
+            f"a member forwarded a group of kind {group.kind}, which only a leader may create"
         )
     if group.count != entries:
         raise RemoteProtocolError(
@@ -185,7 +185,7 @@ def decode_finish_upgrade(body: bytes) -> str:
 
 def encode_digests(index: int, digests: Digests, frame_type: int = DIGESTS) -> bytes:
     """Return a frame with the digests that resources had at log index `index`."""
-    assert len(digests) <= DIGESTS_MAX, "no member would take it"
+    assert len(digests) <= DIGESTS_MAX, "too many digests for one frame"
     rows = [_DIGEST.pack(*one) for one in digests.items()]
     return encode_frame(frame_type, b"".join([_INDEX.pack(index), *rows]))
 
@@ -195,7 +195,8 @@ def decode_digests(body: bytes) -> tuple[int, Digests]:
     count, rest = divmod(len(body) - _INDEX.size, _DIGEST.size)
     if rest or not 0 <= count <= DIGESTS_MAX:
         raise RemoteProtocolError(
-            f"DIGESTS: {len(body)} bytes are no entry with up to {DIGESTS_MAX} digests"
+            f"DIGESTS: {len(body)} bytes is not the size of an index and up to "
+            f"{DIGESTS_MAX} digests"
         )
     rows = _DIGEST.iter_unpack(body[_INDEX.size :])
     return _INDEX.unpack_from(body)[0], dict(rows)

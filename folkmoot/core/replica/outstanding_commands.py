@@ -239,7 +239,7 @@ class OutstandingCommands:
     def skip_to(self, session_id: int, sequence: int) -> None:
         """Advance to `sequence`, because the commands before it were applied by another route."""
         session = self.sessions[session_id]
-        assert sequence > session.next_sequence, f"{sequence} is not behind {session.next_sequence}"
+        assert sequence > session.next_sequence, f"{sequence} is not after {session.next_sequence}"
         session.next_sequence = sequence
 
     def add_commands(self, session_id: int, group: Group, now: float) -> None:

@@ -422,7 +422,7 @@ class Replica:
         elif is_snapshot(frame_type):
             self.snapshots.heard(sender, frame_type, body, now)
         else:
-            raise RemoteProtocolError(f"frame type {frame_type} is unknown among members")
+            raise RemoteProtocolError(f"frame type {frame_type} is unknown in the peer protocol")
         self.timer.look()
 
     def peer_up(self, node_id: NodeId, announced: Mapping[str, Any]) -> None:

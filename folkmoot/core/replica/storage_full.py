@@ -57,7 +57,7 @@ def sift_late(group: Group, shortage: Shortage, state: Multiplexer) -> Group:
         return not is_too_large and is_freeing(operation)
 
     taken = sift(group, shortage, is_taken, is_new=False)
-    assert taken is not None, "all of a frame was refused that was taken before"
+    assert taken is not None, "an accepted frame cannot be refused whole"
     return taken
 
 

@@ -261,7 +261,7 @@ async def test_a_stranger_on_the_members_listener_is_refused_by_name() -> None:
         cluster_id = bytes.fromhex(status["cluster_id"])
         cases = [
             (hello(b"\1" * 16, 2, 1), "01" * 16),
-            (hello(cluster_id, 1, 1), "no other member"),
+            (hello(cluster_id, 1, 1), "this server's own member ID"),
             (hello(cluster_id, 2, 3), "start it on the right one"),
             (hello(cluster_id, 2, 1), "start it on the right one"),
             (hello(cluster_id, 2, 1, version=7), "version 7"),

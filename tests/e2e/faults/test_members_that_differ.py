@@ -79,7 +79,7 @@ async def test_a_machine_that_a_member_has_never_had_is_refused_while_it_is_away
             await cluster.resource(Novelty, "new", {}).command("use")
     async with majority(three) as cluster:
         await cluster.map("known").set("a", 2)
-        with pytest.raises(folkmoot.BadCommand, match="member 3 is away, and may not know"):
+        with pytest.raises(folkmoot.BadCommand, match="member 3 is unreachable, and may not know"):
             await cluster.resource(Novelty, "new", {}).command("use")
 
 

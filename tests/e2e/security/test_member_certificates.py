@@ -97,8 +97,8 @@ async def servers(tmp_path: Path) -> AsyncIterator[TlsNodes]:
 
 
 async def test_no_other_certificate_speaks_as_a_member(servers: TlsNodes) -> None:
-    assert "known by that of node/b" in await servers.answer_to("c", 2)
-    assert "known by that of node/b" in await servers.answer_to("unused", 2)
+    assert "registered as node/b" in await servers.answer_to("c", 2)
+    assert "registered as node/b" in await servers.answer_to("unused", 2)
     assert "claims to be 'node/b'" in await servers.answer_to("c", 2, claims="b")
     assert "no such member" in await servers.answer_to("unused", 9)
     assert await servers.answer_to("b", 2) == "welcome"
@@ -126,7 +126,7 @@ async def test_a_certificate_leaves_with_its_last_member(servers: TlsNodes) -> N
         await servers.join(5, "d", place=4, replaces=4)
         await servers.known({1: "a", 2: "b", 5: "d"})
         assert "has been removed" in await servers.answer_to("c", 4)
-        assert "known by that of node/d" in await servers.answer_to("c", 5)
+        assert "registered as node/d" in await servers.answer_to("c", 5)
         assert "a member that was removed" in await servers.answer_to("c", 9)
         assert "a member that was removed" in await servers.answer_to("c", 2, of=bytes(16))
         with pytest.raises(NotAMember, match="under a new name"):

@@ -116,7 +116,7 @@ class AdminRequests:
                 backups[operation](connection, arguments, reply, now)
             else:
                 known = sorted([*ADMIN_OPERATIONS, *backups])
-                raise BadCommand(f"no such operation: {operation!r}; known are {known}")
+                raise BadCommand(f"no such operation: {operation!r}; use one of {known}")
             if action == "admin" and operation not in _UNAUDITED and not is_repeated:
                 numbers = [one for one in arguments if isinstance(one, int)]
                 access_control.audit("admin", connection, operation=operation, arguments=numbers)

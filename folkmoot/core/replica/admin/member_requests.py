@@ -66,7 +66,7 @@ class MemberRequests:
         if cluster not in (NodeConfig().cluster, self._local.config.cluster):
             raise BadCommand(
                 f"this is cluster {self._local.config.cluster!r}, and the new server is "
-                f"configured for {cluster!r}"
+                f"configured for {cluster!r}: correct its `cluster` setting or its --join address"
             )
         info = MemberInfo(
             peer_address,

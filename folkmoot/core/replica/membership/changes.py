@@ -214,7 +214,7 @@ class MemberChanges:
         ]
         if changed:
             kind = "machine" if len(changed) == 1 else "the machines"
-            raised.append(f"other commands of {kind} {', '.join(changed)}")
+            raised.append(f"the changed commands of {kind} {', '.join(changed)}")
         text = f"all members support {', '.join(raised)}: it is now enabled" if raised else ""
         return self._begin(attrs.evolve(present, levels=levels, calls=calls), text, now)
 
@@ -330,7 +330,7 @@ class MemberChanges:
             raise BadCommand(f"{lacks}: start the joining server like the existing members")
         if present.is_retired(info.certificate):
             raise BadCommand(
-                f"the certificate of {info.certificate} is that of a member that was removed: "
+                f"the certificate of {info.certificate} belongs to a member that was removed: "
                 "issue one under a new name, `folkmoot certs issue node NAME`"
             )
         known = [i for i, one in present.members.items() if one.directory_id == info.directory_id]
@@ -356,13 +356,17 @@ class MemberChanges:
             raise BadCommand(str(error)) from error
         joining = [i for i in present.learners if present.members[i].is_new]
         if len(joining) >= JOINING_MAX:
-            raise Overloaded(f"{len(joining)} servers are already joining, which is the limit")
+            raise Overloaded(
+                f"{len(joining)} servers are already joining, which is the limit: try again later"
+            )
         # An existing member at this address has presumably lost its disk, or never received the
         # response to its join. It can be replaced only if it no longer responds.
         responding = self._responding(same)
         if responding:
             address = present.members[responding[0]].peer_address
-            raise Unavailable(f"member {responding[0]} answers at {address}")
+            raise Unavailable(
+                f"member {responding[0]} answers at {address}: stop it, or use another peer address"
+            )
         voters = [i for i in same if i in present.voters]
         if voters and not info.will_vote and info.replaces != voters[0]:
             raise BadCommand(
@@ -422,10 +426,10 @@ class MemberChanges:
                 raise BadCommand(f"member {node_id} cannot replace itself: name another one")
             if present.members[NodeId(replaces)].replaces:
                 raise BadCommand(
-                    f"member {replaces} is to take a place itself: name another one to be replaced"
+                    f"member {replaces} is itself replacing a member: choose another to replace"
                 )
         if node_id not in present.learners:
-            raise BadCommand(f"member {node_id} votes already")
+            raise BadCommand(f"member {node_id} is already a voter")
         info = attrs.evolve(present.members[NodeId(node_id)], will_vote=True, replaces=replaces)
         target = attrs.evolve(present, members={**present.members, NodeId(node_id): info})
         return self._change(target, after, now, (node_id, f"member {node_id} will become a voter"))
@@ -483,7 +487,7 @@ class MemberChanges:
         taking = [i for i, info in members.items() if info.replaces == node_id and i not in leaving]
         other = next(iter(taking), None)
         if other is not None:
-            raise BadCommand(f"member {other} takes the place of member {node_id} already")
+            raise BadCommand(f"member {other} is already replacing member {node_id}")
 
     def _check_majority(self, voters: Iterable[NodeId], now: float) -> None:
         """Raise unless a majority of `voters` is responding and storing entries."""

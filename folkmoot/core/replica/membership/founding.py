@@ -206,7 +206,7 @@ class Founding:
             return theirs.claim or "it has not stored the cluster's id yet"
         is_ready = self._heard.keys() == self._others
         if is_ready and theirs.has_cluster and theirs.cluster_id != self._cluster_id():
-            return f"it knows cluster {theirs.cluster_id.hex()}, of other data directories"
+            return f"it has agreed on cluster {theirs.cluster_id.hex()} with other data directories"
         return ""
 
 

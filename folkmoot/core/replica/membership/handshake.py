@@ -172,9 +172,9 @@ class PeerHandshake:
                 self._check_member(theirs)
             taken = Unavailable(f"member {own.node_id} has taken the address of member {wanted}")
             return Met(theirs.node_id, info, False, announced, taken)
-        text = f"member {node_id} wants member {wanted!r:.20} here, this is {own.node_id}"
+        text = f"member {node_id} expected member {wanted!r:.20}, but reached member {own.node_id}"
         refusal = RemoteProtocolError(
-            f"{text}: an address is wrong, or it was refused there and tries the others"
+            f"{text}: an address is wrong, or the sender is trying other addresses after a refusal"
         )
         if own.is_founded and theirs.is_founded and node_id != own.node_id:
             self._check_member(theirs)
@@ -242,9 +242,9 @@ class PeerHandshake:
             return
         refused = f"the certificate of {identity} cannot speak as member {node_id}"
         if known:
-            raise RemoteProtocolError(f"{refused}, which is known by that of {known}")
+            raise RemoteProtocolError(f"{refused}, which is registered as {known}")
         if present.is_retired(identity):
-            raise RemoteProtocolError(f"{refused}: it is that of a member that was removed")
+            raise RemoteProtocolError(f"{refused}: it belongs to a member that was removed")
         # A server with a leader learns of new members through the log, so it can refuse unknown
         # ones. For a sole voter, see `MemberLifecycle.outgrown`.
         is_unknown = node_id > present.last_id and node_id != raft.leader
@@ -275,7 +275,10 @@ class PeerHandshake:
         info, theirs = _parse_introduction(node_id, cluster_id, announced)
         own = self._lifecycle.identity
         if node_id == own.node_id:
-            raise RemoteProtocolError(f"{node_id} at {info.peer_address} is no other member")
+            raise RemoteProtocolError(
+                f"the server at {info.peer_address} has this server's own member ID, {node_id}: "
+                "check the addresses and node IDs"
+            )
         if theirs.cluster_id in self._lifecycle.succeeds:
             raise NotAMember(
                 f"cluster {theirs.cluster_id.hex()} lost its majority and was replaced (folkmoot "
@@ -392,7 +395,7 @@ class PeerHandshake:
         leader, address = self.leader_fields()
         if self._local.raft.role is not Role.LEADER:
             raise NotLeader(
-                f"server {self._local.node_id} does not lead; "
+                f"server {self._local.node_id} is not the leader; "
                 f"the leader is {leader or 'unknown'} at {address or '-'}"
             )
 
@@ -427,7 +430,7 @@ def _parse_introduction(
             raise TypeError(f"claim {claim!r:.80}")
     except (KeyError, TypeError, ValueError, ConfigError) as error:
         raise RemoteProtocolError(
-            f"member {node_id} does not say who it is: {error!r:.100}"
+            f"member {node_id} sent a malformed handshake: {error!r:.100}"
         ) from error
     who = NodeId(node_id), cluster_id, info.directory_id
     return info, Introduction(*who, is_founded, beginning, machines, claim)
@@ -444,7 +447,7 @@ def _check_abilities(node_id: int, announced: Mapping[str, Any]) -> None:
         and all(one and type(one[0]) is int for shapes in calls.values() for one in shapes.values())
     )
     if not is_sound:
-        raise RemoteProtocolError(f"member {node_id} tells malformed limits, types or calls")
+        raise RemoteProtocolError(f"member {node_id} sent malformed limits, types or calls")
 
 
 def _new_directory(node_id: NodeId, cluster_id: bytes) -> str:

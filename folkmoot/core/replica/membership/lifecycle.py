@@ -120,12 +120,12 @@ class MemberLifecycle:
 
         Raises RemoteProtocolError if that member belongs to another cluster.
         """
-        assert self.founding is not None, "founded, and not founded"
+        assert self.founding is not None, "the cluster has already formed"
         if theirs.is_founded and theirs.cluster_id != self.identity.cluster_id:
             self.claimed(theirs, self.identity.node_id)
             raise RemoteProtocolError(
                 f"member {theirs.node_id} belongs to cluster {theirs.cluster_id.hex()}, and this "
-                "server to none yet"
+                "server has not formed a cluster yet"
             )
         self.founding.heard(theirs)
 
@@ -227,7 +227,7 @@ class MemberLifecycle:
         It cannot ask the members instead: it knows none until it has the snapshot, which can take
         hours.
         """
-        assert self._joined_at is not None, "it has members already"
+        assert self._joined_at is not None, "this server is not joining"
         if self._local.raft.configuration.everyone:
             self._joined_at = None
         elif self._joined_at == math.inf or self._local.raft.is_led(now):
@@ -269,7 +269,7 @@ class MemberLifecycle:
     def _stored(self, identity: Identity) -> None:
         """Adopt an identity that has become durable, and announce it to the other members."""
         founding = self.founding
-        assert founding is not None, "stored when all was done"
+        assert founding is not None, "an identity was stored after the cluster formed"
         self._is_storing = False
         self.identity = founding.identity = identity
         if identity.is_founded:

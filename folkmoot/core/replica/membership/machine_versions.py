@@ -232,7 +232,7 @@ class MemberTypes:
                 raise self._refusal(node_id, f"setting {name!r} of resource type {type_name!r}")
 
     def _refusal(self, node_id: NodeId, what: str) -> BadCommand:
-        how = "does not know" if node_id in self._linked else "is away, and may not know"
+        how = "does not know" if node_id in self._linked else "is unreachable, and may not know"
         return BadCommand(
             f"member {node_id} {how} {what}: "
             "start it with the newest version of that machine (--machine), or of Folkmoot"

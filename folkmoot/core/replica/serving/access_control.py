@@ -176,7 +176,7 @@ class AccessControl:
         if too_fast is not None:
             cost_s = (len(operations) + (len(group.payload) >> 10)) / EXCESS_PER_S
             if _spend(self._excess_full_at, identity, cost_s, now):
-                raise Overloaded(f"{too_fast}, and do not go on sending meanwhile")
+                raise Overloaded(f"{too_fast}, and stop sending until then")
             marker: list[object] = [DIRECTORY, "deny", [str(too_fast), True]]
             markers = {at: marker for at, one in enumerate(operations) if not self._frees(one)}
         if self.policy.is_on:
@@ -283,7 +283,7 @@ def _without_arguments(at: int, operation: list[Any]) -> dict[int, list[object]]
     if operation[0] != DIRECTORY:
         return {at: [operation[0], "", []]}  # the resource does not exist
     if operation[1] in REFUSALS:
-        return {at: [DIRECTORY, "refuse", ["this command is the servers' own"]]}
+        return {at: [DIRECTORY, "refuse", ["this command is reserved for servers"]]}
     return {}
 
 

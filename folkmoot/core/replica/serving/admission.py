@@ -208,7 +208,7 @@ class _NewerVersion(BadCommand):
     """
 
     def __init__(self, version: int) -> None:
-        super().__init__(f"version {version} is asked for, until all members know the newer one")
+        super().__init__(f"version {version} is used until all members support the newer one")
         self.version = version
 
 
@@ -331,8 +331,8 @@ def _validate_transaction(directory: Directory, operations: list[Any]) -> None:
         type_name = reference[1] if type(reference) is list else resource and resource.type_name
         if type_name and not directory.types.can_be_tried(type_name):
             raise BadCommand(
-                f"{name!r} of a {type_name} is not done together with others: the class of its "
-                "machine does not itself say `can_be_tried = True`"
+                f"{name!r} of type {type_name!r} cannot be used in a transaction: a custom machine "
+                "must set `can_be_tried = True` on its own class (it is not inherited)"
             )
 
 

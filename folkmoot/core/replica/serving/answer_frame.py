@@ -48,7 +48,10 @@ class AnswerFrame:
             # Encode the error at its depth in the frame, so that the nesting limit applies.
             data = pack((((offset, *fields),),))[2:]
         except UsageError as error:
-            code, message = fields[0], f"an error whose text or data cannot be sent: {error}"
+            code, message = (
+                fields[0],
+                f"the operation failed, but its error's text or data cannot be sent: {error}",
+            )
             data = pack((offset, code, message, None))
         if len(data) > ANSWER_BYTES_MAX:
             data = pack((offset, *error_fields(_too_large(len(data)))))
@@ -65,6 +68,6 @@ class AnswerFrame:
 
 def _too_large(size_bytes: int) -> AnswerTooLarge:
     return AnswerTooLarge(
-        f"the operation was done, but its answer has {size_bytes} bytes, and {ANSWER_BYTES_MAX} "
-        "is the most that is sent: have the machine answer less, or page by page"
+        f"the operation was done, but its result has {size_bytes} bytes, and the limit is "
+        f"{ANSWER_BYTES_MAX}: request less at a time, or make the machine return pages"
     )

@@ -34,7 +34,7 @@ about 10 µs: one frame, one operation, one KiB or one closed connection.
 TURN = 4096
 """The work budget of all clients together in one turn."""
 TURN_S = 0.1
-"""The time limit for client frames in one turn, checked after every few dozen clients. On a busy CPU
+"""The time limit for client frames in one turn, checked every few dozen clients. On a busy CPU
 even a little work can take long enough to delay Raft messages. With a much lower limit, the fixed
 cost of each turn prevents serving thousands of clients.
 """

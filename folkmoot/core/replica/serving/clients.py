@@ -74,7 +74,7 @@ class Clients:
                 if handler is None:
                     raise RemoteProtocolError(
                         f"frame type {frame_type} from a client; "
-                        f"protocol version {PROTOCOL_VERSION} has no such"
+                        f"protocol version {PROTOCOL_VERSION} has no such request"
                     )
                 if not connection.greeted and frame_type != FrameType.HELLO:
                     raise RemoteProtocolError(f"{FrameType(frame_type).name} before HELLO")

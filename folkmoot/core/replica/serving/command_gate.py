@@ -173,7 +173,7 @@ class CommandGate:
         for session_id, since in list(self._outstanding.held.items()):
             sessions = self._local.multiplexer.sessions
             session = sessions.get(session_id)
-            assert session is not None, f"session {session_id} is held here, and has ended"
+            assert session is not None, f"session {session_id} has ended, but is still held"
             bytes_max = sessions.kept.bound(self._limits.session_result_bytes_max)
             if 2 * session.result_bytes <= bytes_max:
                 self._outstanding.release(session_id)
@@ -215,14 +215,14 @@ class CommandGate:
         if unacknowledged > window:
             return (
                 f"server {self._local.node_id}: {unacknowledged} commands of this session "
-                "would have no acknowledged answer; "
-                f"{window} may (session_window, which WELCOME tells)"
+                "would have unacknowledged results, but the limit is "
+                f"{window} (session_window): wait for earlier commands to finish"
             )
         if outstanding.is_full(session_id, size_bytes):
             return (
-                f"server {self._local.node_id}: {size_bytes} bytes of commands, while "
-                f"{outstanding.size_bytes} wait for the log, are too many (pending_bytes_max is "
-                f"{outstanding.bytes_max}), or the session must acknowledge its answers first"
+                f"server {self._local.node_id}: cannot accept {size_bytes} bytes of commands while "
+                f"{outstanding.size_bytes} bytes wait for the log (pending_bytes_max is "
+                f"{outstanding.bytes_max}): acknowledge this session's results, and try again later"
             )
         return None
 

@@ -76,7 +76,7 @@ class ClientHandshake:
                 f"this server to {self._lifecycle.cluster_id.hex()}"
             )
         if connection.greeted:
-            raise RemoteProtocolError("a second HELLO")
+            raise RemoteProtocolError("received a second HELLO on one connection")
         connection.greeted = True
         connection.link.frame_bytes_max = SMALL_BYTES_MAX
         connection.put(self._welcome_frame())

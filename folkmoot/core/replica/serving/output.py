@@ -225,7 +225,9 @@ class ClientOutput:
         limit = self._memory.output_limit(self._local.config.limits.unsent_bytes_max)
         while self._full_bytes > limit:
             slowest = next(iter(self._full))
-            why = f"{self._full_bytes} bytes wait for clients, the limit is {limit}"
-            error = Overloaded(f"{why}: this one has not read for the longest")
+            why = f"{self._full_bytes} bytes are buffered for clients, and the limit is {limit}"
+            error = Overloaded(
+                f"{why}: closing this connection, which has been blocked the longest"
+            )
             slowest.link.abort(str(error))  # a graceful close would keep the buffer in memory
             self._table.closed(slowest)

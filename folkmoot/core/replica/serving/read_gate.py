@@ -62,7 +62,7 @@ class ReadGate:
         level = _CONSISTENCIES.get(level_name)
         if level is None:
             raise RemoteProtocolError(
-                f"READ with consistency {level_name!r}; known are {sorted(_CONSISTENCIES)}"
+                f"READ with consistency {level_name!r}; use one of {sorted(_CONSISTENCIES)}"
             )
         self._meter.work += len(operations)
         for operation in operations:
@@ -149,8 +149,11 @@ class ReadGate:
             greatest = max(
                 self._table.connections, key=lambda one: (origins[one.origin], one.read_bytes)
             )
-            text = f"the reads that wait here take {reads.size_bytes} bytes, the limit is {limit}"
-            error = Overloaded(f"{text}: this connection has the most, {greatest.read_bytes}")
+            text = f"pending reads use {reads.size_bytes} bytes, and the server's limit is {limit}"
+            error = Overloaded(
+                f"{text}: this connection has the most ({greatest.read_bytes} bytes), "
+                "so send fewer reads at once"
+            )
             if greatest is read.connection:
                 raise error
             self._table.refuse(greatest, error)

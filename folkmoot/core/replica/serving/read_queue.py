@@ -156,8 +156,9 @@ class ReadQueue:
         if not count or (count < count_max and size_bytes <= bytes_max):
             return None
         return Overloaded(
-            f"{count} reads of this connection wait, with this one of {size_bytes} bytes "
-            f"(limits: {count_max} reads, {bytes_max} bytes)"
+            f"{count} reads of this connection are pending, "
+            f"and another would make {size_bytes} bytes "
+            f"(limits: {count_max} reads, {bytes_max} bytes): send fewer reads at once"
         )
 
     def take(self, read: PendingRead, operations: list[Any], limits: LimitsConfig) -> None:
@@ -200,8 +201,8 @@ class ReadQueue:
         for read in self.rounds.pop(token, ()):
             if read.at_least > index:
                 read.refusal = (
-                    f"at_least is {read.at_least}, and the log ends at {index}: take it from an "
-                    "answer of this cluster"
+                    f"at_least is {read.at_least}, but the log ends at {index}: use a revision "
+                    "that this cluster returned"
                 )
             read.at_least = index
             self.add_confirmed(read)

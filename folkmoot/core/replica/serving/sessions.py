@@ -226,7 +226,9 @@ class ClientSessions:
         session = self._local.multiplexer.sessions.get(opened.session_id)
         if session is not None and not session.is_of(connection.identity, connection.token_hash):
             self._access_control.audit(DENIED, connection, operation="open a session")
-            self._table.refuse(connection, PermissionDenied("this secret is another identity's"))
+            self._table.refuse(
+                connection, PermissionDenied("this session secret belongs to another identity")
+            )
             return
         self._access_control.is_current = True
         # After a repeated open request, the session may have ended in this same batch. The client

@@ -58,7 +58,7 @@ def forward(world: Members, *groups: Group) -> None:
         (Group(Kind.KEEP_ALIVE, 2, pack([])), "claims 2 entries"),
         (Group(Kind.FINDINGS, 1, b""), "malformed"),
         (encode_findings(9, [Fault(1, 1, "'x'", "raised KeyError")]), "findings of member 9"),
-        (Group(Kind.TICK, 1, b""), "only a leader makes"),
+        (Group(Kind.TICK, 1, b""), "only a leader may create"),
         (Group(77, 1, b""), "of kind 77"),
     ],
 )

@@ -42,7 +42,7 @@ def test_a_member_speaks_only_as_itself() -> None:
         hear(world, hello(world, 2), "node/3")
     fields = hello(world, 3)
     fields[3] = 2
-    with pytest.raises(RemoteProtocolError, match="member 2, which is known by that of node/2"):
+    with pytest.raises(RemoteProtocolError, match="member 2, which is registered as node/2"):
         hear(world, fields, "node/3")
 
 
@@ -66,7 +66,7 @@ def test_the_certificate_of_a_removed_member_is_good_for_nothing() -> None:
     world.run(1.0)
     with pytest.raises(NotAMember, match=f"member {gone} has been removed"):
         hear(world, fields, name)
-    with pytest.raises(RemoteProtocolError, match="it is that of a member that was removed"):
+    with pytest.raises(RemoteProtocolError, match="it belongs to a member that was removed"):
         world[1].replica.peer_handshake.check_certificate(NodeId(4), name)
     fields[2] = b"another cluster."
     with pytest.raises(RemoteProtocolError, match="is the name of a member that was removed"):

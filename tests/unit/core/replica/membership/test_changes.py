@@ -185,14 +185,14 @@ def test_what_cannot_be_is_refused_by_name() -> None:
         found.remove(now, 9, 0, is_forced=False)
     with pytest.raises(UsageError, match="would leave no voter that can lead"):
         found.remove(now, 1, present(world).index, is_forced=True)
-    with pytest.raises(BadCommand, match="member 1 votes already"):
+    with pytest.raises(BadCommand, match="member 1 is already a voter"):
         found.promote(now, 1, 0, 0)
     world.join(votes=False)
     with pytest.raises(BadCommand, match="member 2 does not vote"):
         found.demote(now, 2, 0, is_forced=False)
     with pytest.raises(ConditionFailed, match="`folkmoot member ls` before you retry"):
         found.remove(now, 2, 0, is_forced=False)
-    with pytest.raises(NotLeader, match="server 2 does not lead"):
+    with pytest.raises(NotLeader, match="server 2 is not the leader"):
         world[2].replica.member_changes.remove(now, 1, 0, is_forced=False)
 
 
@@ -369,7 +369,7 @@ def test_a_member_is_replaced_by_one_other() -> None:
     world = cluster()
     lost = 3 if world.leader_id != 3 else 2
     world.join(replaces=lost).kill()
-    with pytest.raises(BadCommand, match=f"member 4 takes the place of member {lost} already"):
+    with pytest.raises(BadCommand, match=f"member 4 is already replacing member {lost}"):
         world.join(replaces=lost)
 
 
@@ -384,7 +384,7 @@ def test_no_learner_takes_its_own_place_nor_two_each_others() -> None:
         changes(world).promote(world.now, one, present(world).index, one)
     world.until(lambda: changes(world).promote(world.now, one, present(world).index, other))
     world.run(1)
-    with pytest.raises(BadCommand, match=f"member {one} is to take a place itself"):
+    with pytest.raises(BadCommand, match=f"member {one} is itself replacing a member"):
         changes(world).promote(world.now, other, present(world).index, one)
 
 

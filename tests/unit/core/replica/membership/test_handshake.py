@@ -141,9 +141,9 @@ def test_a_server_that_was_started_as_another_one_at_first_is_itself_later() -> 
         (0, 1, "member 2 speaks protocol version 1"),  # 0.1.0
         (1, "client", "clients connect to c1:1"),
         (2, b"another cluster!", "member 2 belongs to cluster"),
-        (3, 1, "is no other member"),
-        (4, {}, "member 2 does not say who it is"),
-        (4, {"to": 1}, "member 2 does not say who it is"),
+        (3, 1, "this server's own member ID"),
+        (4, {}, "member 2 sent a malformed handshake"),
+        (4, {"to": 1}, "member 2 sent a malformed handshake"),
     ],
 )
 def test_a_wrong_greeting_is_refused_by_name(at: int, value: Any, told: str) -> None:
@@ -191,7 +191,9 @@ def test_a_server_alone_does_not_begin_while_another_cluster_takes_it_for_its_me
     claim = pack(hello(grown, 2))
     greeting = alone[1].replica.peer_handshake
     for _ in range(10):
-        with pytest.raises(RemoteProtocolError, match="and this server to none yet"):
+        with pytest.raises(
+            RemoteProtocolError, match="and this server has not formed a cluster yet"
+        ):
             greeting.heard_hello(claim)
         alone.run(1.0)
         assert alone[1].replica.cluster_id == b""
@@ -212,7 +214,9 @@ def test_a_server_alone_that_was_another_member_does_not_begin_either() -> None:
     alone.start()
     claim = pack(hello(grown, 2, 3))
     for _ in range(5):
-        with pytest.raises(RemoteProtocolError, match="member 2 wants member 3 here, this is 1"):
+        with pytest.raises(
+            RemoteProtocolError, match="member 2 expected member 3, but reached member 1"
+        ):
             alone[1].replica.peer_handshake.heard_hello(claim)
         alone.run(1.0)
         assert alone[1].replica.cluster_id == b""
@@ -284,7 +288,7 @@ def test_a_greeting_with_a_field_of_another_type_is_refused(wrong: dict[str, Any
     world = founded()
     fields = hello(world, 2)
     fields[4] |= wrong
-    assert "member 2 does not say who it is" in str(refusal(world, fields))
+    assert "member 2 sent a malformed handshake" in str(refusal(world, fields))
 
 
 def test_a_welcome_must_be_of_who_was_called_and_tell_sound_machines() -> None:

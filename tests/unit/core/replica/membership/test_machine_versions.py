@@ -292,7 +292,9 @@ def test_what_a_member_does_not_know_is_refused_before_it_is_in_the_log() -> Non
     members.left(NodeId(3))
     found = doubts(operations, log.mux, members)
     assert sorted(found) == [0, 1, 2], "it may come back as it was"
-    assert str(found[0]).startswith("member 3 is away, and may not know this call of 'double'")
+    assert str(found[0]).startswith(
+        "member 3 is unreachable, and may not know this call of 'double'"
+    )
     members.heard(NodeId(3), **told(NEW))
     assert not members.differing
 

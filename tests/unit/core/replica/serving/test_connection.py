@@ -120,7 +120,7 @@ def test_an_answer_that_no_frame_can_carry_says_so(monkeypatch: Any) -> None:
     told.tell()
     first, (code, message, _), last = told.answers
     assert (first, code, last) == (b"a", "answer_too_large", b"c")
-    assert "was done, but its answer has 2097157 bytes" in message
+    assert "was done, but its result has 2097157 bytes" in message
 
 
 def test_what_the_client_acknowledged_unasked_is_passed_over() -> None:

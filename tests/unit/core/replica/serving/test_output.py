@@ -106,7 +106,7 @@ def test_beyond_the_limit_for_all_who_has_not_read_for_the_longest_is_sent_away(
         client.link.is_full, client.link.unsent_bytes = True, 300_000
         client.connection.send(FrameType.LEADER, 1, "")
         world.step()
-    assert "has not read for the longest" in clients[0].link.reason
+    assert "has been blocked the longest" in clients[0].link.reason
     assert clients[0].link.reason.startswith("aborted"), "to flush it would keep what it holds"
     assert [client.link.reason for client in clients[1:]] == [""] * 3
 
@@ -249,7 +249,7 @@ def test_a_read_of_an_index_that_is_to_come_is_refused(level: str) -> None:
     world.until(lambda: client.heard(FrameType.READ_RESULTS))
     ((_, index, _, errors),) = client.heard(FrameType.READ_RESULTS)
     assert errors[0][1] == "bad_command"
-    assert f"at_least is {NEVER}, and the log ends at {index}" in errors[0][2]
+    assert f"at_least is {NEVER}, but the log ends at {index}" in errors[0][2]
     assert world[1].replica.reads.count == 0
 
 
@@ -357,7 +357,7 @@ def test_who_is_sent_away_in_the_middle_of_an_answer_is_told_no_more() -> None:
     link.is_full = False
     client.clients.answers.has_room(client.connection)
     world.step()
-    assert "has not read for the longest" in link.reason
+    assert "has been blocked the longest" in link.reason
     assert not client.clients.answers.ready
 
 
