@@ -38,7 +38,7 @@ _PERMANENT = (*CLOSED, LeaseLost, ResourceDeleted, ResourceBroken, UsageError)
 _FIRST_SLOW_DELAY_S = 1.0
 SLOW_DELAY_MAX_S = 30.0
 STUCK_S = 60.0
-"""A call of the application that holds up a loop is reported after once or twice this time."""
+"""The polling interval for stuck application calls. One is reported after one to two intervals."""
 
 logger = loggers.client
 
@@ -88,7 +88,7 @@ class BackgroundRetry(Retry):
         return delay_s
 
     def succeeded(self) -> None:
-        """Reset the backoff and the log's limit."""
+        """Reset the backoff and the rate limit on logging."""
         super().succeeded()
         self._slow_delay_s = 0.0
         self._logged_at.clear()
@@ -110,11 +110,12 @@ def report_end(
 ) -> Exception | None:
     """Log and return why a loop has ended. Returns None if the application ended it.
 
-    `error` is what left the loop, which may be a cancellation.
+    `error` is the exception that ended the loop, which may be a cancellation.
     """
     reason: Exception | None = client.failure
     if isinstance(error, SystemExit):
-        if not (client.is_ending or client.has_ended):  # that is how threads stop at exit
+        # At exit, SystemExit is the normal way to stop threads.
+        if not (client.is_ending or client.has_ended):
             reason = ClosedError(f"its function called sys.exit({error.code!r}): return instead")
             reason.__cause__ = error
     elif reason is None and isinstance(error, Exception) and not isinstance(error, CLOSED):
@@ -157,9 +158,9 @@ class Periodic:
 def stuck_calls_reported(
     client: SessionDriver[Any], title: object, effect: str, argument: Callable[[], object]
 ) -> Periodic:
-    """Return a block that warns once of each call that does not return.
+    """Return a context manager that logs one warning for each call that does not return.
 
-    `argument` returns what the call in progress was given, or None. Polling keeps calls cheap.
+    `argument` returns the argument of the call in progress, or None. Polling keeps calls cheap.
     """
     seen: object = None
     rounds = 0
@@ -181,7 +182,7 @@ def stuck_calls_reported(
 def starting(
     client: SessionDriver[Any], what: str, deadline: Deadline, retry: Retry
 ) -> Iterator[None]:
-    """Limit the start of a view or callback, and log why it is waiting.
+    """Apply a deadline to the start of a view or callback, and log why it is waiting.
 
     `what` has the form "X was not loaded". `retry` is the one that the block uses.
     """

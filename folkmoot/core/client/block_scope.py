@@ -73,7 +73,8 @@ class BlockScope:
             return False
         if self.task.cancelling() > self._cancelling:
             return False
-        # An earlier cancellation from outside shows as the context, if this one hit its cleanup.
+        # If this scope interrupted the cleanup after an external cancellation, that earlier
+        # cancellation is in the `__context__` chain.
         while error is not None:
             if isinstance(error, asyncio.CancelledError) and _REASON not in str(error):
                 return False

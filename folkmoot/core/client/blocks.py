@@ -17,7 +17,9 @@ from folkmoot.transport.backend import caller
 T = TypeVar("T")
 
 ENCLOSING: ContextVar[Sequence[object]] = ContextVar("folkmoot_enclosing", default=())
-"""The subjects of the blocks around the thread's call that the running task performs."""
+"""In a task that runs a call for a thread: the subjects of that thread's open blocks, such as
+claims.
+"""
 
 _FORWARDERS = frozenset(
     {"__enter__", "__exit__", "__aenter__", "__aexit__", "enter_context", "enter_async_context"}

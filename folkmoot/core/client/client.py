@@ -41,7 +41,7 @@ __all__ = [
 class Client(SessionDriver[ResourceHandle]):
     """Creates resource handles and delivers their events.
 
-    - A guard that was added hears `on_lost` exactly once, unless it was removed before.
+    - A guard's `on_lost` is called exactly once, unless the guard is removed first.
     """
 
     def __init__(
@@ -84,9 +84,10 @@ class Client(SessionDriver[ResourceHandle]):
         return handle
 
     async def admin(self, operation: str, *args: object, timeout: Duration | None = None) -> Any:
-        """Ask the connected server itself, as operators do; needs no session and no leader.
+        """Send an admin request to the connected server. This needs no session and no leader.
 
-        Raises OperationTimeout (was not asked) or OutcomeUnknown (no answer came).
+        Raises OperationTimeout if the request was not sent, or OutcomeUnknown if it got no
+        response.
         """
         self._check()
         timeout_s = self.default_timeout_s if timeout is None else seconds(timeout)
@@ -100,14 +101,14 @@ class Client(SessionDriver[ResourceHandle]):
         except BaseException:
             if not call.done:
                 self.core.admin.withdraw(call)
-                call.waiter.set_result(None)  # or it would stay among the timeouts
+                call.waiter.set_result(None)  # lets the timeout heap drop the call
             raise
 
     def add_guard(self, guard: Guard, session_id: int = 0) -> None:
-        """Tell `guard` when everything that the session owns is lost.
+        """Call `guard.on_lost` when the session ends.
 
-        `session_id` is that of the session under which it was granted (see `Call.session_id`): if
-        that has ended already, the guard hears so at once, from within this call.
+        `session_id` is the session that received the grant (see `Call.session_id`). If that session
+        has already ended, the guard is notified before this call returns.
 
         Kept for compatibility: the package itself uses the guards in `primitives/grants/guard.py`.
         """
@@ -119,7 +120,7 @@ class Client(SessionDriver[ResourceHandle]):
             self.requests.add(GuardRequest(self._directory, guard))
 
     def remove_guard(self, guard: Guard) -> None:
-        """Do not tell `guard` any more; nothing happens where it was told already."""
+        """Remove a guard. Does nothing if the guard was already notified."""
         request = self.requests.find(self._directory, guard)
         if request is not None:
             self.requests.remove(request)
@@ -135,12 +136,12 @@ class Client(SessionDriver[ResourceHandle]):
 
     @property
     def listeners(self) -> list[ResourceListener]:
-        """All that hear of events of resources."""
+        """The event listeners of all resources."""
         return [one for resource in self.core.targets.handles() for one in resource.listeners]
 
     @property
     def resource_count(self) -> int:
-        """How many resources have a holder."""
+        """The number of resources that have a live handle."""
         return len(self.core.targets.handles())
 
     def _publish(self, event: Event) -> None:

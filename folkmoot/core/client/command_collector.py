@@ -29,7 +29,7 @@ class CommandCollector:
     def __init__(
         self, client: SessionDriver[ResourceHandle], waiter_type: type[Waiter[Any]] = Waiter
     ) -> None:
-        """`waiter_type` is what the commands' answers are waited for in."""
+        """Create a collector whose commands deliver their results through `waiter_type`."""
         self.calls: list[Call[Any]] = []
         self._client = client
         self._waiter_type = waiter_type
@@ -60,9 +60,9 @@ class CommandCollector:
         self.calls.append(call)
 
     def refused(self, timeout: Duration | None = None) -> Coroutine[Any, Any, int | None]:
-        """Wait until all are done; return None, or the position of the one that was refused.
+        """Wait for the transaction. Return the position of the rejected command, or None.
 
-        Raises as `Call.wait` does, and TooLarge where they do not fit into one frame.
+        Raises the errors of `Call.wait`, or TooLarge if the commands do not fit into one frame.
         """
         assert self._marker is not None, "this was not left, or by an error"
         return self._marker.wait(timeout)

@@ -1,8 +1,7 @@
-"""The links of a client, and its attempts at them, by the numbers that its session gives them.
+"""Opens, writes to and closes a client's connections, as `SessionClient` directs.
 
-Nothing is decided here. `core/session/session.py` says what to connect, send and drop; what
-the links bring goes into an inbox, from which the client's loop takes it. One that was dropped may
-go on putting things there, and is passed over.
+The session identifies each connection by a number. Network events go into an inbox, which the
+driver empties in each turn. Late events from a dropped connection are ignored.
 """
 
 from __future__ import annotations
@@ -26,19 +25,17 @@ from folkmoot.transport.tls_hint import with_tls_hint
 Inbox = deque["tuple[Connection, list[Frame] | None, str]"]
 """What happened to each connection, in order.
 
-* (whose, [], ""): its TLS handshake began.
-* (whose, [], text): it connected.
-* (whose, frames, ""): it received frames.
-* (whose, None, reason): it ended.
+* (connection, [], ""): its TLS handshake began.
+* (connection, [], text): it connected.
+* (connection, frames, ""): it received frames.
+* (connection, None, reason): it ended.
 """
 LOOK_S = 0.1
-"""How often it is looked whether a frame that is not complete has grown."""
+"""The interval for checking whether more of an incomplete frame has arrived."""
 
 
 class Connection:
-    """One attempt to connect, and the link that came of it. What it brings goes into the client's
-    inbox.
-    """
+    """One connection attempt and the resulting link. Reports its events to the client's inbox."""
 
     __slots__ = (
         "_attempt",
@@ -61,19 +58,21 @@ class Connection:
         self._attempt: anyio.CancelScope | None = None
         self.link: Link | None = None
         self.limits: LimitsConfig | None = None
-        """Those that the link keeps to."""
+        """The limits that were last applied to the link."""
         self.refusal: Unavailable | None = None
         """Set by a transport that knows that waiting for a server will not help."""
 
     def attempt(self) -> anyio.CancelScope:
-        """What the attempt runs in; entered at once. Only a task may make it, a callback cannot."""
+        """Return the attempt's cancel scope. Call this in a task, and enter the scope at once."""
         self._attempt = anyio.CancelScope()
         if self._unwanted:
             self._attempt.cancel()
         return self._attempt
 
     def opened(self) -> None:
-        """The attempt is over: with a link, or because it is not wanted any more."""
+        """Report the newly opened link, if any, or close it if the attempt was dropped
+        meanwhile.
+        """
         if self.link is None:
             return
         if self._unwanted:
@@ -82,7 +81,7 @@ class Connection:
             self._put([], self.link.remote or "link")
 
     def drop(self, reason: str) -> None:
-        """It is not wanted any more."""
+        """Close the link, or cancel the attempt."""
         self._unwanted = reason
         if self.link is not None:
             self.link.close(reason)
@@ -94,13 +93,13 @@ class Connection:
         self._put([], "")
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
-        """Take what a link has received."""
+        """Pass received frames to the driver."""
         self._has_reply = True
         self._inbox.append((self, frames, ""))
         self._take_inbox()
 
     def on_closed(self, link: Link | None, reason: str) -> None:
-        """Take the end of a link, or of the attempt."""
+        """Handle a closed connection or a failed connection attempt."""
         is_plaintext = link is not None and link.identity is None
         reason = with_tls_hint(reason, is_plaintext=is_plaintext, has_reply=self._has_reply)
         self._put(None, reason)
@@ -111,27 +110,27 @@ class Connection:
 
 
 class Connections:
-    """All of a client's."""
+    """All connections and connection attempts of one client."""
 
     def __init__(self, take_inbox: Callable[[], None]) -> None:
         self._take_inbox = take_inbox
         self.inbox: Inbox = deque()
-        """What the links have brought, for `feed`."""
+        """The network events that `feed` has yet to process."""
         self._by_number: dict[int, Connection] = {}
         self._to_connect: list[tuple[str, Connection]] = []
         self._transport: Transport | None = None
         self._members: Sequence[str] = ()
         """The member addresses that were last prefetched."""
         self.look_at = 0.0
-        """When to call `feed` even if they have brought nothing."""
+        """When `feed` should next poll for incomplete frames, even if the inbox is empty."""
 
     def feed(self, core: SessionClient, now: float) -> None:
-        """Hand over what the links have brought."""
+        """Pass the events in the inbox to the session, and report progress on incomplete frames."""
         while self.inbox:
             connection, frames, text = self.inbox.popleft()
             number = connection.number
             if self._by_number.get(number) is not connection:
-                continue  # it has been given up
+                continue  # the connection was dropped
             if frames is None:
                 del self._by_number[number]
                 core.disconnected(number, text, now)
@@ -145,7 +144,8 @@ class Connections:
                 core.received(number, frames, now)
                 limits = core.traffic.limits
                 if limits is not connection.limits and connection.link is not None:
-                    connection.limits = limits  # the server has said what it sends at most
+                    # Accept frames up to the size that the server may send.
+                    connection.limits = limits
                     connection.link.frame_bytes_max = limits.send_buffer_bytes_max
         cluster = core.connector.addresses.cluster
         if cluster.members is not self._members and self._transport is not None:
@@ -158,14 +158,14 @@ class Connections:
                     core.receiving(number, size_bytes, now)
 
     def send(self, frames: list[tuple[int, bytes]]) -> None:
-        """Send frames, each on the connection of its number, with one write for each of them."""
+        """Send (connection number, frame) pairs, with one write for each connection."""
         for number, data in frames if len(frames) == 1 else _joined(frames):
             connection = self._by_number.get(number)
             if connection is not None and connection.link is not None:
                 connection.link.send(data)
 
     def perform(self, effects: SessionEffects) -> bool:
-        """Drop and connect; say whether `start` has something to start."""
+        """Close connections and queue new attempts. Return whether `start` needs to be called."""
         for number, reason in effects.disconnect:
             connection = self._by_number.pop(number, None)
             if connection is not None:
@@ -177,8 +177,10 @@ class Connections:
         return bool(self._to_connect)
 
     def start(self, tasks: TaskGroup, transport: Transport, config: ClientConfig) -> None:
-        """Start the attempts that were asked for. By the loop: a link's callback is no task, and
-        may start none (under asyncio.run, anyio does not know there which event loop runs).
+        """Start the queued attempts. Only the driver's task may call this.
+
+        A link's callback runs outside any task, where anyio cannot detect the event loop under
+        `asyncio.run`.
         """
         self._transport = transport
         to_connect, self._to_connect = self._to_connect, []
@@ -186,7 +188,7 @@ class Connections:
             tasks.start_soon(_connect, address, connection, transport, config)
 
     def forget(self) -> None:
-        """Let go of everything without a word: in a fork the links are the parent's."""
+        """Forget all connections without closing them. After a fork, they belong to the parent."""
         self._by_number.clear()
 
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 R = TypeVar("R")
 
 GRACE_S = 0.25
-"""How long after a claim's timeout the client waits for the log to decide it."""
+"""How long after an acquire's timeout the client waits for the cluster to grant or expire it."""
 LAST_ANSWER_S = 1.0
 """How long a call may exceed its timeout to learn its outcome, or to load a large value."""
 LEAVE_S = 2.0

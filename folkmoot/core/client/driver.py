@@ -61,14 +61,15 @@ from folkmoot.transport.shelter import SHELTER, shelter_task
 logger = loggers.client
 
 SMALL_BYTES = 2048
-"""An operation of so many bytes fits into a frame, whatever `frame_bytes_max` is."""
+"""An operation of up to this size fits into a frame under any valid `frame_bytes_max`."""
 CLOSE_TIMEOUT_S = 1.0
-"""How long leaving a client waits for the cluster to close its session, which else ends by itself
-later.
+"""How long a closing client waits for the cluster to close its session.
+
+If the cluster does not respond in time, the session is left to expire.
 """
 _CLOSED = ConnectionState.CLOSED  # a faster lookup
 _LOOKS = 12
-"""So often within a session's timeout the loop turns at least, to notice that it stood still."""
+"""The minimum number of turns per session timeout, so that the driver can detect a stall."""
 _LOOK_MIN_S = 0.05
 _NAME_CHARACTERS_MAX = 256
 
@@ -81,25 +82,25 @@ class Leaving(Protocol):
 
     @property
     def has_ended(self) -> bool:
-        """Whether its outcome is known."""
+        """Whether the outcome of the close or hand-over is known."""
 
     def covers(self, request: Request) -> bool:
-        """Return whether the request was a grant when it began."""
+        """Return whether the request was already granted when the close or hand-over began."""
 
     def stop_latecomer(self, request: Request) -> None:
-        """Stop a caller that is only now entering the critical section of such a grant."""
+        """Stop a caller that is only now entering the critical section of a covered grant."""
 
     async def wait_to_report(self) -> None:
-        """Wait before a loss is raised."""
+        """Wait until the loss of a grant may be raised to the caller."""
 
     async def wait_to_acquire(self) -> bool:
-        """Wait for its end. Return True instead if the caller may acquire meanwhile."""
+        """Wait for the outcome, or return True if the caller may acquire before it is known."""
 
 
 class SessionDriver(ABC, Generic[Handle]):
-    """One session on one connection.
+    """Runs a `SessionClient` on an event loop, and performs its I/O.
 
-    - `state` and `session_id` change only between two turns of the application's tasks.
+    - `state` and `session_id` change only while the application's tasks are suspended.
     """
 
     def __init__(
@@ -112,11 +113,11 @@ class SessionDriver(ABC, Generic[Handle]):
         self.config = config or ClientConfig()
         self.random = rng or random.Random()
         self.telemetry: Telemetry | None = None
-        """Set it before the first resource is asked for."""
+        """Receives measurements. Set it before the first resource handle is created."""
         self.cluster: Any = None
-        """The `Cluster` that uses it, with which its proxies are pickled."""
+        """The `Cluster` that uses this client. Pickled proxies refer to it."""
         self.recorder: Recorder | None = None
-        """Set it before the client is entered."""
+        """Records the client's history. Set it before the client is entered."""
         self.proofs: SessionProofs | None = None
         """Set it before the client is entered, to request the process lifetime."""
         if len(self.config.name) > _NAME_CHARACTERS_MAX:
@@ -131,14 +132,14 @@ class SessionDriver(ABC, Generic[Handle]):
             self.name,
         )
         self.numbers = numbers()
-        """Names for what proxies ask of machines."""
+        """Generates the numbers that identify proxies' requests to state machines."""
         self.open_choices: set[int] = set()
         """The choices of the `wait_any` calls in progress."""
         self.requests = RequestTable(self.core.pipeline)
         self.requested = MultiMap[Request]()
         """Open claims, by resource and a weak reference to the task or thread that made them."""
         self.leases: WeakValueDictionary[tuple[int, bytes], Request] = WeakValueDictionary()
-        """What is known of the leases in use, by number and secret."""
+        """The state of each lease in use, by number and secret."""
         self.guarding = TaskBlocks()
         self.stopped_blocks: set[Request] = set()
         """Lost grants whose blocks are still running."""
@@ -152,21 +153,25 @@ class SessionDriver(ABC, Generic[Handle]):
         self._attachments = Connections(self._take_turn)
         self._is_turn_asked = False
         self.collector: Callable[[Any], None] | None = None
-        """Takes the commands that are to be sent together, while they are issued."""
+        """While a transaction is being built, receives the issued commands instead of the
+        session.
+        """
         self.waiter_type: type[Waiter[Any]] = Waiter
-        """What a command's answer is waited for in; a collector may want another."""
+        """The class of the waiter for a command's result. A collector may replace it."""
         self.scope_type = anyio.CancelScope
         """Once running, the backend's own class, which does not detect the backend on each call."""
         self.is_ending = False
-        """The program ends around its threads: they begin no new job (folkmoot/sync/grant.py)."""
+        """Whether the program is exiting, so threads must start no new job (sync/grant.py)."""
         self.leaving: Leaving | None = None
         self.siblings: WeakSet[SessionDriver[Handle]] = WeakSet()
-        """The clients of its blocking cluster, which has a second one for mutexes on shared://."""
+        """All clients of the same blocking cluster, which has a second for mutexes on shared://."""
         self.has_taken_over = False
         """Whether its session may have grants from a hand-over that it has not acquired yet."""
         self._tasks: TaskGroup | None = None
         self._started: dict[Waiter[None], object] = {}
-        """The end of each task from `start_task`, and what it runs for."""
+        """For each task from `start_task`: a waiter for its end, and the object that it runs
+        for.
+        """
         self._due = NEVER
         self._turned_at = NEVER
         self._holding_check_at = -NEVER
@@ -174,22 +179,22 @@ class SessionDriver(ABC, Generic[Handle]):
         self._look_s = max(self.config.session_timeout_s / _LOOKS, _LOOK_MIN_S)
         self._failure: Exception | None = None
         self.server_failure: Callable[[], object] = lambda: None
-        """Returns what has stopped the embedded server, if anything."""
+        """Returns the error that stopped the embedded server, or None."""
         self._running = False
         self._was_entered = False
         self._why_closed = "it was left"
         self.implicit_close = ""
-        """Why it is being closed, if the application did not ask for that."""
+        """Why the client is being closed, if the application did not ask for that."""
         self._unserved_since: float | None = None
         self.sessions_lost = 0
-        """How many have ended against its will."""
+        """The number of sessions that ended without the client closing them."""
         self._home = LoopOwner()
         self._directory: Handle
 
-    # entering and leaving
+    # Starting and closing
 
     def use(self, addresses: Sequence[str], transport: Transport) -> None:
-        """Say where to connect, and how, before the client is entered."""
+        """Set the addresses and the transport. Call this before the client is entered."""
         self.core.connector.addresses.cluster.given = list(dict.fromkeys(addresses))
         self._transport = transport
 
@@ -222,7 +227,7 @@ class SessionDriver(ABC, Generic[Handle]):
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool | None:
-        """Send what was issued, close the session, for a bounded time, and stop."""
+        """Close the session as `leave` does, and stop the client's tasks."""
         assert self._tasks is not None, "left before it was entered"
         await self.leave(hurried=exc is not None and not isinstance(exc, Exception))
         self._loop_scope.cancel()
@@ -231,19 +236,21 @@ class SessionDriver(ABC, Generic[Handle]):
         self._tasks.cancel_scope.cancel()
         try:
             if exc is None or isinstance(exc, Exception):
-                await self._tasks.__aexit__(None, None, None)  # or it would come out in a group
+                # Passing `exc` would wrap it in an exception group.
+                await self._tasks.__aexit__(None, None, None)
                 return None
             return await self._tasks.__aexit__(exc_type, exc, traceback)
         except BaseExceptionGroup as group:
-            if len(group.exceptions) == 1:  # the loop's own: a bug, or a listener's
+            # The driver's task failed, through a bug or in a listener.
+            if len(group.exceptions) == 1:
                 raise group.exceptions[0] from None
             raise
 
     async def leave(self, *, hurried: bool = False) -> None:
-        """Send what was issued and close the session, for a bounded time. Idempotent.
+        """Send the queued commands and close the session, within CLOSE_TIMEOUT_S. Idempotent.
 
-        Guards are told first: the cluster passes on what they hold before its answer is here.
-        `hurried`: do not connect again for it.
+        Guards are notified first, because the cluster gives their grants to other clients before
+        its response arrives. If `hurried` is true, the client does not reconnect just to close.
         """
         if self._running and not self._home.is_fork:
             self.requests.closing()
@@ -254,26 +261,28 @@ class SessionDriver(ABC, Generic[Handle]):
                 await self._closed.wait()
 
     def end(self, cause: str) -> None:
-        """Stop at once, as there is nothing any more to connect to; all that waits is told why."""
+        """Stop at once, and fail all pending operations. Used when no server is left to connect
+        to.
+        """
         self._running = False
         self.core.abandon(cause, self._now())
         self._wakeup.set()
 
-    # what applications see
+    # The interface for applications
 
     @property
     def state(self) -> ConnectionState:
-        """What is known of the session; CLOSED in a fork, which has none."""
+        """The session's state. It is CLOSED in a forked child, which has no session."""
         return ConnectionState.CLOSED if self._home.is_fork else self.core.state
 
     @property
     def limits(self) -> LimitsConfig:
-        """What the servers take; until one has said so, what the configuration says."""
+        """The servers' limits. The configured values apply until a server reports its own."""
         return self.core.traffic.limits
 
     @property
     def session_id(self) -> int:
-        """The session's id; 0 while there is none that may own anything."""
+        """The session's ID, or 0 if there is no live session."""
         session = self.core.session
         return 0 if session.doomed else session.id
 
@@ -320,8 +329,9 @@ class SessionDriver(ABC, Generic[Handle]):
         return self._directory
 
     async def wait_ready(self, timeout: Duration | None = None) -> None:
-        """Wait until there is a session. Raises OperationTimeout naming the addresses and what went
-        wrong.
+        """Wait until the client is connected and has a session.
+
+        Raises OperationTimeout, which lists the addresses and their latest failures.
         """
         self._check()
         if self.state is ConnectionState.CONNECTED:
@@ -334,16 +344,14 @@ class SessionDriver(ABC, Generic[Handle]):
             await ready.waiter.wait()
         finally:
             self._ready.pop(ready, None)
-            ready.waiter.set_result(None)  # or it would stay among the timeouts
+            ready.waiter.set_result(None)  # lets the timeout heap drop this wait
 
     def states(self) -> StateChanges:
-        """Observe changes of state: `async with client.states() as changes: async for change in
-        changes`.
-        """
+        """Return an observer of state changes. Enter it with `async with`, then iterate over it."""
         return StateChanges(self._observers, lambda: self.state is ConnectionState.CLOSED)
 
     async def sleep(self, duration_s: float) -> None:
-        """Sleep, but raise ClosedError once the client is closed: nothing else wakes a thread."""
+        """Sleep, but raise ClosedError if the client closes, so that a blocked thread wakes up."""
         with real_time.move_on_after(duration_s):
             async with self.states() as changes:
                 async for _ in changes:
@@ -372,25 +380,27 @@ class SessionDriver(ABC, Generic[Handle]):
 
     @property
     def guard_count(self) -> int:
-        """How many locks and leaderships are held."""
+        """The number of grants held."""
         return len(self.guards)
 
     def unserved_s(self) -> float:
-        """Return for how long it has run without being connected, or 0."""
+        """Return the seconds for which the client has been running unconnected, or 0 if
+        connected.
+        """
         return 0.0 if self._unserved_since is None else self._now() - self._unserved_since
 
     def describe_connection(self) -> str:
-        """Where the client is connected, or has tried to, and what went wrong there."""
+        """Describe the current connection and the latest failures, for messages."""
         return self.core.connector.describe()
 
     def __repr__(self) -> str:
         where = self.describe_connection()
         return f"<Client {self.state.value}, session {self.session_id or 'none'}, {where}>"
 
-    # what resources and calls use
+    # The interface for resource handles and calls
 
     def issue(self, call: Command) -> None:
-        """Queue a command. Raises as `ResourceHandle.send` says."""
+        """Queue a command. See `ResourceHandle.send` for the errors."""
         self._check()
         if self.collector is not None:
             self.collector(call)
@@ -419,14 +429,14 @@ class SessionDriver(ABC, Generic[Handle]):
     def collect(
         self, collector: Callable[[Any], None] | None, waiter_type: type[Waiter[Any]] = Waiter
     ) -> None:
-        """Hand over what is issued, rather than send it; until it is called with None."""
+        """Divert issued commands to `collector` instead of sending them. None restores sending."""
         assert collector is None or self.collector is None, "commands are collected already"
         self.collector, self.waiter_type = collector, waiter_type
         # Collected commands share the timeout of their transaction.
         self.default_timeout_s = None if collector else self.config.operation_timeout_s or None
 
     def start_task(self, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run a task that is cancelled when the client is left. It must not raise.
+        """Run a task that is cancelled when the client closes. It must not raise.
 
         The application can cancel it too, unless it calls `shelter_task()`.
         """
@@ -456,16 +466,16 @@ class SessionDriver(ABC, Generic[Handle]):
             )
 
     def warn(self, text: str) -> None:
-        """Log what goes wrong where no caller could be told."""
+        """Log a problem that cannot be raised to any caller."""
         logger.warning("%s", text)
 
     def check_alone(self, what: str) -> None:
-        """Raise UsageError in a transaction: `what` is more than one command."""
+        """Raise UsageError inside a transaction, for an operation that needs several commands."""
         if self.collector is not None:
             raise _several(what)
 
     def issue_together(self, calls: Sequence[Command]) -> None:
-        """Queue commands that leave in one frame."""
+        """Queue the commands of a transaction, to be sent in one frame."""
         waiting = len(self.core.pipeline.outbox) + len(calls) - 1
         if waiting >= self.config.outbox_max:
             raise self._overloaded(waiting)
@@ -493,7 +503,7 @@ class SessionDriver(ABC, Generic[Handle]):
             self._call_soon(self._take_turn)
 
     def expire_after(self, pending: Pending, timeout_s: float) -> None:
-        """Call `pending.run_out()` after so long, unless it is done by then."""
+        """Call `pending.run_out()` after `timeout_s`, unless it is done by then."""
         if self._timeouts.add(self._now() + timeout_s, pending) and self._timeouts.due < self._due:
             self._wakeup.set()
 
@@ -505,7 +515,7 @@ class SessionDriver(ABC, Generic[Handle]):
 
     @staticmethod
     def new_secret(size_bytes: int) -> bytes:
-        """Return random bytes that nobody can predict."""
+        """Return cryptographically secure random bytes."""
         return secrets.token_bytes(size_bytes)
 
     def now(self) -> float:
@@ -514,17 +524,17 @@ class SessionDriver(ABC, Generic[Handle]):
 
     @property
     def is_running(self) -> bool:
-        """Whether it accepts operations."""
+        """Whether the client accepts operations."""
         return self._running
 
     @property
     def has_ended(self) -> bool:
-        """Whether it was started, and will never accept an operation again."""
+        """Whether the client was started, and will never accept an operation again."""
         return self._was_entered and (not self._running or self.core.state is _CLOSED)
 
     @property
     def failure(self) -> FolkmootError | None:
-        """Why it has ended without being closed, such as a replaced cluster. Otherwise None."""
+        """The error that stopped the client, such as a replaced cluster, or None."""
         if (error := self.server_failure()) is not None:
             return ClosedError(f"the embedded server has stopped: {error}")
         if self._failure is not None:
@@ -540,11 +550,12 @@ class SessionDriver(ABC, Generic[Handle]):
         self._home.check_process()
 
     def log_error(self, what: str, error: BaseException) -> None:
-        """Log that the user's own code has failed where nobody would hear of it."""
+        """Log an exception from application code that has no caller to receive it."""
         logger.error("%s has failed: %r", what, error, exc_info=error)
 
     def _check(self) -> None:
-        # The core ends a turn before the loop does: what came in between would never be answered.
+        # Check the session's state too. It closes a turn before the loop stops, and an operation
+        # issued in between would never complete.
         if not self._running or self.core.state is _CLOSED:
             if self._was_entered:
                 raise self.core.closed(f"is closed ({self._why_closed}): nothing was sent")
@@ -565,10 +576,14 @@ class SessionDriver(ABC, Generic[Handle]):
             f"allows; it is {self.state.value}"
         )
 
-    # the loop
+    # The loop
 
     async def _run(self) -> None:
-        """Turn until closed. Shielded: a cancelled body still needs the session to be closed."""
+        """Take turns until the client closes.
+
+        The loop is shielded, because the session must be closed even if the application is
+        cancelled.
+        """
         shelter_task()
         core, tasks, transport = self.core, self._tasks, self._transport
         assert tasks is not None, "runs, and was never entered"
@@ -611,7 +626,7 @@ class SessionDriver(ABC, Generic[Handle]):
         return min(self.core.due_at, self._timeouts.due, self._turned_at + self._look_s)
 
     def _notice_standstill(self, stood_s: float) -> None:
-        """Say that the event loop stood still for long: the common way to lose a lock."""
+        """Record a stall of the event loop, and warn if it was long enough to endanger locks."""
         timeout_s = self.config.session_timeout_s
         self.core.stood_still(self._turned_at, stood_s)
         if stood_s >= timeout_s / 3 and self.core.local_deadline != NEVER:
@@ -625,9 +640,10 @@ class SessionDriver(ABC, Generic[Handle]):
             )
 
     def _take_for_next_session(self, now: float) -> Sequence[Command]:
-        """Set aside the commands issued since the last turn, if a pause has cost the session.
+        """If a stall has outlasted the session, take out the commands issued since the last turn.
 
-        Not if anything was held: the code that issued them may have relied on it.
+        They are sent in the next session. None are taken if the application held anything, because
+        the code that issued them may have relied on it.
         """
         core = self.core
         if now < core.local_deadline or self._overdue is core.session or not self._running:
@@ -638,10 +654,10 @@ class SessionDriver(ABC, Generic[Handle]):
         return core.pipeline.take_issued_after(self._issued_at_turn)
 
     def _take_turn(self) -> None:
-        """Take a turn now, as a link has brought something, or tasks have issued something: one
-        task switch less than by waking the loop.
+        """Take a turn from a callback, after a network event or newly issued operations.
 
-        What fails here is not the link's fault: it comes out of the loop.
+        This saves the task switch of waking the loop. An exception is passed to the loop and raised
+        there, so that it is not mistaken for a failure of the link.
         """
         if self._home.is_fork:
             return
@@ -655,7 +671,9 @@ class SessionDriver(ABC, Generic[Handle]):
             self._wakeup.set()
 
     def _turn(self) -> float:
-        """Take what has arrived, let time pass, and do what follows from both."""
+        """Process network events and timers, and perform the effects. Return the turn's start
+        time.
+        """
         core, self._is_turn_asked = self.core, False
         now = self._now()
         stood_s, self._turned_at = now - self._turned_at, now
@@ -746,5 +764,5 @@ class SessionDriver(ABC, Generic[Handle]):
 
 
 def _several(what: str) -> UsageError:
-    """Say that something is more than one command, and so can be no part of a transaction."""
+    """Return the error for an operation that needs several commands, inside a transaction."""
     return UsageError(f"{what} is not a single command: it cannot be done in a transaction")

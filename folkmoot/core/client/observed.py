@@ -11,7 +11,7 @@ R = TypeVar("R")
 
 
 class ObservedCall(Call[R]):
-    """A command of which telemetry hears."""
+    """A command that is reported to telemetry."""
 
     __slots__ = ("name",)
 
@@ -36,7 +36,7 @@ class ObservedCall(Call[R]):
 
 
 class ObservedHandle(ResourceHandle):
-    """A resource of which telemetry hears."""
+    """A resource handle whose operations are reported to telemetry."""
 
     __slots__ = ()
     call_type = ObservedCall

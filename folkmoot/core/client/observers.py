@@ -1,4 +1,4 @@
-"""Those who wait for the state of a client to change: `states()` and `wait_ready()`."""
+"""Observers of a client's connection state, for `states()` and `wait_ready()`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from folkmoot.core.session.effects import StateChange
 from folkmoot.core.types import ConnectionState
 
 STATES_MAX = 256
-"""State changes kept for one observer that does not look; then the oldest are forgotten."""
+"""The maximum number of unread state changes per observer. Beyond it, the oldest are dropped."""
 
 
 class ConnectionReady:
@@ -27,16 +27,16 @@ class ConnectionReady:
 
     @property
     def done(self) -> bool:
-        """Whether the caller has been told."""
+        """Whether the wait has ended."""
         return self.waiter.done
 
     def run_out(self) -> None:
-        """The caller's time has run out."""
+        """Fail the wait with OperationTimeout."""
         text = f"timed out waiting for a session; {self._describe()}"
         self.waiter.set_exception(OperationTimeout(text))
 
     def announce(self, state: ConnectionState, closed: Callable[[str], Exception]) -> None:
-        """Take note of a new state; `closed` says why the client has ended."""
+        """End the wait if the client has connected or closed. `closed` builds the error."""
         if state is ConnectionState.CONNECTED:
             self.waiter.set_result(None)
         elif state is ConnectionState.CLOSED:
@@ -69,7 +69,7 @@ class StateChanges:
 
     @property
     def _is_asking(self) -> bool:
-        """Whether the read that is under way waits for an answer, not for something to happen."""
+        """Whether the current read awaits a server's response. This reader only awaits changes."""
         return False
 
     def __aiter__(self) -> Self:
@@ -86,7 +86,7 @@ class StateChanges:
         return self._changes.popleft()
 
     def add(self, change: StateChange) -> None:
-        """Take a change."""
+        """Queue a change, and wake the reader."""
         if len(self._changes) == STATES_MAX:
             report_unapplied("states", STATES_MAX)
         self._changes.append(change)

@@ -1,19 +1,19 @@
-"""The process, thread and event loop that a client was entered in, and belongs to.
+"""Checks that a client is used only in the process, thread and event loop that entered it.
 
-Used anywhere else it would corrupt itself in silence; so every use looks, and says what is wrong.
-The look costs a quarter of a microsecond.
+Use from anywhere else would silently corrupt the client, so every operation checks. A check takes
+about 0.25 microseconds.
 
-A FORK copies the client without the thread that runs it, and with the parent's connection:
+A fork copies the client and its connection, but not the other threads:
 
-    1. a program opens a cluster, in a thread of its own, and then forks its workers
-    2. a worker calls into that thread, which does not exist there: it would wait for ever
+1. A program opens a cluster in a background thread, and then forks its workers.
+2. A worker submits a call to that thread, which does not exist in the child, and waits forever.
 
-So in the child everything that a client offers raises at once, and so does its event loop when
-another thread calls into it; nothing is sent on the connection, which is the parent's.
+In the child, the client's operations therefore raise at once, as do calls into its event loop from
+other threads. Nothing is sent on the connection, which belongs to the parent.
 
-Who forks in the event loop's own thread has that thread in the child, and the loop may go on there
-(trio), or never turn again, as the thread does something else (a process of `multiprocessing`). So
-a call from another thread waits there until the loop has turned once, and for TURNS_WITHIN_S.
+If the event loop's own thread forks, that thread exists in the child. The loop may continue there,
+as under trio, or never run again, as under `multiprocessing`. A call from another thread then waits
+up to TURNS_WITHIN_S for the loop to run, and raises if it does not.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ import os
 import socket
 import sys
 import threading
-from asyncio import _get_running_loop  # what `asyncio` offers to event loops; None under trio
+from asyncio import _get_running_loop  # returns None under trio, instead of raising
 from collections.abc import Callable
 from contextlib import suppress
 from types import SimpleNamespace
@@ -34,26 +34,24 @@ from folkmoot.core.runtime import native
 from folkmoot.system.processes import at_fork
 
 TURNS_WITHIN_S = 1.0
-"""An event loop that has not turned for so long after a fork is taken for one that never will."""
+"""How long a call waits for the event loop to run after a fork, before assuming it never will."""
 _HOMES: WeakSet[LoopOwner] = WeakSet()
 
 
 class LoopOwner:
-    """The process and thread that a client runs in, from `enter` on; before that it may be carried
-    anywhere.
-    """
+    """The process, thread and event loop that own a client. Before `enter`, it has no owner."""
 
     __slots__ = ("__weakref__", "_loop", "_process", "_thread", "_trio_token", "is_fork")
 
     def __init__(self) -> None:
         self.is_fork = False
-        """This is a copy of it, in a child process."""
+        """Whether this is the copy in a forked child process."""
         self._process = self._thread = 0
         self._loop: Any = None
         self._trio_token: Any = None
 
     def enter(self) -> None:
-        """It is this process, thread and event loop."""
+        """Record the calling process, thread and event loop as the owner."""
         self._process = os.getpid()
         self._thread = native.get_ident()
         self._loop = _get_running_loop()
@@ -62,7 +60,7 @@ class LoopOwner:
         _HOMES.add(self)
 
     def check(self) -> None:
-        """Raise UsageError, saying which, in another process, thread or event loop."""
+        """Raise UsageError if called from another process, thread or event loop."""
         if (
             self.is_fork
             or self._thread != native.get_ident()
@@ -71,16 +69,16 @@ class LoopOwner:
             raise UsageError(self._misuse())
 
     def check_process(self) -> None:
-        """Raise UsageError in another process: for what any thread may do."""
+        """Raise UsageError in a forked child. Used by operations that any thread may call."""
         if self.is_fork:
             raise UsageError(self._misuse())
 
     def forked(self) -> None:
-        """Take note that this is the child of a fork."""
+        """Mark this copy as forked, and guard its event loop against calls from other threads."""
         self.is_fork = True
         turned = threading.Event()
         is_loop_here = self._thread == native.get_ident()
-        # An event loop that takes no attribute is left as it is, and so is one that has ended.
+        # An event loop that is closed, or whose attributes are read-only, is left unguarded.
         with suppress(AttributeError, TypeError, RuntimeError):
             if self._loop is not None:
                 if is_loop_here:
@@ -98,9 +96,9 @@ class LoopOwner:
     def _gate(
         self, enter: Callable[..., object], turned: threading.Event, *, is_loop_here: bool
     ) -> Callable[..., object]:
-        """Return what takes calls into the event loop instead of `enter`, and refuses in vain ones.
+        """Wrap the event loop's scheduling function `enter`, to raise if the loop is not running.
 
-        A caller that hands a call to a loop that does not run would wait for ever.
+        Otherwise the caller would wait forever for its call to run.
         """
 
         def call(*args: object, **kwargs: object) -> object:
@@ -127,13 +125,13 @@ class LoopOwner:
 
 
 class _TaskSteps:
-    """Sees a trio loop go on after a fork, as an instrument of it."""
+    """A trio instrument that detects that the event loop continues after a fork."""
 
     def __init__(self, turned: threading.Event) -> None:
         self._turned = turned
 
     def after_task_step(self, task: object) -> None:
-        """Note that the task that forked has let the others go on."""
+        """Record that the task that forked has yielded to the event loop."""
         self._turned.set()
 
 
@@ -146,6 +144,6 @@ at_fork(after_in_child=_after_fork)
 
 
 def default_name() -> str:
-    """What a client is called that has no name: host, program and process."""
+    """Return the default client name: the host, the program and the process ID."""
     program = os.path.basename(sys.argv[0]) if sys.argv and sys.argv[0] else "python"
     return f"{socket.gethostname()} {program} {os.getpid()}"

@@ -1,10 +1,8 @@
-"""A proxy's side of the client: its `ResourceHandle`, the `Call`s that it has issued, and its
-listeners.
+"""Resource handles, through which proxies send operations, and the calls that await results.
 
-Not the proxies themselves (`folkmoot/primitives`), nor the bookkeeping
-(`core/session/session.py`), nor the loop that drives it (`core/client/driver.py`). The hot
-path of an application's operation runs through here: one object, one bare waiter, no task and no
-timeout scope (performance: what decides).
+This is the hot path of an application's operations. Each needs only one call object and one waiter,
+and no task or cancel scope (see docs/internals/performance.md). The proxies themselves are in
+`folkmoot/primitives`.
 """
 
 from __future__ import annotations
@@ -56,25 +54,30 @@ Args = TypeVarTuple("Args")
 NO_TIMEOUT = float("inf")
 """For `Call.wait`: no limit, even if the client has a default timeout."""
 OVERLOAD_SHARE = 0.25
-"""Under overload a command waits to be sent for this part of its timeout. If all waited to the end,
-each would be sent too late for its answer, and the queue would outlast the overload by far."""
+"""Under overload, a command fails if it is still unsent after this share of its timeout.
+
+If commands waited for their whole timeout, each would be sent too late to get its response, and the
+queue would last much longer than the overload.
+"""
 _CONFIGURE_ADVICE = (
     "; these arguments apply only when a resource is created: call its configure(), if it has one "
     "that takes them, or use a new name"
 )
 
 Operation = Callable[[Any, Any, *Args], R]
-"""A method of a machine's class, as in `HighScore.play`: what it says of its arguments (behind self
-and the context) and of its answer is what a type checker holds its callers to. A tuple that it
-returns arrives as a list.
+"""A method of a state machine class, such as `HighScore.play`.
+
+Type checkers check calls against its return type and its parameters after `self` and the context. A
+returned tuple arrives as a list.
 """
 
 
 def name_of(operation: Any, kind: str, machine: type | None = None) -> str:
     """Return the name under which an operation is sent.
 
-    Raises UsageError for a method of the other `kind`, "command" or "query", and, where the class
-    of the `machine` is known, for one that is not its own: that would call what has the same name.
+    Raises UsageError if the method is not of this `kind`, "command" or "query". If `machine` is
+    given, a method of an unrelated class also raises, because the servers would run the machine's
+    own method of that name instead.
     """
     if isinstance(operation, str):
         return operation
@@ -114,11 +117,11 @@ class Guard(Protocol):
     """A guard of code that depends on a grant."""
 
     def on_lost(self, cause: str, index: int) -> None:
-        """Everything that the session owned is lost. Called once, from the session's loop; must not
-        block or raise.
+        """Handle the loss of the session and all its grants.
 
-        `index` is the log index at which the cluster ended the session; 0 where the local deadline
-        did it.
+        Called once, from the client's loop, and must not block or raise. `index` is the log index
+        at which the cluster ended the session, or 0 if the client ended it, as at the local
+        deadline.
         """
 
 
@@ -158,7 +161,7 @@ class Owner(Protocol):
     """What can be passed as `lease=`: a `Lease`."""
 
     def _scope(self, client: SessionDriver[ResourceHandle], fence: Any) -> LeaseScope:
-        """Return what makes a command of this client act for it."""
+        """Return the scope that makes a command of `client` act for this lease."""
 
 
 def checked_lease(lease: Owner) -> Owner:
@@ -187,7 +190,7 @@ class Awaited:
 
     @property
     def done(self) -> bool:
-        """Whether the task has been woken, or will be with its next step."""
+        """Whether the waiter has its result, even if the task has not resumed yet."""
         return self.waiter.done
 
     def finished(self) -> None:
@@ -204,7 +207,7 @@ class Call(Awaited, Command, Generic[R]):
 
     __slots__ = ("resource", "waiter")
     is_plain: ClassVar[bool] = True
-    """Whether it is nothing but its command, so that it can be done together with others."""
+    """Whether the call needs no special handling, and so can be part of a transaction."""
     warn_caller: Callable[[str], None] = staticmethod(warn)
 
     def __init__(
@@ -215,7 +218,7 @@ class Call(Awaited, Command, Generic[R]):
         fence: Scope | None,
     ) -> None:
         Command.__init__(self, resource.target, name, args, fence)
-        self.resource = resource  # keeps the resource open until the answer is there
+        self.resource = resource  # keeps the resource open until the response arrives
         self.waiter = resource.client.waiter_type()
         codec = resource.target.codec
         if codec.pending is not None:
@@ -278,7 +281,7 @@ class Call(Awaited, Command, Generic[R]):
         return unsent
 
     def run_out(self) -> None:
-        """The caller's time has run out."""
+        """Fail the call with OperationTimeout if it is unsent, or else with OutcomeUnknown."""
         client, where = self.resource.client, self.describe()
         if client.core.pipeline.withdraw(self):
             text = f"not sent within the timeout: {where}; {client.describe_connection()}"
@@ -316,7 +319,7 @@ def _log_codec_conflict(type_name: str, name: str, explicit: str, record: str) -
 
 
 class _Shedding:
-    """Ends a command that has waited for long under overload, and is still not sent."""
+    """A timeout that fails a command early if it is still unsent and the client is overloaded."""
 
     __slots__ = ("_call",)
 
@@ -343,7 +346,7 @@ class ReadCall(Awaited, Query):
 
     __slots__ = ("_client", "began", "waiter")
     began: int
-    """When it was issued; set only while a history is recorded."""
+    """When the read was issued. Set only while a history is being recorded."""
 
     def __init__(
         self,
@@ -361,7 +364,7 @@ class ReadCall(Awaited, Query):
         self.waiter = Waiter()
 
     def run_out(self) -> None:
-        """The caller's time has run out."""
+        """Fail the read with OperationTimeout."""
         self._client.core.reads.withdraw(self)
         text = (
             f"no answer within the timeout: {self.target!r}; {self._client.describe_connection()}"
@@ -382,7 +385,7 @@ class AdminCall(Awaited, AdminRequest):
         self.waiter = Waiter()
 
     def run_out(self) -> None:
-        """The caller's time has run out."""
+        """Fail the request with OperationTimeout if it is unsent, or else with OutcomeUnknown."""
         where = self._client.describe_connection()
         if self._client.core.admin.withdraw(self):
             error: Exception = OperationTimeout(
@@ -408,24 +411,24 @@ class Undo(Call[Any]):
     is_plain = False
 
     def issue(self) -> Self:
-        """Queue it after everything issued so far."""
+        """Queue the command after all earlier ones, even if the outbox is full."""
         client = self.resource.client
         try:
             client.issue(self)
         except Overloaded:
-            client.core.issue(self)  # it leaves with the commands that fill the outbox
+            client.core.issue(self)  # bypass the limit on the outbox
         except ClosedError as error:
             self.waiter.set_exception(SessionClosed(str(error)))
         return self
 
     async def wait(self, timeout: Duration | None = None) -> Any:
-        """Return the answer. After a timeout (OutcomeUnknown), it is still delivered."""
+        """Wait for the result. A timeout raises OutcomeUnknown, but does not cancel the command."""
         with real_time.move_on_after(None if timeout is None else seconds(timeout)):
             return await self.waiter.wait()
         raise OutcomeUnknown(f"{self.describe()}: no answer within timeout={timeout!r}")
 
     def withdraw(self) -> bool:
-        """Do nothing: it must arrive."""
+        """Return False, because an undo cannot be withdrawn."""
         return False
 
 
@@ -439,7 +442,7 @@ class ResourceHandle:
 
     __slots__ = ("__weakref__", "client", "listeners", "machine", "target")
     call_type: type[Call[Any]]
-    """What a command becomes."""
+    """The class of the calls that `send` creates."""
 
     def __init__(self, client: SessionDriver[ResourceHandle], target: Target) -> None:
         self.client = client
@@ -519,7 +522,7 @@ class ResourceHandle:
             OutcomeUnknown: The command was sent, but the timeout or session expired first.
             SessionExpired: The session expired and the command was not applied.
         """
-        timeout_s = None if timeout is None else seconds(timeout)  # or it raises, with nothing sent
+        timeout_s = None if timeout is None else seconds(timeout)  # validate before sending
         if self.client.unreported and fence is None:
             self.client.unreported.check_write()
         if self.client.transactions:
@@ -641,7 +644,7 @@ class ResourceHandle:
         except BaseException:
             if not call.done:
                 self.client.core.reads.withdraw(call)
-                call.waiter.set_result(None)  # or it would stay among the timeouts
+                call.waiter.set_result(None)  # lets the timeout heap drop the call
             raise
         return call.value, call.index
 
@@ -715,7 +718,10 @@ def _scope(fence: object) -> Scope:
 
 
 def fence_pair(fence: object) -> tuple[int, int]:
-    """Return (resource id, token). What is neither would end the connection, and come again."""
+    """Return a fence as (resource ID, token), or raise UsageError.
+
+    A malformed fence would make the server close the connection each time the command is resent.
+    """
     pair = getattr(fence, "fence", fence)
     if type(pair) is tuple and [type(part) for part in pair] == [int, int]:
         return pair

@@ -9,9 +9,10 @@ from folkmoot.system.process_proof import ProcessProof
 
 
 class SessionProofs:
-    """A session opens with the process lifetime if the server finds its proof.
+    """Holds the proofs by which servers on this host see that the client's process is alive.
 
-    The servers keep the grants of an ended session until its proof is released.
+    A session gets the process lifetime if the server finds its proof. The servers keep the grants
+    of an ended session until its proof is released.
     """
 
     def __init__(self, root: str) -> None:
@@ -37,7 +38,7 @@ class SessionProofs:
             )
 
     def release_ended(self) -> None:
-        """Let the grants of earlier sessions pass on: no code relies on them any longer."""
+        """Release the proofs of ended sessions. Call this once no code relies on their grants."""
         while self._ended:
             self._ended.pop().release()
 

@@ -1,4 +1,4 @@
-"""A client's figures at a moment: what `cluster.stats()` returns."""
+"""The client statistics that `cluster.stats()` returns."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class ClientStats:
 
 
 def stats_of(client: Client) -> ClientStats:
-    """Return the present figures of a client."""
+    """Return a client's current statistics."""
     core = client.core
     return ClientStats(
         state=client.state,

@@ -1,6 +1,6 @@
-"""What an application measures of its client: operations, and locks that are waited for and held.
+"""Interfaces for measuring a client's operations, and how long it awaits and holds locks.
 
-A client without telemetry pays nothing for it: its resources and calls are of the plain classes.
+A client without telemetry has no overhead, because it does not use the classes in `observed.py`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Claim(Protocol):
     """A lock or a leadership that is waited for, or held."""
 
     token: int
-    """Its fencing token; 0: it was not granted."""
+    """The fencing token, or 0 if the claim has not been granted."""
 
     @property
     def resource(self) -> NamedResource:
@@ -35,34 +35,34 @@ class Claim(Protocol):
 
     @property
     def ending(self) -> object:
-        """How it was lost; None: it was not."""
+        """How the claim was lost, or None if it was not."""
 
 
 class Telemetry(Protocol):
-    """Is told what happens. Called from the event loop, so it must not block or raise."""
+    """Observes operations and claims. Called from the event loop, so it must not block or raise."""
 
     @property
     def is_active(self) -> bool:
         """Whether anything is recorded at present. Safe from any thread."""
 
     def operation(self, resource: NamedResource, name: str) -> AbstractContextManager[None]:
-        """An operation: entered when it is waited for, left with what it has raised."""
+        """Return a context manager that surrounds the wait for an operation, and sees its error."""
 
     def claimed(self, claim: Claim) -> None:
-        """A lock or a leadership is asked for."""
+        """Record that a lock or a leadership was requested."""
 
     def granted(self, claim: Claim) -> None:
-        """It was granted."""
+        """Record that the claim was granted."""
 
     def ended(self, claim: Claim) -> None:
-        """It was released or lost, or the claim was given up."""
+        """Record that the claim was released, lost or abandoned."""
 
 
 class Recorder(Protocol):
-    """Writes the client's history down (see `folkmoot/history`). It must not raise."""
+    """Records the client's history (see `folkmoot/history`). Its methods must not raise."""
 
     def now(self) -> int:
         """Return the time on the history's clock."""
 
     def record(self, effects: SessionEffects) -> None:
-        """Write down a turn of the client, before its effects are carried out."""
+        """Record the effects of one turn, before they are performed."""

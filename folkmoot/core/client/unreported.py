@@ -24,7 +24,7 @@ class LostGrant(Protocol):
 
     @property
     def title(self) -> str:
-        """Its name in messages."""
+        """The grant's name in messages."""
 
 
 def acquirer(who: object) -> ref[Any]:

@@ -1,30 +1,32 @@
-"""The addresses that a client can connect to, and what became of each attempt.
+"""Chooses the address that a client tries next, when it tries, and how long it waits.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/session/connector.py`, which knows what for.
+Pure: no I/O, no clock, no randomness. `Connector` reports the outcome of each attempt.
 
-Addresses are tried in ROUNDS, each in a new random order, so that many clients spread over the
-servers and do not come back in step. Within a round there is no delay; between rounds it is random
-between zero and a bound that doubles (bugs K3; it grows slower where no server listens), and the
-patience with each attempt doubles as well. A connection that has carried a session for a while
-resets both, so that after a leader's crash the next server is tried at once.
+The client tries addresses in *rounds*. Each round has a new random order, so that clients spread
+over the servers and do not reconnect in lockstep. There is no delay within a round. Between rounds,
+the delay is random, up to a bound that doubles (bug K3), or grows more slowly if no server is
+listening. The timeout for each step of an attempt also doubles. A connection that has carried the
+session for a while resets both, so the next server is tried at once after a leader crashes.
 
-A client need not be given the address of every member: servers TELL those of the others, also when
-they change, and they are tried as well. They may be out of reach from here, behind a translation of
-addresses say. So a round has all addresses that were given, those that were told and have served,
-and behind them one of the rest, in turn; in every other round that is the leader, if it is one of
-them. Once a cluster has moved to other machines, the addresses that were given are of that rest.
-In each outage, the client goes through those anew, with current members before former ones.
+Servers *advertise* the addresses of the other members, so the client need not be given all of them.
+An advertised address may be unreachable, for example behind NAT. A round therefore contains the
+given addresses, the members' addresses that have served this client, and finally one *fallback*
+address from the remainder. Fallbacks take turns, current members first, and start over in each
+outage. If the leader is a fallback, it is chosen in every other round. Once a cluster has moved to
+other hosts, the given addresses become fallbacks too.
 
-FAILOVER is the first few seconds after a serving connection is lost, while the session's timeout
+*Failover* is the first few seconds after a working connection is lost, while the session's timeout
 runs. Behind a load balancer, the only usable address fails whenever it leads to the dead server,
-and the advertised ones may never answer. During failover, patience therefore does not double, and
-one silent advertised address postpones all that have never served.
+and the advertised ones may never respond. During failover, the step timeout therefore does not
+double, and one silent advertised address postpones all that have never served this client.
 
-Servers say who leads, and the client goes there if it prefers to. That hint may be stale, or name
-an address that cannot be reached from here, or a server that takes no more clients. So a leader is
-AVOIDED for a while after an attempt at it failed, for twice as long each time. When another leads,
-its clients do not all come at once. A server that names a leader and then does not answer may be
-lagging, and so may the others: that leader is tried next, even by a client that does not prefer it.
+Servers also name the leader, and a client with `prefer_leader` moves there, after a random delay if
+the leader has changed. The hint may be stale, or the leader unreachable or full, so the client
+avoids a leader after a failed attempt, for twice as long each time. A server that names a leader
+and then does not respond may be lagging, and so may the other followers. That leader is tried next,
+even without `prefer_leader`.
+
+Many delays grow with the *herd*: the clients that would reconnect together after a server fails.
 """
 
 from __future__ import annotations
@@ -45,28 +47,32 @@ NEVER = float("inf")
 _CAUSES_MAX = 32
 _TOLD_MAX = 32
 _ADDRESS_CHARACTERS_MAX = 300
-"""More than any host name and port have."""
+"""Longer than any valid host name and port."""
 _AVOID_S = 1.0
 _AVOID_MAX_S = 300.0
 _STABLE_S = 1.0
-"""A connection that carried a session for this long was a good one."""
+"""A connection that has carried the session for this long resets the backoff."""
 _GROWTH = 2.0
-"""The bound on the delay between two rounds grows so much with each."""
+"""The factor by which the maximum delay between rounds grows with each round."""
 _GROWTH_UNHEARD = 1.25
-"""And so much where nobody listens: that bothers no server, and one that starts is found soon."""
+"""Replaces _GROWTH if the attempt did not connect. Such attempts cost the servers nothing, and
+frequent ones find a starting server sooner.
+"""
 _PATIENCE_S = 0.5
-"""How long a server may take at first for each step until it serves."""
+"""The initial timeout for each step of a connection attempt."""
 _PATIENCE_LATENCIES = 2
-"""Or this many times the latency of a write, which takes two round trips. No step takes four."""
+"""The step timeout is raised to this multiple of the write latency. A write takes two round trips,
+and every step takes fewer than four.
+"""
 _GREETED_PER_S = 1024
-"""Where a cluster has many clients, so many may have to be greeted in a second before this one.
+"""The assumed rate at which a server accepts clients, used to estimate the wait in a large herd.
 
-Who gives up would go to the end of the queue, and leave work for nothing behind.
+A client that timed out too early would go to the back of the queue, and waste the server's work.
 """
 _QUEUE_SHARE = 0.2
-"""But no step is waited for longer than this part of the session's timeout, at first."""
+"""Limits the estimated wait for one step to this share of the session timeout."""
 _TLS_COST = 4
-"""A TLS client counts as this many in a crowd, because of its handshake."""
+"""A TLS client counts as this many plaintext clients in the herd, because of its handshake."""
 _TLS_QUEUE_SHARE = 0.4
 """Replaces _QUEUE_SHARE with TLS, where a second attempt doubles the work that causes the wait."""
 _DIAL_TURNS = 8
@@ -76,24 +82,27 @@ _HANDSHAKE_DIALS = 4
 shows a busy process, a distant server, or an outage from which all clients return together.
 """
 _DOUBT_S = 1.0
-"""How long a server that owes an answer is trusted, and no longer than a fifth of the session's
-timeout. Most elections are over by then.
+"""How long a response may be outstanding before the client looks for another server.
+
+Most elections finish within this time. A fifth of the session timeout is used if that is shorter.
 """
 _SPREAD_S = 1.0
-"""Within this time the clients go to a new leader."""
+"""Clients spread their moves to a new leader over at least this time."""
 _MOVES_PER_S = 256
-"""Of many so many a second, and only after a session's timeout: any server works for them, and the
-new leader has others to see to first, whose sessions would else end.
+"""The rate at which a large herd moves to a new leader.
+
+The moves begin only after a session timeout. Any server can serve a connected client, and the new
+leader must first serve the disconnected ones, whose sessions would otherwise expire.
 """
 _WAIT_MAX_S = 30.0
 _FEW = 256
-"""So many clients may connect at once when a server has died."""
+"""A herd of up to this size reconnects without delay when its server fails."""
 _RETURNS_PER_S = 4096
-"""Of more, so many a second: the servers that are left have to elect a leader meanwhile."""
+"""The rate at which a larger herd reconnects, so that the servers have time to elect a leader."""
 _RETURN_SHARE = 0.2
-"""But none waits for more than this part of its session's timeout."""
+"""Limits the delay before reconnecting to this share of the session timeout."""
 _RETURN_JITTER = 0.25
-"""The random share of that wait. The rest orders the clients by their deadlines."""
+"""The random share of the reconnection delay. The rest orders the clients by their deadlines."""
 _FAILOVER_S = 3.0
 """Maximum duration of failover. Afterwards, patience grows to suit a slow network or server."""
 _FAILOVER_GROWTH_MAX = 10.0
@@ -104,41 +113,43 @@ _STAGGER_SHARE = 0.05
 """Parallel attempts start at least this share of the session timeout apart."""
 _STAGGER_MIN_S = 0.1
 _STAGGER_CROWD, _STAGGERED_PER_S = 512, 2048
-"""A larger crowd waits longer: its silence may be a queue, which more attempts would lengthen."""
+"""A herd above this size waits longer before a parallel attempt. A silent server may only have a
+queue of clients, which more attempts would lengthen.
+"""
 
 
 @lazy_attrs.define(eq=False)
 class Peer:
-    """The server at the other end of one connection, or attempt, as it has introduced itself."""
+    """One connection or connection attempt, and what its server has reported."""
 
     number: int
-    """Of the connection: no other one of this client has it."""
+    """Identifies the connection. A client never reuses a number."""
     address: str
     is_connected: bool = False
     is_check: bool = False
-    """It is only asked to which cluster it belongs."""
+    """Whether the connection only checks which cluster the address belongs to."""
     is_standby: bool = False
-    """It is kept idle for a failover (see standby.py)."""
+    """Whether the connection is kept idle for a failover (see standby.py)."""
     leads: int = 0
-    """The node id of the leader that was said to be there; 0: it is tried for itself."""
+    """The node ID of the leader expected at this address, or 0 if no leader hint led here."""
     node_id: int = 0
-    """0 until it has said WELCOME."""
+    """The server's node ID, or 0 until WELCOME arrives."""
     leader_id: int = 0
     leader_address: str = ""
     limits: dict[str, Any] = attrs.field(factory=dict)
-    """What it takes, by name."""
+    """The limits and capabilities that the server sent in WELCOME."""
     due_at: float = 0.0
     """The earliest time at which the attempt could have started."""
     ready_at: float | None = None
-    """Since when it carries the session."""
+    """When the connection began to carry the session, or None if it has not."""
     unfinished_bytes: int = 0
-    """What had come of an unfinished frame when it was last looked at."""
+    """How many bytes of an incomplete frame had arrived at the last poll."""
     trial_until: float = NEVER
-    """For a trial: when the time for its current step ends."""
+    """When the current step times out, if this is a trial connection."""
     trial_rest_s: float = 0.0
-    """How much longer it gets once `trial_until` has been noticed."""
+    """Additional time for the step, counted from when the client notices `trial_until`."""
     step_at: float = 0.0
-    """When its current step began."""
+    """When the current step of the attempt began."""
     expected_s: float = 0.0
     """How long a step may take although the server works, because either side is busy."""
     is_accepted: bool = False
@@ -146,50 +157,51 @@ class Peer:
 
 
 class Addresses:
-    """Addresses, hints and what went wrong where."""
+    """The known addresses, with leader hints, recent failures and the backoff state."""
 
     def __init__(self, addresses: Sequence[str], config: ClientConfig, rng: Random) -> None:
         self.cluster = OwnCluster(addresses, config.cluster)
         self.attempts = 0
         self.causes: dict[str, str] = {}
-        """Address -> why it failed last."""
+        """The reason for the latest failure at each address."""
         self.latency_s = 0.0
         """How long the latest write or keep-alive took."""
         self._denied: dict[str, str] = {}
-        """Where this client was not accepted as who it is, since it was last, and why."""
+        """The error from each address that has denied access since the client was last served."""
         self._config = config
         self._rng = rng
         self._told: list[str] = []
-        """What servers have told besides, the newest last; at most _TOLD_MAX."""
+        """Advertised addresses that were not given, newest last. At most _TOLD_MAX are kept."""
         self._served: set[str] = set()
         """Addresses at which this client was served."""
         self._told_left: list[str] = []
-        """Those of them that are still to be tried before any is tried again."""
+        """The fallback addresses to try before any fallback is repeated."""
         self._told_last = ""
-        """The one of them that the last round had."""
+        """The fallback address of the previous round."""
         self._round: list[str] = []
         self._rounds = 0
-        """Rounds that failed since a connection was good."""
+        """The number of failed rounds since the last stable connection."""
         self._unanswered = 0
-        """So many servers let this client connect since it was served last, and did not greet it:
-        they have much to do.
+        """How many attempts connected but got no WELCOME since the client was last served.
+
+        Each suggests that the servers are busy, and doubles the step timeout.
         """
         self.next_at = 0.0
         """When the next address may be tried."""
         self._failover_until = -NEVER
         self._postponed_until = -NEVER
         self._jitter = rng.uniform(1.0, 1.25)
-        """What this client stretches its patience by, so that not all lose it at once."""
+        """A random factor for this client's timeouts, so that clients do not time out together."""
         self.doubt_s = min(_DOUBT_S, config.session_timeout_s / 5) * self._jitter
         self._avoided: dict[int, tuple[float, float]] = {}
-        """Node id -> until when it is avoided, and how long that is."""
+        """For each avoided leader's node ID: when the avoidance ends, and its duration."""
         self.sessions = 0
-        """How many the cluster has, about, as a server has said last."""
+        """The approximate number of sessions in the cluster, as last reported by a server."""
         self._keep_alives_per_s = 0
         self._leader = 0
         self._leader_address = ""
         self._leader_at = 0.0
-        """When to go to the leader: with the others, but not all at once."""
+        """The earliest time to move to the leader. It is random, to spread the clients' moves."""
         self._referrer: Peer | None = None
         """The unresponsive server whose leader is tried next."""
 
@@ -238,7 +250,7 @@ class Addresses:
         return self.sessions / self._keep_alives_per_s if self._keep_alives_per_s > 0 else NEVER
 
     def told_leader(self, peer: Peer, now: float, leader_id: int, leader_address: str) -> None:
-        """A server says who leads (0: it does not know)."""
+        """Record the leader that a server reports. `leader_id` is 0 if it knows of none."""
         peer.leader_id, peer.leader_address = leader_id, leader_address
         self._leader_address = leader_address or self._leader_address
         if leader_id not in (0, self._leader):
@@ -249,7 +261,7 @@ class Addresses:
             self._leader = leader_id
 
     def leader_at(self, present: Peer) -> float:
-        """When to go from a server to the leader that it names; infinity: there is no reason to."""
+        """Return when to move to the leader that the current server names, or NEVER."""
         return self._named_leader_at(present) if self._config.prefer_leader else NEVER
 
     def refer(self, silent: Peer, now: float) -> None:
@@ -270,12 +282,12 @@ class Addresses:
         return peer
 
     def needs_standby(self, present: Peer) -> bool:
-        """Whether this is a TLS crowd, and the servers have room for a second connection each."""
+        """Whether the herd is large and uses TLS, and the servers accept standby connections."""
         is_possible = present.limits.get("standby") and present.limits.get("members")
         return bool(is_possible and self._config.tls.directory and self._crowd > _FEW)
 
     def standby_delay_s(self) -> float:
-        """Draw a delay that outlasts a failover and spreads the crowd's handshakes."""
+        """Draw a delay that outlasts a failover and spreads the clients' TLS handshakes."""
         spread_s = self._rng.uniform(0.0, self._crowd / _MOVES_PER_S)
         return min(self._config.session_timeout_s, _WAIT_MAX_S) + spread_s
 
@@ -297,7 +309,7 @@ class Addresses:
 
     @property
     def _is_hurried(self) -> bool:
-        """Whether failover suspends the backoff. A crowd keeps it, or would swamp the servers."""
+        """Whether failover suspends the backoff. A large herd keeps it, to protect the servers."""
         return self.next_at < self._failover_until and self._crowd <= _FEW
 
     def _is_unproven(self, address: str) -> bool:
@@ -308,11 +320,11 @@ class Addresses:
         is_silent = not peer.node_id and now >= peer.due_at + _PATIENCE_S / 2
         if is_silent and self._is_unproven(peer.address):
             self._postponed_until = min(now + _POSTPONE_S, self._failover_until)
-            peer.due_at = NEVER  # its eventual timeout is not a second silence
+            peer.due_at = NEVER  # do not postpone again when this attempt times out
 
     @property
     def patience_s(self) -> float:
-        """How long a server may take for each step until it serves."""
+        """The timeout for each step of a connection attempt."""
         if self._is_hurried:
             return min(self._backed_off_s, max(_PATIENCE_S, self._distance_s))
         return self._backed_off_s
@@ -337,8 +349,10 @@ class Addresses:
         return min(least_s * (1 << doublings), max(self._config.connect_timeout_s, queue_s))
 
     def patience_with(self, trial: Peer) -> float:
-        """The same for a second connection. The session waits for the first checks, so those get
-        the least; later ones must not miss a slow server.
+        """Return the step timeout for a trial connection.
+
+        The first cluster checks get the minimum, because the session waits for them. Later checks
+        get the full connect timeout, so that they do not miss a slow server.
         """
         if not trial.is_check:
             patience_s = self._backed_off_s if trial.node_id else self.patience_s
@@ -357,7 +371,7 @@ class Addresses:
         leader_address: str,
         limits: dict[str, Any],
     ) -> None:
-        """A server has introduced itself. Raises RemoteProtocolError if it is not one of ours."""
+        """Record a WELCOME. Raises RemoteProtocolError if the client must not use this server."""
         if version != PROTOCOL_VERSION:
             raise RemoteProtocolError(
                 f"{peer.address} speaks protocol version {version}, this client {PROTOCOL_VERSION}"
@@ -375,7 +389,7 @@ class Addresses:
         self.told_leader(peer, now, leader_id, leader_address)
 
     def ready(self, peer: Peer, now: float) -> None:
-        """A connection carries the session: a leader there is avoided no more."""
+        """Record that a connection carries the session, which ends the failover."""
         self._denied.clear()
         self.cluster.served()
         peer.ready_at = now
@@ -391,7 +405,10 @@ class Addresses:
         peer.leads = 0
 
     def failed(self, peer: Peer, reason: str, now: float, leisure: float = 0.0) -> None:
-        """An attempt failed, or a connection was lost; `leisure`: see `unsettled`."""
+        """Record a failed attempt or a lost connection, and schedule the next attempt.
+
+        `leisure` is explained in `unsettled`.
+        """
         self.note(peer, reason)
         if peer.is_check:
             self.cluster.check_failed(peer.address)
@@ -404,7 +421,8 @@ class Addresses:
         self._postpone_if_silent(peer, now)
         if peer.ready_at is not None:
             self.unsettled(peer, now, leisure)
-            # A closed connection says little about a balancer: retry it before unproven addresses.
+            # The address may be a load balancer with other servers behind it, so retry it before
+            # the unproven addresses.
             self._round.sort(key=self._is_unproven, reverse=True)
         elif self._round:
             self.next_at = now
@@ -421,10 +439,10 @@ class Addresses:
         self._rounds += 1
 
     def unsettled(self, peer: Peer, now: float, leisure: float) -> None:
-        """The server that carried the session does not serve any more: try all others first.
+        """Start a round that tries all other addresses before that of the failed server.
 
-        `leisure` is 1 for who has as much time as any to come back, and 0 for who has least. In a
-        crowd that one goes first.
+        `leisure` ranges from 1, for a session that was just renewed, to 0, for one whose keep-alive
+        is due. In a large herd, the clients with the least time left reconnect first.
         """
         if peer.ready_at is None:
             self._rounds += 1
@@ -440,33 +458,34 @@ class Addresses:
         self.next_at = now + most_s * rank
 
     def refused(self, peer: Peer, error: FolkmootError) -> None:
-        """A server does not take the client."""
+        """Record that a server has refused the client."""
         if isinstance(error, PermissionDenied):
             self._denied[peer.address] = str(error)
         elif isinstance(error, OtherCluster):
             self.cluster.refused(peer.address, is_check=peer.is_check)
 
     def why_to_end(self) -> FolkmootError | None:
-        """Say why this client cannot go on, whatever it tries; None if it can."""
+        """Return the error that makes further attempts pointless, or None if there is none."""
         if self._denied and 2 * len(self._denied.keys() & set(self.cluster.given)) > len(
             self.cluster.given
         ):
-            return PermissionDenied(next(iter(self._denied.values())))  # one alone may be behind
+            # A majority is required because one server's access rules may be out of date.
+            return PermissionDenied(next(iter(self._denied.values())))
         return self.cluster.why_to_end()
 
     def note(self, peer: Peer, reason: str) -> None:
-        """Remember what went wrong at an address."""
+        """Record the reason for a failure at the peer's address."""
         if len(self.causes) < _CAUSES_MAX or peer.address in self.causes:
             self.causes[peer.address] = reason
 
     def describe(self) -> str:
-        """Where the client has tried to connect, and what became of it."""
+        """List the addresses and their latest failures, for messages."""
         tried = [f"{address} ({cause})" for address, cause in self.causes.items()]
         tried += [address for address in self.cluster.given if address not in self.causes]
         return "addresses: " + ", ".join(tried)
 
     def told_members(self, peer: Peer, others: object) -> None:
-        """A server of this cluster tells where the others are."""
+        """Record the member addresses that a server advertises."""
         if type(others) is not list or not all(type(other) is str for other in others):
             raise RemoteProtocolError(f"{peer.address} tells members that are no list of addresses")
         self.cluster.members = [peer.address, *others[:_TOLD_MAX]]
@@ -477,7 +496,7 @@ class Addresses:
         del self._told[:-_TOLD_MAX]
 
     def _new_round(self, last: str, now: float) -> None:
-        """Shuffle the addresses; attempts pop from the end, that of `last` comes last.
+        """Build a shuffled round in which `last` is tried last. Attempts pop from the end.
 
         Given addresses that have only ever failed come after the other given ones.
         """
@@ -502,7 +521,7 @@ class Addresses:
         self._told_left, self._told_last = left[:-1], left[-1] if left else ""
 
     def _is_gone(self, address: str) -> bool:
-        """Whether no member is at an address that was given, as far as is known."""
+        """Whether a given address has failed, and is not advertised by the cluster either."""
         return address in self.causes and address not in self.cluster.members
 
     def _shuffled(self, addresses: list[str], last: str) -> list[str]:

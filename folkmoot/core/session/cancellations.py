@@ -13,7 +13,10 @@ from folkmoot.core.protocol.client_frames import FrameType, encode
 from folkmoot.core.session.pipeline import Command, Pipeline
 
 SEQUENCES_MAX = 1024
-"""A frame ends after this many, plus the rest of a transaction. That fits in SMALL_BYTES_MAX."""
+"""Maximum sequence numbers per CANCEL frame, exceeded only to complete a transaction.
+
+The resulting frame fits in SMALL_BYTES_MAX.
+"""
 
 
 class Cancellations:
@@ -22,13 +25,14 @@ class Cancellations:
     def __init__(self, pipeline: Pipeline) -> None:
         self._pipeline = pipeline
         self._connections: dict[Command, int] = {}
-        """The connection on which each was last cancelled, or 0."""
+        """For each command, the connection that last carried its CANCEL, or 0 if none has."""
         self.is_supported = False
         """Whether the connected server accepts CANCEL."""
 
     def add(self, command: Command) -> None:
         """Cancel a command in flight. A transaction is cancelled once all its commands are."""
-        # Later commands may rely on the codec that one with a claim records.
+        # A command with a codec claim is not cancelled: later ones may rely on the codec it
+        # records.
         if command.claim is None:
             self._connections.setdefault(command, 0)
 
@@ -50,7 +54,7 @@ class Cancellations:
         return [encode(FrameType.CANCEL, session_id, chunk) for chunk in chunks]
 
     def _completes_request(self, command: Command) -> bool:
-        """Whether it stands alone, or is the last of a fully cancelled transaction."""
+        """Whether the command is outside any transaction, or ends a fully cancelled one."""
         together = command.together
         return not together or (
             command is together[-1] and all(one in self._connections for one in together[1:])

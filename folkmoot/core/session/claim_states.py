@@ -15,11 +15,11 @@ class State(StrEnum):
     WAITING = auto()
     HELD = auto()
     REVOKED = auto()
-    """Its block was told to stop. The cluster still counts it as held."""
+    """The claim's `with` block was told to stop. The cluster still counts the claim as held."""
     KEPT = auto()
     """Like REVOKED, but reserved for a hand-over, so the end of its block does not release it."""
     RETURNING = auto()
-    """A transaction that releases it is in flight."""
+    """A transaction that releases the claim is in flight."""
     RELEASING = auto()
     RELEASED = auto()
     LOST = auto()
@@ -33,12 +33,12 @@ class Input(StrEnum):
     """The caller stopped acquiring, or the grant is withdrawn unused."""
     RELEASE = auto()
     LEAVE = auto()
-    """Its block ended."""
+    """The claim's `with` block ended."""
     SETTLE = auto()
     """The release was answered, or its answer is no longer awaited."""
     REVOKE = auto()
     END = auto()
-    """The cluster ended it: timeout, eviction or deletion."""
+    """The cluster ended the claim by timeout, eviction or deletion."""
     END_SESSION = auto()
     DETACH = auto()
     """The client forgets a grant that stays with its lease."""
@@ -48,7 +48,9 @@ class Input(StrEnum):
     RETURN_APPLIED = auto()
     RETURN_REFUSED = auto()
     RETURN_UNKNOWN = auto()
-    """The caller stopped waiting for the transaction, and may assume that it still holds."""
+    """The caller stopped waiting for the releasing transaction, and may think it holds the
+    grant.
+    """
 
 
 class Effect(StrEnum):
@@ -63,7 +65,7 @@ class Effect(StrEnum):
 
 
 GRANTED = frozenset({State.HELD, State.REVOKED, State.KEPT, State.RETURNING})
-"""The cluster counts the claim as held, as far as the client knows."""
+"""The states in which the cluster counts the claim as held, as far as the client knows."""
 FINAL = frozenset({State.RELEASED, State.LOST})
 
 Transition = tuple[State, tuple[Effect, ...]]

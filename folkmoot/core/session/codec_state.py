@@ -1,6 +1,9 @@
 """What a client knows about one resource's codec record.
 
 Pure: no I/O, no clock, no randomness.
+
+The cluster records the codec of a resource's values. A write may carry a *codec claim*, which names
+the codec that it used, so that the servers can check or record it.
 """
 
 from __future__ import annotations
@@ -22,13 +25,13 @@ class Encoding(NamedTuple):
 
 
 class CodecSupport:
-    """Whether the connected server accepts claims. All targets of a client share one."""
+    """Whether the connected server accepts codec claims. A client's targets share one instance."""
 
     is_supported = False
 
 
 class CodecState:
-    """Shared by all proxies of a resource handle."""
+    """The client's view of a resource's codec, shared by all proxies of the resource's handle."""
 
     followed = DEFAULT_CODEC
     """The codec of proxies that were not given one."""
@@ -39,19 +42,19 @@ class CodecState:
     index = 0
     """The log index at which the record was last seen."""
     hint = ""
-    """What an earlier handle of this name followed, until the record is seen."""
+    """The codec that an earlier handle of this name used. Cleared once the record is seen."""
     declared = ""
     """The explicit codec of the latest proxy. Opening an empty resource records it."""
     is_settled = False
     """Whether writes need no claim: nothing is left to record, and changes arrive as events."""
     pending: Encoding | None = None
-    """Set by encoding a value while unsettled, and taken by the next operation."""
+    """Set when a value is encoded while `is_settled` is false. The next operation consumes it."""
     predecessors: tuple[CodecState, ...] = ()
-    """Those of deleted resources whose readers have moved to this one."""
+    """The codec states of deleted resources whose readers have moved to this resource."""
 
     @property
     def likely(self) -> str:
-        """The codec that the record probably calls for."""
+        """The best guess at the resource's codec."""
         return self.hint or self.followed
 
     def succeed(self, deleted: CodecState) -> None:

@@ -1,9 +1,9 @@
-"""What a client does when the cluster is slower than the application.
+"""Congestion control for a client that issues commands faster than the cluster applies them.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/session/pipeline.py`.
+Pure: no I/O, no clock, no randomness. Used by `Pipeline`.
 
-It keeps no more in flight than the cluster answers soon, so that commands wait in the client, where
-they can still be withdrawn. And it notices when that queue does not stop growing.
+A window limits the bytes in flight to what the cluster can answer soon. Other commands wait in the
+client, where they can still be withdrawn. If that queue keeps growing, the client is overloaded.
 
 "Soon" is relative to the connection's base latency, which is that of its fastest answer. When
 answers become slow, a client cannot see whether it shares a backlog with other clients, where it
@@ -18,19 +18,23 @@ must send less, or waits for a slower disk or route, where it must send more. So
 from __future__ import annotations
 
 ROUND_TRIP_S = 0.1
-"""How long what is in flight should take to be answered: well below the usual timeouts."""
+"""The target latency for commands in flight. It is well below the usual timeouts."""
 DISTANCES = 3
-"""Or so many times as long as the fastest answer took, where that is longer."""
+"""The target latency is at least this multiple of the connection's base latency."""
 WINDOW_BYTES = 32 << 10
-"""The first window, and the least ..."""
+"""The initial window, and also the minimum while responses take less than SLOW_S."""
 SLOW_S = 0.5
-"""... until answers take longer than this, too. Then it shrinks only in proportion: they may be
-slow for a disk, and then sending less does not help."""
+"""Above both this latency and the target, the minimum window shrinks in proportion to the latency.
+
+It shrinks no faster because the cause may be a slow disk, where sending less does not help.
+"""
 COMMAND_BYTES = 128
-"""What a command counts for in the window beside its size: tiny ones take time, too."""
+"""Added to each command's size in the window, because even a tiny command takes time."""
 GROWTH = 4
-"""The window is at most so many times what was in flight: a client that was quiet knows nothing of
-what the cluster can take, and a thousand may begin at once."""
+"""The window grows to at most this multiple of the bytes that were in flight.
+
+An idle client has not measured the cluster's capacity, and many clients may become busy at once.
+"""
 
 PROBE_INTERVAL_S = 0.5
 BASE_SHARE_MAX = 0.1
@@ -40,13 +44,14 @@ is short of bandwidth also delays probes, and heartbeats must still get through 
 PERIOD_S = 1.0
 PERIODS = 2
 EXCESS = 1.1
-"""It is overload where in PERIODS periods in a row EXCESS times as many commands were issued as
-answered. Neither one burst nor a fixed number of tasks that wait for their answers does that."""
+"""A client is overloaded if it issues over EXCESS times as many commands as are answered, for
+PERIODS periods in a row. Neither one burst nor a fixed number of waiting tasks can cause that.
+"""
 
 
 def window_after(flight_bytes: int, round_trip_s: float, fastest_s: float) -> float:
-    """Return the bytes that may be in flight, now that so many were answered in that time."""
-    if GROWTH * round_trip_s <= ROUND_TRIP_S:  # no congestion: the rest gives the same result
+    """Return the new window in bytes, after `flight_bytes` were answered in `round_trip_s`."""
+    if GROWTH * round_trip_s <= ROUND_TRIP_S:  # a shortcut: the code below gives the same result
         return max(flight_bytes * GROWTH, WINDOW_BYTES)
     wanted_s = max(DISTANCES * fastest_s, ROUND_TRIP_S)
     factor = GROWTH if GROWTH * round_trip_s <= wanted_s else wanted_s / round_trip_s
@@ -61,22 +66,23 @@ def is_worth_probing(flight_bytes: int, round_trip_s: float, fastest_s: float) -
 
 
 def fastest_at_first(greeting_s: float) -> float:
-    """Return what counts as the fastest answer on a connection that gave the session in that time.
+    """Return a connection's initial base latency, given how long the session request took.
 
-    That stood in no queue of commands, so it tells the distance also where there is one already.
+    That request does not queue behind commands, so it measures the latency even under a backlog.
     """
     return max(greeting_s, SLOW_S / DISTANCES)
 
 
 class Congestion:
-    """A time in which commands wait in the outbox, while others are answered.
+    """Detects overload while commands wait in the outbox and the cluster keeps responding.
 
-    - Once `is_overload`, it stays so: it is over when the outbox is empty.
+    - Once `is_overload` is true, it stays true. The pipeline discards this object when the outbox
+      is empty.
     """
 
     def __init__(self, now: float, issued: int, answered: int) -> None:
         self._began = now, issued, answered
-        """The present period, with the counts of commands at its start."""
+        """The start of the current period, and the command counts at that time."""
         self._periods = 0
 
     @property
@@ -85,7 +91,7 @@ class Congestion:
         return self._periods >= PERIODS
 
     def count(self, now: float, issued: int, answered: int) -> None:
-        """Take note of how many commands were issued and answered until now."""
+        """Record the total numbers of commands issued and answered so far."""
         began_at, issued_then, answered_then = self._began
         if now - began_at >= PERIOD_S and not self.is_overload:
             is_growing = issued - issued_then > EXCESS * (answered - answered_then)

@@ -1,25 +1,24 @@
-"""The choice of the server that a client speaks to, and of when to move to another.
+"""Decides which server carries a client's session, and when the session moves to another.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/session/session.py`, whose session it
-carries.
+Pure: no I/O, no clock, no randomness. Driven by `SessionClient`.
 
-MAKE BEFORE BREAK. The PRESENT connection carries the session. It is never left for a promise: the
-client opens a second connection, a TRIAL, goes on working, and moves once the server there has
-shown that it serves. It takes clients, as it said WELCOME, and a majority stands behind it, as it
-answered a linearizable read.
+Moves are make-before-break. The *current* connection carries the session, and stays in use while
+the client opens a second, *trial* connection. The session moves only once the new server has shown
+that it can serve: WELCOME shows that it accepts clients, and its response to a linearizable *test
+read* shows that it reaches a quorum.
 
-    connect -> HELLO -> WELCOME -> the question -> its answer: the session is resumed here
-        refused, lost, or too slow at any step: the trial is over, unseen by the application
+    connect -> HELLO -> WELCOME -> test read -> response -> resume the session
 
-There are four reasons for a trial:
+A trial that is refused, lost or too slow at any step ends without affecting the application. There
+are four reasons to start one:
 
-- the client needs a standby connection (see `standby.py`). The trial is set aside at WELCOME.
-- an address that was given is not known to belong to this cluster. It is only asked, and at the
-  client's start the session waits for that (see `own_cluster.py`).
-- the leader is elsewhere, and preferred. Only it will do.
-- the present server is in DOUBT (see `liveness.py`): it owes an answer and does not show that it
-  serves. Any other will do, or another connection to the same. In an election no server can answer:
-  the trial waits, and so does the client, until the first one can.
+- The client needs a standby connection (see `standby.py`). The trial is parked at WELCOME.
+- A given address is not known to belong to this cluster (see `own_cluster.py`). The trial ends at
+  WELCOME. A new client waits for these checks before it opens a session.
+- The client prefers the leader, and is connected to a follower. Only the leader is accepted.
+- The current server is unresponsive (see `Doubt` in `liveness.py`). Any server is accepted, even
+  the same one on a new connection. During an election none can respond, so the client waits for the
+  first that does.
 
 Trials normally run one at a time. Early in an outage, when a session is at stake, they overlap:
 whenever all have been silent for `Addresses.stagger_s`, another starts. The first to serve wins.
@@ -27,8 +26,8 @@ More attempts only slow down a busy process, so late timers lengthen that wait. 
 too expensive to race: once one begins, the trials that are still dialing end, and the next starts
 only if the handshake takes longer than `Addresses.handshake_s`.
 
-A present connection that has not come to WELCOME is worth nothing: the trial that does takes its
-place at once, and so it does when the present one is lost.
+If the current connection has not received WELCOME, the first trial that does replaces it at once.
+If the current connection is lost, the most advanced trial replaces it.
 """
 
 from __future__ import annotations
@@ -47,22 +46,22 @@ _QUESTION_FRAME = encode_frame(FrameType.READ, QUESTION_BODY)
 
 
 class Carried(Protocol):
-    """The state of the session on the present connection."""
+    """The part of `SessionClient` that the connector uses."""
 
     def begin(self, now: float) -> None:
-        """The present server has said WELCOME: open or resume the session there.
+        """Open or resume the session on the current connection, which has received WELCOME.
 
-        Raises RemoteProtocolError where what it said makes no sense.
+        Raises RemoteProtocolError if the server's limits are invalid.
         """
 
     def left(self) -> None:
-        """The present connection is gone, and whatever was under way on it."""
+        """Handle the end of the current connection, on which no more responses will arrive."""
 
     def suspend(self, cause: str) -> None:
-        """No server serves it at present. Not called for a move to a server that serves."""
+        """Report that no server serves the session. Not called for a move to a working server."""
 
     def leisure(self, now: float) -> float:
-        """How fresh its last acknowledged sign of life is: from 1 to 0, where the next was due."""
+        """Return how recently the session was renewed, from 1 (now) to 0 (keep-alive due)."""
 
     @property
     def doubtful_at(self) -> float:
@@ -74,25 +73,25 @@ class Carried(Protocol):
 
 
 class Connector:
-    """The connections of a client: the present one, and sometimes trials and a standby.
+    """A client's connections: the current one, any trials, and an optional standby.
 
-    - `number` is that of the present connection (or attempt); 0: there is none.
-    - There is a trial only beside a present connection.
+    - `number` identifies the current connection or attempt, and is 0 if there is none.
+    - Trials exist only while there is a current connection.
     """
 
     def __init__(self, addresses: Addresses, session: Carried, name: str, token: str) -> None:
         self.addresses = addresses
         self.present: Peer | None = None
         self.trials: dict[int, Peer] = {}
-        """By connection number, oldest first."""
+        """The trial connections by number, oldest first."""
         self.standby = Standby(addresses)
         self.number = 0
         self.is_waiting = False
-        """The present server has said WELCOME, and gets nothing until the addresses are checked."""
+        """Whether WELCOME has arrived, but the session must wait for the cluster checks."""
         self.doubt = Doubt()
         self.outage = Outage()
         self.effects = SessionEffects()
-        """Where its effects go: its owner's."""
+        """The pending effects, shared with `SessionClient`."""
         self._session = session
         self._name = name
         self._token = token
@@ -101,10 +100,10 @@ class Connector:
 
     @property
     def is_greeted(self) -> bool:
-        """Whether the present server has said WELCOME."""
+        """Whether the current server has sent WELCOME."""
         return self.node_id != 0
 
-    # what the network brings
+    # Network events
 
     def handshaking(self, number: int, now: float) -> None:
         """An attempt has a TCP connection, and begins its TLS handshake."""
@@ -118,7 +117,7 @@ class Connector:
             self._disconnect(self.trials.pop(trial.number), "another attempt has connected")
 
     def connected(self, number: int, now: float) -> None:
-        """An attempt has succeeded."""
+        """Handle a successful connection attempt by sending HELLO."""
         peer = self._peer(number)
         if peer is not None:
             peer.is_accepted = peer.is_connected = True
@@ -127,26 +126,26 @@ class Connector:
             self.effects.send.append((number, hello))
 
     def disconnected(self, number: int, reason: str, now: float) -> None:
-        """An attempt has failed, or a connection is lost."""
+        """Handle a failed attempt or a lost connection."""
         peer = self._peer(number)
         if peer is not None:
             self._over(peer, reason, now)
 
     def drop(self, number: int, reason: str, now: float) -> None:
-        """Give a connection up as bad."""
+        """Close a connection, and treat it as failed."""
         peer = self._peer(number)
         if peer is not None:
             self._disconnect(peer, reason)
             self._over(peer, reason, now)
 
     def refused(self, peer: Peer, error: FolkmootError, now: float) -> None:
-        """A server does not take the client."""
+        """Handle a server's refusal of the client."""
         if not peer.is_standby:
             self.addresses.refused(peer, error)
         self.drop(peer.number, f"refused: {error}", now)
 
     def welcomed(self, now: float, fields: list[Any]) -> None:
-        """The present server has introduced itself. Raises RemoteProtocolError if not ours."""
+        """Handle the current server's WELCOME. Raises RemoteProtocolError if it is unacceptable."""
         assert self.present is not None, "WELCOME without a connection"
         if self.is_greeted:
             raise RemoteProtocolError("a second WELCOME")
@@ -155,7 +154,7 @@ class Connector:
         self._begin(now)
 
     def told_leader(self, now: float, fields: list[Any]) -> None:
-        """The present server says who leads."""
+        """Handle a LEADER frame. If the current server has no leader, test it at once."""
         assert self.present is not None, "LEADER without a connection"
         self.addresses.told_leader(self.present, now, *fields)
         self.doubt.leader_changed(now)
@@ -163,12 +162,12 @@ class Connector:
             self.doubt.ask_now(now)
 
     def told_members(self, now: float, fields: list[Any]) -> None:
-        """The present server says where the others are now."""
+        """Handle a MEMBERS frame, in which the current server advertises the other members."""
         assert self.present is not None, "MEMBERS without a connection"
         self.addresses.told_members(self.present, *fields)
 
     def heard(self, number: int, now: float, frame_type: int, fields: list[Any]) -> None:
-        """Take a frame of a trial. Raises RemoteProtocolError if the server is not ours."""
+        """Handle a frame on a trial connection. Raises RemoteProtocolError for a wrong server."""
         trial = self.trials[number]
         if frame_type == FrameType.REFUSED:
             self.refused(trial, from_wire(*fields), now)
@@ -195,7 +194,7 @@ class Connector:
                 self.effects.send.append((trial.number, _QUESTION_FRAME))
 
     def heard_standby(self, now: float, frame_type: int, fields: list[Any]) -> None:
-        """Take a frame of the standby."""
+        """Handle a frame on the standby connection."""
         peer = self.standby.peer
         assert peer is not None, "a frame without a connection"
         if frame_type == FrameType.REFUSED:
@@ -203,10 +202,13 @@ class Connector:
         elif frame_type == FrameType.LEADER:
             self.addresses.told_leader(peer, now, *fields)
 
-    # what the session knows
+    # Reports from the session
 
     def serves(self, now: float, *, owes: bool) -> None:
-        """The present server has shown that it serves; `owes`: it has more to answer."""
+        """Record that the current server has shown that it reaches a quorum.
+
+        `owes` is true if further responses are outstanding.
+        """
         if self.doubt.is_asked:
             if self.doubt.is_certain:
                 self._cancel_trials("not needed any more")
@@ -214,7 +216,7 @@ class Connector:
         self.doubt.shown(now, owes=owes)
 
     def ready(self, now: float) -> None:
-        """The present connection carries the session."""
+        """Record that the session was opened or resumed on the current connection."""
         assert self.present is not None, "a session without a connection"
         if self.present.ready_at is None:
             self._cancel_trials("not needed any more")
@@ -223,12 +225,12 @@ class Connector:
         self.standby.plan(self.present, now)
         self._drop_useless_standby(now)
 
-    # time
+    # Timers
 
     def tick(self, now: float, *, is_bound: bool, may_move: bool) -> None:
-        """Do what is due: doubt, give up, try.
+        """Time out trials, test a silent server, start due attempts and report outages.
 
-        `may_move`: the session can go to the leader now without loss.
+        `may_move` is true if the session can move to the leader now without losing a request.
         """
         for trial in tuple(self.trials.values()):
             if now >= trial.trial_until:
@@ -257,7 +259,7 @@ class Connector:
         return min(due, self.doubt.due_at, self.outage.due_at, self._standby_at)
 
     def stop(self, reason: str) -> None:
-        """Give everything up."""
+        """Close all connections and cancel all attempts."""
         self._cancel_trials(reason)
         for peer in (self.standby.take(), self.present):
             if peer is not None:
@@ -266,7 +268,7 @@ class Connector:
         self.outage.end()
 
     def describe(self) -> str:
-        """Where the client is connected, or has tried to, and what went wrong there."""
+        """Describe the current connection and the latest failures, for messages."""
         text = self.addresses.describe()
         if self.is_waiting:
             others = ", ".join(self.addresses.cluster.to_check)
@@ -276,20 +278,20 @@ class Connector:
 
     @property
     def address(self) -> str:
-        """Where the client is connected or is connecting to; empty: nowhere."""
+        """The address of the current connection or attempt, or an empty string."""
         return "" if self.present is None else self.present.address
 
     @property
     def attempts(self) -> int:
-        """How often it has tried to connect."""
+        """The total number of connection attempts."""
         return self.addresses.attempts
 
     @property
     def node_id(self) -> int:
-        """Who is there; 0 until it has said WELCOME."""
+        """The current server's node ID, or 0 until WELCOME arrives."""
         return 0 if self.present is None else self.present.node_id
 
-    # within
+    # Helpers
 
     def is_standby(self, number: int) -> bool:
         """Whether a connection is the standby."""
@@ -301,8 +303,9 @@ class Connector:
             self.drop(peer.number, "the session is on the same server", now)
 
     def _has_left(self, met: bytes) -> bool:
-        """Whether a client that was never served has gone over to another cluster than that. The
-        present server must then be left at once, or it could still give it a session.
+        """Whether a client that never had a session has switched from cluster `met` to another.
+
+        The client must then leave the current server at once, before that server opens a session.
         """
         return not self.addresses.cluster.id and self.addresses.cluster.met != met
 
@@ -389,26 +392,27 @@ class Connector:
         self.effects.connect.append((peer.number, peer.address))
 
     def _checked(self, now: float) -> None:
-        """A round of checks is over: open the session, if it has waited for that."""
+        """Finish a round of cluster checks, and open the session if it was waiting for them."""
         self.addresses.cluster.end_round(now)
         if self.is_waiting:
             self._begin(now)
 
     def _step(self, peer: Peer, now: float) -> None:
-        """A server has come a step further; for the next it has time again."""
+        """Restart an attempt's timers, because it begins its next step."""
         peer.step_at = now
         self._stagger_at = now + max(self.addresses.stagger_s, peer.expected_s)
         if peer.number in self.trials:
             patience_s = self.addresses.patience_with(peer)
-            # A check is waited for in two halves. If this process stands still, for a garbage
-            # collection say, that uses up only one, and a healthy server is not taken for silent.
+            # A cluster check's timeout runs in two halves. A stall of this process, such as a
+            # garbage collection, uses up only one, so a healthy server is not mistaken for a silent
+            # one.
             peer.trial_rest_s = patience_s / 2 if peer.is_check else 0.0
             peer.trial_until = now + patience_s - peer.trial_rest_s
         else:
             self._settle(now)
 
     def _lose_patience(self, trial: Peer, now: float) -> None:
-        """The trial has not come a step further: wait for the rest of its time, or give it up."""
+        """Handle a trial's timeout: start its second half if it has one, or drop the trial."""
         if trial.trial_rest_s:
             trial.trial_until, trial.trial_rest_s = now + trial.trial_rest_s, 0.0
             return
@@ -418,7 +422,7 @@ class Connector:
         self.drop(trial.number, reason, now)
 
     def _settle(self, now: float) -> None:
-        """The present connection has come a step further: it is trusted anew."""
+        """Restart the failure detector, because the current connection begins its next step."""
         assert self.present is not None, "a step without a connection"
         addresses = self.addresses
         least_s = addresses.doubt_s if self.is_greeted else 0.0
@@ -426,13 +430,14 @@ class Connector:
         self.doubt.shown(now, owes=True)
 
     def _look(self, now: float) -> None:
-        """The present server owes an answer: ask it whether it serves; look for another."""
+        """Handle an overdue response: first send a test read, and later look for another server."""
         present = self.present
         assert present is not None, "doubts without a connection"
         if present.leader_id and self.doubt.extend(now, self._session.doubtful_at):
             return
         if self.doubt.ask(now):
-            if present.ready_at is not None:  # else it owes the session, which shows the same
+            # Until then, the pending session request serves as the test.
+            if present.ready_at is not None:
                 self.effects.send.append((self.number, _QUESTION_FRAME))
             return
         leaderless = self.is_greeted and present.leader_id == 0
@@ -444,7 +449,7 @@ class Connector:
             self._cancel_trials("any server will do")
 
     def _over(self, peer: Peer, reason: str, now: float) -> None:
-        """A connection, or an attempt, has ended."""
+        """Handle the end of a connection or attempt, and replace it if it was the current one."""
         if peer is self.standby.peer:
             self.standby.take()
             self.standby.postpone(now)
@@ -465,7 +470,7 @@ class Connector:
                 self._begin(now)
 
     def _move(self, trial: Peer, now: float) -> None:
-        """The trial has shown enough: the session goes there."""
+        """Close the current connection, and move the session to a successful trial."""
         present = self.present
         assert present is not None, "a trial without a present connection"
         why = "it leads" if trial.leads else f"{present.address} does not serve"
@@ -476,7 +481,7 @@ class Connector:
         self._begin(now)
 
     def _begin(self, now: float) -> None:
-        """Have the present server carry the session, once the addresses are checked."""
+        """Open or resume the session, unless it must wait for the cluster checks."""
         cluster = self.addresses.cluster
         self.is_waiting = bool(cluster.met and not cluster.is_checked and cluster.to_check)
         if self.is_waiting:
@@ -488,7 +493,7 @@ class Connector:
             self.drop(self.number, str(error), now)
 
     def _sit(self, peer: Peer | None) -> None:
-        """This is the present connection from now on."""
+        """Make `peer` the current connection, and cancel all other trials."""
         self.present, self.is_waiting = peer, False
         self.number = 0 if peer is None else peer.number
         self.trials.pop(self.number, None)
@@ -503,7 +508,7 @@ class Connector:
     def _disconnect(self, peer: Peer, reason: str) -> None:
         self.effects.disconnect.append((peer.number, reason))
 
-    # what the application is told
+    # Warnings for the application's log
 
     def _say_outage(self, now: float) -> None:
         since = self.outage.since

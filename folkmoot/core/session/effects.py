@@ -1,7 +1,6 @@
-"""Effects of a client's session: sends, connects, notices; and the session itself.
+"""The outputs of `SessionClient`, and the record of one session.
 
-Pure: no I/O, no clock, no randomness. Made by `core/session/session.py`, performed by
-`core/client/client.py`.
+Pure: no I/O, no clock, no randomness. `core/client/driver.py` performs the effects.
 """
 
 from __future__ import annotations
@@ -26,7 +25,10 @@ class StateChange:
 
 
 class SessionEffects:
-    """Effects of one input, to be carried out in the order of the fields."""
+    """The I/O and notifications that the driver must perform after a turn.
+
+    Frames are sent before connections are closed, and results are delivered before notices.
+    """
 
     __slots__ = ("admin", "answers", "connect", "disconnect", "notices", "send", "warnings")
 
@@ -34,38 +36,40 @@ class SessionEffects:
         self.send: list[tuple[int, bytes]] = []
         """Frames, each with the number of the connection that it is for."""
         self.disconnect: list[tuple[int, str]] = []
-        """Drop these connections (or attempts), for these reasons."""
+        """The connections or attempts to close, as (number, reason)."""
         self.connect: list[tuple[int, str]] = []
-        """Start attempts at these addresses, by these numbers; `connected` or `disconnected` tells
-        what became of each.
+        """The attempts to start, as (number, address).
+
+        The driver reports each outcome to `SessionClient.connected` or `disconnected`.
         """
         self.answers: list[SentOperation] = []
         """Commands and reads that are done."""
         self.admin: list[AdminRequest] = []
         """Admin requests that are done."""
         self.notices: list[StateChange | Event] = []
-        """In the order in which they happened."""
+        """State changes and events, in the order in which they happened."""
         self.warnings: list[str] = []
-        """What the application's log is to say."""
+        """Warnings for the application's log."""
 
 
 @lazy_attrs.define
 class ClientSession:
-    """One session, from when it is wanted to its end.
+    """One session, from before it is requested until it ends.
 
     - `id` is 0 until the first SESSION frame.
-    - `announced`: the application knows of it, so may own something through it.
-    - `doomed`: its local deadline has passed; the cluster is still to be told.
+    - `announced` is true once the application knows of the session, and so may hold grants in it.
+    - `doomed` is true if the client has declared the session lost, usually at its local deadline,
+      but has yet to close it on the cluster.
     """
 
     secret: bytes
     asked_at: float | None = None
-    """When it was asked for first: a later asking may find it open since then."""
+    """When OPEN_SESSION was first sent. A retry may find the session open since then."""
     id: int = 0
     announced: bool = False
     doomed: bool = False
 
     @property
     def owns(self) -> bool:
-        """Whether anything may be owned through it."""
+        """Whether the application may hold grants in this session."""
         return self.announced and not self.doomed

@@ -1,13 +1,13 @@
-"""The events of a session: each exactly once, in log order.
+"""Delivers each of a session's events exactly once, in log order.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/session/session.py`.
+Pure: no I/O, no clock, no randomness.
 
-THE CHAIN. A batch of events names its index and an index above which there is nothing else that we
-have not got. What was received already is passed over; where something is missing, the connection
-is given up, and the server sends it again on the next (bugs H1, H3).
+Batches of events form a chain. Each carries its own log index and a previous index, and the session
+has no events between the two. The client skips a batch that it already has. If it finds a gap, it
+drops the connection, and the missing batches are resent on the next one (bugs H1, H3).
 
-Their place among the answers is that on the wire, also after a resume:
-`core/replica/serving/session_delivery.py` sees to that (bugs H2).
+The client does not sort events among responses. The server sends both in the right order, even
+after a resume (`core/replica/serving/session_delivery.py`, bug H2).
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ class Event:
 
 
 class EventChain:
-    """The chain of received events, and the resources that they belong to.
+    """Checks event batches for duplicates and gaps, and finds each event's target.
 
-    - `last` is the index of the newest batch received: what is acknowledged.
+    - `last` is the index of the newest batch received, which the client acknowledges.
     """
 
     def __init__(self, targets: Targets) -> None:
@@ -58,15 +58,14 @@ class EventChain:
         self._targets = targets
 
     def session_ended(self) -> None:
-        """Nothing of it comes any more."""
+        """Reset the chain for the next session."""
         self.last = 0
 
     def receive(self, batches: list[object], new: list[Event]) -> tuple[int, int]:
-        """Take the batches of one frame; return how many events were new, and what they weigh.
+        """Process the batches of one frame. Return the number and size in bytes of the new events.
 
-        Those about resources that are still held here are appended to `new`. Raises
-        RemoteProtocolError where batches are malformed, or some are missing; those before are
-        taken.
+        Events for resources that the client still uses are appended to `new`. Raises
+        RemoteProtocolError at a malformed batch or a gap, after accepting the batches before it.
         """
         count = size_bytes = 0
         for batch in batches:
@@ -91,7 +90,7 @@ class EventChain:
                         self._codec_changed(payload, index)
                     elif resource_id == DIRECTORY and kind == LEASE_ENDED:
                         new.append(self._lease_ended(payload, index))
-                    continue  # otherwise its last holder has let it go
+                    continue  # any other event is for a resource whose handle was dropped
                 if kind == DELETED and payload is None:
                     self._targets.deleted(resource_id, target)
                 new.append(Event(target, index, UNESCAPED.get(kind, kind), payload))
@@ -110,7 +109,7 @@ class EventChain:
 
 
 def end_of_resource(kind: str, payload: object, index: int, subject: str) -> CommandError:
-    """Return the error for the users of a resource about which an event of `LAST_EVENTS` came."""
+    """Return the error that callers get after a resource's `deleted` or `broken` event."""
     if kind == BROKEN:
         return ResourceBroken(with_rescue_advice(f"{subject}: {payload}"), index)
     return ResourceDeleted(f"{subject}: the resource was deleted", index)

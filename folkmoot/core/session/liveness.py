@@ -1,23 +1,27 @@
-"""Signs of life: those of the client, by which its session lives, and those of the servers.
+"""Keeps a session alive, and detects servers that have stopped responding.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/session/session.py`.
+Pure: no I/O, no clock, no randomness.
 
-Commands and keep-alives are signs of life alike. A keep-alive is due a third of the timeout after
-the last one, or after the last command that was answered: commands may be refused, or wait for long
-where keep-alives go first. Only ACKNOWLEDGED signs count, and by the time at which they were SENT:
-the cluster counts the session's silence from when the sign got into the log, which is later. So
+Both commands and keep-alives are *heartbeats*: they renew the session. A keep-alive is due a third
+of the timeout after the previous one, or after the last answered command. An unanswered command
+does not count, because it may be refused, or wait in a queue that keep-alives bypass.
 
-    local deadline = send time of the last acknowledged sign + timeout - drift margin
+The client counts the timeout from when it sent the last acknowledged heartbeat. The cluster counts
+from when that heartbeat entered the log, which is later. Therefore
 
-lies before the moment at which the cluster may end the session, whatever the network does.
+    local deadline = send time of the last acknowledged heartbeat + timeout - drift margin
 
-The time since the last acknowledged sign is lost for riding out an outage. A session that holds
-something therefore sends a keep-alive every tenth of its timeout, if the servers' budget allows.
+passes before the cluster can expire the session, however the network behaves.
+
+The older the last heartbeat is, the shorter the outage that the session can survive. A session that
+holds something therefore sends a keep-alive every tenth of its timeout, if the servers' budget
+allows.
 
 A session with the process lifetime has no local deadline. It still sends keep-alives, which carry
 its acknowledgements and show whether the server responds.
 
-`Doubt` is about the connected server, `Outage` about all of them.
+`SignsOfLife` schedules heartbeats, `Doubt` is the failure detector for the connected server, and
+`Outage` schedules warnings while no server is available.
 """
 
 from __future__ import annotations
@@ -34,10 +38,10 @@ IDLE_KEEP_ALIVES, HOLDER_KEEP_ALIVES = 3, 10
 HOLDER_INTERVAL_MIN_S = 0.2
 """More frequent keep-alives would gain little, as they wait for the leader's next heartbeat."""
 OUTAGE_SAID_S = 1.75
-"""So long after the last server stopped serving the application is told."""
+"""The first warning is logged when an outage has lasted this long."""
 OUTAGE_AGAIN_S = 10.0
 OUTAGE_AGAIN_MAX_S = 600.0
-"""It is told again after the first of these, and then at intervals that double up to the second."""
+"""The interval between outage warnings starts at OUTAGE_AGAIN_S, and doubles up to this limit."""
 SLOW_LIMITS = 10
 """After a late answer, the cluster counts as slow for this many times the limit of `Doubt`."""
 SLOW_MARGIN = 2
@@ -45,10 +49,10 @@ SLOW_MARGIN = 2
 
 
 class SignsOfLife:
-    """The signs of one session.
+    """Schedules a session's keep-alives, and computes its local deadline.
 
-    - `alive_at` never falls while the session lives.
-    - Numbers of keep-alives rise for ever; those of a lost connection are forgotten.
+    - `alive_at` never decreases during a session.
+    - Keep-alive numbers always increase. Those pending on a lost connection are forgotten.
     """
 
     def __init__(self, drift_margin: float, limits: LimitsConfig) -> None:
@@ -56,40 +60,46 @@ class SignsOfLife:
         self.timeout_s = 0.0
         self.can_time_out = True
         self.alive_at = 0.0
-        """Send time of the last acknowledged sign."""
+        """When the last acknowledged heartbeat was sent."""
         self.due_at = NEVER
-        """When the next keep-alive is due; at once where there is much to acknowledge."""
+        """When the next keep-alive is due. Many unacknowledged results or events make it due
+        now.
+        """
         self._planned_at = NEVER
-        """When it is due otherwise."""
+        """When the next keep-alive is due by the regular schedule."""
         self._least_interval_s = NEVER
         """The shortest interval that this session needs and the servers allow."""
         self._interval_s = 0.0
         self._drift_margin = drift_margin
         self._number = 0
         self._resumed_at = -NEVER
-        """When the present connection was asked for the session."""
+        """When RESUME_SESSION was sent on the current connection."""
         self._keep_alives: deque[tuple[int, float]] = deque()
         self._events = 0
         self._event_bytes = 0
         self._result_bytes = 0
 
     def keep_to(self, limits: LimitsConfig) -> None:
-        """Acknowledge long before the servers' limits on what they keep are reached.
+        """Set the acknowledgement thresholds well below the servers' limits on unacknowledged data.
 
-        Events also long before `kept_bytes_max`, as thousands may read the same topic.
+        The thresholds for events are lowest, because thousands of sessions may read one topic, and
+        all count towards `kept_bytes_max`.
         """
         self._events_max = limits.session_events_max // 256
         self._event_bytes_max = limits.session_event_bytes_max // 256
         self._result_bytes_max = limits.session_result_bytes_max // 8
 
     def begin(self, timeout_s: float, opened_at: float) -> None:
-        """A new session, which was asked for at `opened_at`."""
+        """Start the schedule for a new session that was first requested at `opened_at`."""
         self.timeout_s, self._interval_s = timeout_s, self._interval_for(timeout_s)
         self.alive_at = opened_at
         self.due_at = self._planned_at = opened_at + self._interval_s
 
     def pace(self, least_interval_s: float) -> None:
-        """Send keep-alives as a holder, but at least this far apart. NEVER means the idle rate."""
+        """Use the faster keep-alive rate of a session with grants, limited by `least_interval_s`.
+
+        NEVER selects the idle rate.
+        """
         self._least_interval_s, before_s = least_interval_s, self._interval_s
         self._interval_s = self._interval_for(self.timeout_s)
         if self._interval_s < before_s:
@@ -104,52 +114,52 @@ class SignsOfLife:
         self._planned_at, self.due_at = min(self._planned_at, at), min(self.due_at, at)
 
     def asks_to_resume(self, now: float) -> None:
-        """RESUME_SESSION goes out: a sign as well, where the server says so (see `resume`)."""
+        """Record that RESUME_SESSION is being sent. The server may count it as a heartbeat."""
         self._resumed_at = now
 
     def resume(self, timeout_s: float, now: float, *, is_sign: bool) -> None:
-        """Another connection: a sign is due at once, as the last ones may be lost.
+        """Schedule a keep-alive on a new connection, because the last ones may have been lost.
 
-        `is_sign`: the server has seen to one already. It does not repeat it, so another follows
-        where that one is not acknowledged soon.
+        It is due at once, unless `is_sign` says that the server counted the resume as a heartbeat.
+        The server does not retry that one, so a keep-alive follows if it is not acknowledged soon.
         """
         self.timeout_s, self._interval_s = timeout_s, self._interval_for(timeout_s)
         self.due_at = self._planned_at = now + timeout_s / 10 if is_sign else now
 
     @property
     def local_deadline(self) -> float:
-        """When the session must be taken as lost."""
+        """When the client must treat the session as lost."""
         if not self.can_time_out:
             return NEVER
         return self.alive_at + self.timeout_s * (1.0 - self._drift_margin)
 
     @property
     def doubtful_at(self) -> float:
-        """When so many signs have gone unacknowledged that something must be wrong."""
+        """When two thirds of the timeout will have passed without an acknowledged heartbeat."""
         return self.alive_at + self.timeout_s * 2 / 3
 
     def leisure(self, now: float) -> float:
-        """How fresh the last acknowledged sign is: from 1 to 0, when the next was due."""
+        """Return how recently the session was renewed, from 1 (now) to 0 (keep-alive due)."""
         if not self.timeout_s:
             return 0.0
         return min(max(1.0 - (now - self.alive_at) / self._interval_s, 0.0), 1.0)
 
     def is_overdue(self, now: float) -> bool:
-        """Whether the acknowledgement of a sign is later than a server that serves would be."""
+        """Whether half of the timeout has passed without an acknowledged heartbeat."""
         return now >= self.alive_at + self.timeout_s / 2
 
     def sent(self) -> None:
-        """A sign goes out, and with it the acknowledgement of all that has come so far.
+        """Record that a heartbeat is being sent, which acknowledges everything received so far.
 
-        For answers only a keep-alive counts: a server that keeps too many of them holds the
-        session's commands back, and so the acknowledgement that those carry.
+        Only a keep-alive resets the count of result bytes. A server with too many unacknowledged
+        results holds back the session's commands, and with them the acknowledgements they carry.
         """
         self._events = self._event_bytes = 0
         if self._result_bytes <= self._result_bytes_max:
             self.due_at = self._planned_at
 
     def number_keep_alive(self, now: float) -> int:
-        """Number the keep-alive that goes out now."""
+        """Record that a keep-alive is being sent, and return its number."""
         self._number += 1
         self._keep_alives.append((self._number, now))
         self._planned_at = now + self._interval_s
@@ -168,7 +178,7 @@ class SignsOfLife:
         return sent_at
 
     def acknowledged(self, sent_at: float) -> None:
-        """A sign that was sent then was acknowledged."""
+        """Renew the session, because the heartbeat sent at `sent_at` was acknowledged."""
         if sent_at > self.alive_at:
             self.alive_at = sent_at
         planned_at = sent_at + self._interval_s
@@ -183,20 +193,20 @@ class SignsOfLife:
         return bool(self._keep_alives)
 
     def received_events(self, count: int, size_bytes: int) -> None:
-        """These events are to be acknowledged with the next sign."""
+        """Count unacknowledged events. Above the threshold, a keep-alive is due at once."""
         self._events += count
         self._event_bytes += size_bytes
         if self._events > self._events_max or self._event_bytes > self._event_bytes_max:
             self.due_at = -NEVER
 
     def received_results(self, count: int, size_bytes: int) -> None:
-        """The answers to so many commands are to be acknowledged."""
+        """Count unacknowledged results. Above the threshold, a keep-alive is due at once."""
         self._result_bytes += RESULTS_BYTES + ANSWER_BYTES * count + size_bytes
         if self._result_bytes > self._result_bytes_max:
             self.due_at = -NEVER
 
     def forget(self) -> None:
-        """The connection is lost, and whatever was under way on it."""
+        """Forget the pending heartbeats, because their connection or session has ended."""
         self._keep_alives.clear()
         self._resumed_at = -NEVER
         self._result_bytes = 0
@@ -204,17 +214,17 @@ class SignsOfLife:
 
 
 class Doubt:
-    """Signs that the connected server serves, which it must show as long as it owes an answer.
+    """The failure detector for the connected server. It runs while a response is outstanding.
 
-    Only what a majority stands behind shows it: an answer from the log, or to a linearizable read.
-    A server that is cut off from the others goes on talking, and takes whatever is sent.
+    Only a response that needs a quorum counts as progress: one from the log, or to a linearizable
+    read. A server that is partitioned from the others still sends and accepts frames.
 
-        owes nothing --owe--> owes --half the limit--> is asked --the other half--> CERTAIN
-             ^                 |                          |                            |
-             +-----------------+---------- shown ---------+----------------------------+
+        idle --request--> waiting --half the limit--> test read sent --other half--> unresponsive
 
-    The second half begins when the question is sent. So a client whose event loop stood still
-    blames itself first, and takes what has arrived meanwhile.
+    Progress in any state returns to idle, or to waiting if more responses are outstanding.
+
+    The second half starts when the test read is sent. A client whose own event loop stalled
+    therefore has time to process waiting responses before it blames the server.
 
     In a cluster that has recently answered late, silence more likely means a queue than a failure,
     and moving only adds work. The second half then grows with the silences that ended in an answer,
@@ -224,33 +234,36 @@ class Doubt:
     def __init__(self) -> None:
         self.limit_s = 0.0
         self.is_certain = False
-        """It does not serve."""
+        """Whether the server has failed to answer the test read in time."""
         self.due_at = NEVER
         """When to call `ask`."""
         self._since: float | None = None
         self.is_asked = False
         self._silent_since = 0.0
-        """When the silence began that led to the question. Valid while `is_asked`."""
+        """When the silence that led to the test read began. Valid while `is_asked`."""
         self._late_answers: deque[tuple[float, float]] = deque()
-        """When each recent late answer is forgotten, and the silence before it. Longest first."""
+        """Recent late responses, as (expiry time, preceding silence), longest silence first."""
 
     def owe(self, now: float) -> None:
-        """Something that must be answered goes out."""
+        """Start the timer for a request that is being sent, unless the timer is already running."""
         if self._since is None:
             self._begin(now)
 
     def _begin(self, since: float | None) -> None:
-        """It owes an answer since then, or none."""
+        """Restart the timer from `since`, or stop it if that is None."""
         self._since = since
         self.due_at = NEVER if since is None or self.is_certain else since + self.limit_s / 2
 
     def trust(self, limit_s: float) -> None:
-        """Have so much patience from now on."""
+        """Set how long the server may stay silent."""
         self.limit_s = limit_s
         self._begin(self._since)
 
     def shown(self, now: float, *, owes: bool) -> None:
-        """It serves, or has come a step nearer to it; `owes`: there is more to answer."""
+        """Clear the suspicion, because the server has responded or completed a connection step.
+
+        `owes` is true if further responses are outstanding.
+        """
         self.is_asked = self.is_certain = False
         if owes:
             self._begin(now)
@@ -258,17 +271,17 @@ class Doubt:
             self._since, self.due_at = None, NEVER
 
     def postpone(self, now: float) -> None:
-        """It is sending what is long: an answer can only arrive behind that."""
+        """Restart the timer, because the response may be queued behind data that is arriving."""
         if self._since is not None and not self.is_certain:
             self._begin(now)
 
     def settled(self) -> None:
-        """It owes nothing any more, whatever that shows."""
+        """Stop the timer because no response is outstanding, unless a test read was sent."""
         if not self.is_asked:
             self._begin(None)
 
     def answered_late(self, now: float) -> None:
-        """Record that the server answered only after it was asked."""
+        """Record a response that arrived only after the test read was sent."""
         silence_s = now - self._silent_since
         while self._late_answers and self._late_answers[-1][1] <= silence_s:
             self._late_answers.pop()
@@ -284,7 +297,7 @@ class Doubt:
             self._late_answers.popleft()
 
     def extend(self, now: float, until: float) -> bool:
-        """Give a slow server more time for the question. Return whether it got any."""
+        """Give a slow server more time for the test read. Return whether it got any."""
         self._forget_late_answers(now)
         if not self.is_asked or not self._late_answers:
             return False
@@ -295,12 +308,15 @@ class Doubt:
         return True
 
     def ask_now(self, now: float) -> None:
-        """There is reason to ask at once."""
+        """Make the test read due at once, unless it was already sent."""
         if not self.is_asked:
             self._begin(now - self.limit_s / 2)
 
     def ask(self, now: float) -> bool:
-        """Half of the time has run out: say whether to ask it; else it was, and is certain."""
+        """Advance when half of the limit has passed, and return whether to send a test read.
+
+        If the test read was already sent, mark the server as unresponsive instead.
+        """
         if self.is_asked:
             self.is_certain, self.due_at = True, NEVER
             return False
@@ -311,28 +327,28 @@ class Doubt:
 
 
 class Outage:
-    """For how long no server has served the client, and when to say so."""
+    """Tracks how long no server has served the client, and when to log a warning."""
 
     def __init__(self) -> None:
         self.since: float | None = None
         self.is_said = False
         self.due_at = NEVER
-        """When to say it, for the first time or again."""
+        """When the next warning is due."""
         self._interval_s = 0.0
 
     def begin(self, now: float) -> None:
-        """No server serves."""
+        """Start an outage, unless one is in progress."""
         if self.since is None:
             self.since = now
             self.due_at = now + OUTAGE_SAID_S
             self._interval_s = OUTAGE_AGAIN_S
 
     def said(self, now: float) -> None:
-        """It has been said: again later, at intervals that double."""
+        """Record that a warning was logged, and schedule the next. The intervals double."""
         self.is_said = True
         self.due_at = now + self._interval_s
         self._interval_s = min(2 * self._interval_s, OUTAGE_AGAIN_MAX_S)
 
     def end(self) -> None:
-        """A server serves."""
+        """End the outage."""
         self.since, self.is_said, self.due_at = None, False, NEVER

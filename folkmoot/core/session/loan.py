@@ -66,7 +66,7 @@ def is_idle(core: SessionClient) -> bool:
 
 
 class SessionLoan:
-    """The numbers with which a borrower continues a session that `is_idle`."""
+    """The counters and limits that a borrowing thread needs to continue an idle session."""
 
     def __init__(self, core: SessionClient) -> None:
         traffic, pipeline = core.traffic, core.pipeline
@@ -74,7 +74,7 @@ class SessionLoan:
         self.session_id = core.session.id
         self.start: Progress = (0, 0, traffic.seen_index, 0, 0, 0)
         self.until = core.due_at
-        """No operation may start from then on, because the session has work that is due."""
+        """When the session's next timer is due. The borrower must start no operation after that."""
         self.sequence = pipeline.last_sequence
         self.request_id = core.reads.last_request_id
         self.event_index = traffic.events.last
@@ -96,7 +96,7 @@ class SessionLoan:
                 self.sequence + commands
             )
             signs.sent()
-            signs.acknowledged(signs.alive_at)  # which the borrower has kept up to date
+            signs.acknowledged(signs.alive_at)  # the borrower has kept `alive_at` up to date
             signs.received_results(commands, size_bytes)
             if signs.due_at < core.due_at:
                 core.look()
@@ -184,7 +184,10 @@ class LentCommand(LentRequest):
         return True
 
     def _accept_opening(self) -> bool:
-        """Unpack an answer by name, with the changes of `SentOperation.succeed` and `learn`."""
+        """Unpack the response to a command sent by name, and return whether it can be accepted.
+
+        Prepares the changes that `SentOperation.succeed` and `Target.learn` would make.
+        """
         answer, target = self.value, self._command.target
         if type(answer) is not list or len(answer) not in (3, 4) or type(answer[0]) is not int:
             return False
@@ -219,7 +222,7 @@ class LentCommand(LentRequest):
 
 
 class LentRead(LentRequest):
-    """A read."""
+    """A read that the borrowing thread sends."""
 
     def __init__(
         self,
@@ -234,7 +237,8 @@ class LentRead(LentRequest):
         self._loan, self._before, self._target = loan, progress, target
         self._asks_codec = not target.known and target.takes_claims
         operation = target.head(fenced=False) + body
-        if len(operation) > loan.bytes_max or len(body) > PARTS_MIN:  # a part has at least a byte
+        # The size in bytes is an upper bound on the number of lists, dicts and pairs.
+        if len(operation) > loan.bytes_max or len(body) > PARTS_MIN:
             raise NeedsLoop
         after = 0
         if consistency is _SEQUENTIAL:

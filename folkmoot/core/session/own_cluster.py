@@ -2,16 +2,16 @@
 
 Pure: no I/O, no clock, no randomness. Driven by `addresses.py` and `connector.py`.
 
-A client belongs to the first cluster that serves it. That could be the wrong one: an address has a
-typing error, or was a dead member's and is another cluster's by now. Each program would then work
-with the cluster that happens to answer first, and two could hold one lock.
+A client belongs to the first cluster that serves it. That could be the wrong one if an address is
+mistyped, or if another cluster has reused a dead member's address. Each program would then use
+whichever cluster responds first, and two programs could hold the same lock.
 
-So the given addresses that the cluster does not name as its members' are CHECKED: the server there
-is asked to which cluster it belongs. If it is another, the client ends. The session is opened after
-the first round of checks. Addresses at which nobody answered are checked again, ever more seldom.
+The client therefore checks each given address that the cluster does not advertise, by asking the
+server there for its cluster ID. If the ID differs, the client closes. The session opens after the
+first round of checks. Addresses that did not respond are checked again at growing intervals.
 
-Until the client is served, a given address may lead it to another cluster than the one it has met:
-that may have been the rest of a dead one. The checks then begin anew.
+Until it has a session, the client may switch to another cluster at a given address, because the
+first server may have been left over from a dead cluster. The checks then start over.
 """
 
 from __future__ import annotations
@@ -26,28 +26,28 @@ from folkmoot.core.errors import OtherCluster, RemoteProtocolError
 class OwnCluster:
     """The cluster of one client, and what is known about the addresses that it was given.
 
-    - `id` is empty until a cluster has served the client. Then it changes only where that cluster
-      lost its majority, and goes on as another one.
+    - `id` is empty until a cluster has served the client. It then changes only if that cluster
+      loses its quorum and is recovered under a new ID.
     """
 
     def __init__(self, given: Sequence[str], expected_name: str = "") -> None:
         self.given = list(dict.fromkeys(given))
         self.id = b""
         self.met = b""
-        """The cluster that has welcomed the client last. The same as `id`, once there is one."""
+        """The cluster ID in the latest accepted WELCOME. Equal to `id` once that is set."""
         self.members: Sequence[str] = ()
-        """Where they are, as a server has said last."""
+        """The members' addresses, as last advertised."""
         self.is_checked = False
         """Whether the first round of checks is over, or none was needed."""
         self.next_round = Reminder(-math.inf)
         self._ours: set[str] = set()
         """Given addresses at which this cluster has answered."""
         self._foreign: set[str] = set()
-        """Given addresses at which another one has answered last."""
+        """Given addresses whose latest response came from another cluster."""
         self._silent: set[str] = set()
-        """Those at which nobody has answered in this round of checks."""
+        """Addresses that have not responded in this round of checks."""
         self._stranger = ""
-        """The address that has shown that the list mixes two clusters."""
+        """The given address at which a check found another cluster, if any."""
         self._expected_name = expected_name
         self._wrong_name = ""
         """The error message for the last server that reported another name."""
@@ -77,13 +77,13 @@ class OwnCluster:
     def welcomed(
         self, address: str, cluster_id: bytes, succeeds: Sequence[bytes], *, is_check: bool
     ) -> None:
-        """A server names its cluster. Raises RemoteProtocolError if the client is not to use it."""
+        """Check a server's cluster ID. Raises RemoteProtocolError if the client must not use it."""
         if not cluster_id:
             if self.met:
                 raise RemoteProtocolError(f"{address} belongs to a cluster that has not formed yet")
             return
         if self.met and self.met in succeeds:
-            if is_check:  # while the old one serves, so somebody has begun a new one too early
+            if is_check:  # the old cluster still responds, so the recovery was premature
                 raise RemoteProtocolError(
                     f"{address} belongs to a cluster that was recovered from this one"
                 )
@@ -98,7 +98,7 @@ class OwnCluster:
             self._ours.add(address)
 
     def _meet(self, address: str, cluster_id: bytes, *, is_check: bool) -> None:
-        """Go over to a cluster that is new to the client, or raise OtherCluster."""
+        """Switch to a newly seen cluster, or raise OtherCluster if that is not allowed."""
         if not self.met and address not in self.given:
             raise OtherCluster(
                 f"{address} was advertised by a server whose cluster has not formed yet, and may "
@@ -115,11 +115,11 @@ class OwnCluster:
         self._silent.clear()
 
     def served(self) -> None:
-        """The cluster that was met last has given the client a session."""
+        """Bind the client to the cluster last seen, which has given it a session."""
         self.id, self.is_checked = self.met, True
 
     def refused(self, address: str, *, is_check: bool) -> None:
-        """The server at an address belongs to another cluster."""
+        """Record that the server at `address` belongs to another cluster."""
         if address in self.given:
             self._foreign.add(address)
             if is_check:
@@ -142,11 +142,13 @@ class OwnCluster:
         return [address for address in self.given if address not in done]
 
     def check_failed(self, address: str) -> None:
-        """Nobody has said to which cluster an address belongs."""
+        """Record that a check ended without confirming the address. This round skips it from now
+        on.
+        """
         self._silent.add(address)
 
     def end_round(self, now: float) -> None:
-        """All were checked. There is another round only if some address was silent."""
+        """Finish a round of checks, and schedule another if any address is still unconfirmed."""
         self.is_checked = True
         self._silent.clear()
         self.next_round.is_due(now)
@@ -154,7 +156,7 @@ class OwnCluster:
             self.next_round.at = math.inf
 
     def why_to_end(self) -> OtherCluster | None:
-        """Say why no attempt can help this client any more; None if one can."""
+        """Return the error that makes further attempts pointless, or None if there is none."""
         if self._rollback:
             return OtherCluster(self._rollback)
         if self._stranger:

@@ -1,18 +1,21 @@
-"""A session's commands on their way: sequences, frames, answers, and what is sent again.
+"""Numbers a session's commands, packs them into frames, matches responses, and resends.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/session/session.py`.
+Pure: no I/O, no clock, no randomness.
 
-A command is ISSUED by the application, waits in the OUTBOX, gets its sequence when the frame that
-carries it is built, and is IN FLIGHT until its answer comes. From then on it is done.
+An issued command waits in the *outbox*. It gets a sequence number when its frame is built, and is
+then *in flight* until its response arrives.
 
-    issue -> outbox -> (frame: sequence assigned) -> in flight -> answered
-                |                                       |
-                +-- withdrawn: never sent               +-- given up: keeps its place, see below
-                                                        +-- refused: see `refused`
+    issue -> outbox -> in flight -> answered
+               |           |
+               |           +-- refused by the server: see `Pipeline.refused`
+               +-- withdrawn: never sent
 
-A sequence once used is always consumed. So a command that its caller gives up on before it was sent
-vanishes from the outbox and never had a sequence; one given up on later stays in flight and its
-answer is dropped by its caller. Nothing here knows about callers.
+Sequence numbers must have no gaps. If a caller gives up before its command is sent, the command
+leaves the outbox without ever having a number. If the caller gives up later, the command stays in
+flight and its result is discarded. The pipeline itself knows nothing about callers.
+
+An encoded operation is a *head*, which names the resource, followed by a *body*. The head is added
+when the frame is built, because the client may have learned the resource's ID by then.
 """
 
 from __future__ import annotations
@@ -63,9 +66,9 @@ Scope = tuple[int, int] | LeaseScope
 
 
 class SentOperation:
-    """One operation on one resource, and what became of it: `answered`, then `value` or `error`.
+    """One operation on a resource. Once `answered` is true, `value` or `error` has its outcome.
 
-    Drivers derive from it and override `finished`.
+    Drivers subclass it and override `finished`.
     """
 
     __slots__ = (
@@ -94,25 +97,25 @@ class SentOperation:
         self.target = target
         self.body, self.parts = weigh_operation(name, args, fence)
         self.surplus = max(PART_BYTES * self.parts - len(self.body), 0) if self.parts else 0
-        """Bytes that it counts for in a frame beside its own, as it consists of many parts."""
+        """Extra bytes charged against the frame limit if the arguments have many lists or dicts."""
         self.fenced = fence is not None
         self.by_name = False
         self.claim: CodecClaim | None = None
         """The codec of a command's values, if the servers may have to check or record it."""
         self.resource_id = 0
-        """The id that its target had when it was sent."""
+        """The target's resource ID at the time the operation was sent."""
         self.answered = False
         self.value: Any = None
         self.error: FolkmootError | None = None
         self.index = 0
-        """Log index of the answer: that of the entry, or at which a query was evaluated."""
+        """The log index at which the command was applied or the query was evaluated."""
         self.note: str | None = None
 
     def finished(self) -> None:
-        """It has its answer, and the driver has come to it in `Effects.answers`."""
+        """Handle completion. The driver calls this for each of `SessionEffects.answers`."""
 
     def succeed(self, value: object, index: int) -> int:
-        """Take the answer; return the resource's id if it came along, else 0."""
+        """Record a successful result. Return the resource ID if the response has one, or else 0."""
         found = 0
         if self.by_name:
             if type(value) is not list or len(value) not in (3, 4) or type(value[0]) is not int:
@@ -135,7 +138,7 @@ class SentOperation:
         return found
 
     def fail(self, error: FolkmootError, index: int = 0) -> None:
-        """Take an error as the answer."""
+        """Complete the operation with an error, rewording a replicated message for the user."""
         if self.by_name:
             self.target.is_refused = not self.target.known
             if self.claim is not None and error.code == CodecMismatch.code:
@@ -161,10 +164,12 @@ class Command(SentOperation):
         "together",
     )
     is_alone: bool
-    """Whether it is outside any transaction. Set only if it has a claim."""
+    """Whether the command is outside any transaction. Set only if it has a codec claim."""
     keeps_place: ClassVar[bool] = False
-    """Whether it is sent again, before all that follows it, when an overloaded server refuses it.
-    What gives something back must: later it could undo what was taken anew meanwhile."""
+    """Whether the command is resent, ahead of later ones, if an overloaded server refuses it.
+
+    Releases need this. If one were retried out of order, it could undo a later acquisition.
+    """
 
     def __init__(
         self,
@@ -175,13 +180,13 @@ class Command(SentOperation):
     ) -> None:
         SentOperation.__init__(self, target, name, args, fence)  # hot path: spares `super()`
         self.together: Sequence[Command] = ()
-        """Those that are only sent in one frame with it, and in this order, itself among them."""
+        """All commands of this command's transaction, in order, or empty. They share one frame."""
         self.head_bytes = 0
-        """How much of `body` is its head; 0 until its frame is built."""
+        """The length of the head at the start of `body`, or 0 until the frame is built."""
         self.number = 0
         self.sequence = 0
         self.session_id = 0
-        """The session under which it was sent."""
+        """The session in which the command was sent."""
 
     def claim_codec(
         self, encoding: Encoding, name: str, args: tuple[object, ...], fence: Scope | None
@@ -191,23 +196,24 @@ class Command(SentOperation):
         if encoding.convert is not None:
             self._original = encoding.convert, name, args, fence
             if (likely := self.target.codec.likely) != encoding.codec:
-                with suppress(FolkmootError):  # it may be outdated, so let the servers decide
+                # The guess may be outdated, so let the servers decide.
+                with suppress(FolkmootError):
                     self.encode_as(likely)
 
     def encode_as(self, codec: str) -> None:
-        """Convert the values of an unsent command that follows the record. It keeps its place."""
+        """Re-encode an unsent command that has no explicit codec. Its position is unchanged."""
         convert, name, args, fence = self._original
         SentOperation.__init__(self, self.target, name, convert(args, codec), fence)
         self.claim = CodecClaim(codec, follows=True)
 
     def head(self) -> tuple[bytes, bool]:
-        """Return what would precede its body now, and whether that is by name."""
+        """Return the encoded resource reference, and whether it uses the name instead of the ID."""
         if self.claim is not None:
             return self.target.head_with_claim(self.claim, fenced=self.fenced)
         return self.target.head(fenced=self.fenced), not self.target.known
 
     def add_head(self) -> None:
-        """Put its head before its body, as it enters a frame."""
+        """Prepend the resource reference to `body`, when the command is put into a frame."""
         head, self.by_name = self.head()
         self.head_bytes, self.resource_id, self.body = len(head), self.target.id, head + self.body
         if self.by_name:
@@ -215,11 +221,11 @@ class Command(SentOperation):
 
     @property
     def size_bytes(self) -> int:
-        """What it counts for in a frame."""
+        """The size that counts against the frame limit."""
         return len(self.body) + self.surplus
 
     def describe(self) -> str:
-        """Say what it is for, in an error."""
+        """Name the command's resource or transaction, for error messages."""
         if not self.together or self is not self.together[0]:
             return repr(self.target)
         targets = dict.fromkeys(one.target for one in self.together if one.target.name)
@@ -227,19 +233,19 @@ class Command(SentOperation):
 
     @property
     def is_behind(self) -> bool:
-        """Whether it may not be the first of a frame."""
+        """Whether the command continues a transaction, and so must not start a frame."""
         return bool(self.together) and self is not self.together[0]
 
 
 class Pipeline:
     """All commands of one session, in order.
 
-    - in flight: exactly the sequences low_water + 1 ... last_sequence, without a gap.
-    - Nothing is sent that lies more than `window` behind low_water, so the server never caches more
-      results than that.
-    - in flight, and sent on this connection: up to `sent_sequence`.
-    - A command is in the outbox, or in flight, or done; of several that are together all are in the
-      outbox, or none.
+    - `in_flight` has exactly the sequence numbers from `low_water + 1` to `last_sequence`.
+    - No command is sent more than `window` past `low_water`, which bounds the server's result
+      cache.
+    - The commands in flight up to `sent_sequence` have been sent on the current connection.
+    - A command is in the outbox, in flight, or done. The outbox has all commands of a transaction,
+      or none.
     """
 
     def __init__(self, window_bytes: int, frame_bytes: int, limits: LimitsConfig) -> None:
@@ -252,18 +258,18 @@ class Pipeline:
         self.sent_sequence = 0
         self.flight_bytes = 0
         self.issued = 0
-        """How many commands were issued ever: numbers them, so that reads can wait for their turn.
-        """
+        """The total number of commands issued. Reads use it to wait for earlier commands."""
         self.paused_until: float | None = None
-        """Nothing leaves the outbox while this is set: an overloaded server is given time."""
+        """While this is set, no command leaves the outbox, so that the server can catch up."""
         self._any_together = False
-        """Whether this client has ever sent commands together."""
+        """Whether this client has ever issued a transaction."""
         self._repeated = 0
         self._frames: deque[tuple[int, float, int]] = deque()
-        """Those without an answer: first sequence, when it was first sent, the load then."""
+        """Unanswered frames, as (first sequence number, time first sent, load at that time)."""
         self.pace_bytes: float = WINDOW_BYTES
-        """The LOAD that the cluster can be expected to answer soon: bytes in flight, and
-        COMMAND_BYTES for each command."""
+        """The congestion window. It limits the load: bytes in flight, plus COMMAND_BYTES for each
+        command.
+        """
         self._fastest_s = 0.0
         self.is_probe_due = False
         """Whether a latency probe should go ahead of the next commands. The sender resets it."""
@@ -271,13 +277,13 @@ class Pipeline:
         self._congestion: Congestion | None = None
 
     def keep_to(self, limits: LimitsConfig, frame_bytes: int) -> None:
-        """Send what the servers take from now on: they have said it."""
+        """Apply the servers' limits to future frames."""
         self.window = limits.session_window
         self.window_bytes = min(self._window_bytes, limits.session_window_bytes)
         self.frame_bytes = frame_bytes
         self.frame_operations = limits.frame_operations_max
 
-    # the way out
+    # Sending
 
     @property
     def sent(self) -> int:
@@ -296,7 +302,7 @@ class Pipeline:
         self.outbox[command.number] = command
 
     def issue_together(self, commands: Sequence[Command]) -> None:
-        """Queue commands that leave in one frame, which must have room for them."""
+        """Queue the commands of a transaction, which must fit into one frame."""
         self._any_together = True
         for command in commands:
             command.together = commands
@@ -304,15 +310,15 @@ class Pipeline:
             self.outbox[self.issued] = command
 
     def waiting_together(self) -> list[Sequence[Command]]:
-        """Return those in the outbox that are sent together."""
+        """Return the transactions in the outbox."""
         if not self._any_together:
             return []
         found = [one.together for one in self.outbox.values() if one.together]
         return [one for at, one in enumerate(found) if not at or one is not found[at - 1]]
 
     def withdraw(self, command: Command) -> bool:
-        """Take a command back if it was not sent, with those that are together with it: it then
-        never had a sequence.
+        """Remove an unsent command and the rest of its transaction. Return whether it was
+        unsent.
         """
         is_here = self.outbox.pop(command.number, None) is not None
         for one in command.together:
@@ -320,9 +326,9 @@ class Pipeline:
         return is_here
 
     def take_frames(self, session_id: int, event_index: int, now: float) -> list[bytes]:
-        """Build frames of what waits, as far as the window reaches; each call starts a new one.
+        """Build frames from the outbox until the window is full.
 
-        Nothing while anything must be sent again, as that comes first; nor in a pause.
+        Returns none during a pause, or while earlier commands still have to be resent.
         """
         frames: list[bytes] = []
         if self.paused_until is not None:
@@ -373,7 +379,7 @@ class Pipeline:
         return [command]
 
     def _gather(self) -> list[Command]:
-        """Take from the outbox what goes into one frame, each with its head before its body."""
+        """Remove one frame's worth of commands from the outbox, and prepend their heads."""
         room = self.window - (self.last_sequence - self.low_water)
         bytes_left = self.window_bytes - self.flight_bytes
         pace_left = self.pace_bytes - self.flight_bytes - COMMAND_BYTES * len(self.in_flight)
@@ -427,8 +433,10 @@ class Pipeline:
         return found
 
     def _keep_together(self, taken: list[Command], most: int, bytes_left: float) -> None:
-        """Leave out the last commands where others have to be with them; or take those along, if
-        they begin the frame, however large it gets.
+        """Adjust `taken` so that the frame does not end in the middle of a transaction.
+
+        A transaction that starts the frame is completed if the window allows, even beyond
+        `frame_bytes`. Otherwise the whole transaction is left for a later frame.
         """
         behind = taken[-1].together if taken else ()
         if not behind or taken[-1] is behind[-1]:
@@ -460,12 +468,12 @@ class Pipeline:
                 command.head_bytes = len(head)
 
     def resume(self) -> None:
-        """Another connection carries the session: what has no answer must be sent again."""
+        """Mark all unanswered commands for resending on a new connection."""
         self._repeated = self.last_sequence
         self.sent_sequence = self.low_water
 
     def bound(self, greeting_s: float, *, takes_probes: bool = False) -> None:
-        """A connection carries the session, so long after it was asked to."""
+        """Reset the base latency for a new connection, whose session request took `greeting_s`."""
         self._fastest_s = fastest_at_first(greeting_s)
         self.is_probe_due = False
         self._next_probe_at = -math.inf if takes_probes else math.inf
@@ -475,13 +483,15 @@ class Pipeline:
         self._fastest_s = max(self._fastest_s, latency_s)
 
     def left(self) -> None:
-        """The connection is gone: what waits from now on waits for another, not for its turn."""
+        """Reset overload detection: without a connection, a growing outbox does not show
+        overload.
+        """
         self._congestion = None
 
     def repeat_frames(self, session_id: int, event_index: int) -> list[bytes]:
-        """Build again what has no answer, in order: the server knows which of it is new.
+        """Build frames that resend unanswered commands in order. The server detects duplicates.
 
-        As far as the window reaches: it may have become smaller since.
+        Stops at the end of the window, which may have shrunk since the commands were first sent.
         """
         frames = []
         for chunk in self._chunks():
@@ -506,7 +516,7 @@ class Pipeline:
         if chunk:
             yield chunk
 
-    # answers
+    # Responses
 
     def answer(
         self,
@@ -516,11 +526,11 @@ class Pipeline:
         errors: list[object] | None,
         done: list[SentOperation],
     ) -> None:
-        """Match answers with commands; those that are done now are appended to `done`.
+        """Match results to the commands in flight, and append the completed commands to `done`.
 
-        What was answered before is passed over (bugs G1). Raises RemoteProtocolError for answers
-        that skip a command, answer what was never sent, or are none; commands before it are done
-        then.
+        Duplicate results are skipped (bug G1). Raises RemoteProtocolError if a result skips a
+        command, belongs to an unsent command, or is invalid. Commands already matched stay
+        completed.
         """
         skip = self.low_water + 1 - first
         if skip < 0:
@@ -545,20 +555,21 @@ class Pipeline:
             else:
                 resource_id = command.succeed(values[offset], at)
                 if resource_id and resource_id != command.target.id:
-                    command.target.learn(resource_id)  # again, if it was deleted in between
+                    # The ID changes if the resource was recreated.
+                    command.target.learn(resource_id)
             self.in_flight.popleft()
-            command.together = ()  # a cycle, which only the garbage collector would end
+            command.together = ()  # break the reference cycle
             self.low_water += 1
             self.flight_bytes -= len(command.body)
             done.append(command)
-        if self.sent_sequence < self.low_water:  # an earlier copy of what was to be sent again
+        if self.sent_sequence < self.low_water:  # the original was answered before it was resent
             self.sent_sequence = self.low_water
 
     def answered(self, now: float) -> float | None:
-        """Set the pace by the newest frame that was answered since the last call, if any was, and
-        return when that was sent.
+        """Update the congestion window from the frames answered since the last call.
 
-        Only first sendings count: an answer may be to the first although a second was sent.
+        Returns when the newest of them was first sent, or None if there are none. The time of a
+        resend is never used, because the response may belong to the original.
         """
         sent_at = None
         while self._frames and self._frames[0][0] <= self.low_water:
@@ -585,9 +596,9 @@ class Pipeline:
         return next(later, self.last_sequence + 1) - 1
 
     def take_back(self, commands: list[Command]) -> None:
-        """Put commands that were refused, and not for their own sake, before all that waits.
+        """Return commands to the front of the outbox, to be sent with new sequence numbers.
 
-        They were issued in this order, and before whatever waits. So they keep their order to it.
+        They must be in issue order, and older than the commands in the outbox.
         """
         for command in commands:
             command.body = command.body[command.head_bytes :]
@@ -595,17 +606,19 @@ class Pipeline:
         self.outbox = {command.number: command for command in commands} | self.outbox
 
     def refused(self, first: int) -> tuple[list[Command], bool]:
-        """The server took nothing from `first` on; return those whose sequences are free again.
+        """Handle the server's refusal of all commands from sequence number `first` on.
 
-        A command that was sent on an earlier connection may be in the log already: it keeps its
-        sequence, and the second value says that there is such a one, to be repeated.
+        Returns the commands whose sequence numbers are free again, and whether others must be
+        resent on a new connection. A command that was sent on an earlier connection may already be
+        in the log, so it keeps its number.
         """
         if first <= self.low_water:
-            # 1. 5..9 are sent again to a server that has applied 5..7, and tells their answers
-            # 2. it has no room for the frame, so it takes nothing from 5 on
-            # 3. it expects 5 now, and the client would go on from 8: a new connection settles it
+            # 1. The client resends 5..9. The server has applied 5..7, and returns their results.
+            # 2. The server has no capacity for the frame, so it refuses everything from 5 on.
+            # 3. The server now expects 5, but the client would send 8. Reconnecting resolves this.
             return [], True
-        keep = max(first - 1, self._repeated)  # all, if those were taken back since
+        # Frees nothing if these commands were already taken back.
+        keep = max(first - 1, self._repeated)
         freed = []
         while self.last_sequence > keep:
             command = self.in_flight.pop()
@@ -618,7 +631,7 @@ class Pipeline:
         return freed[::-1], keep >= first
 
     def end(self) -> tuple[list[Command], list[Command]]:
-        """The session has ended: return what was sent and has no answer, and what was not sent."""
+        """Reset for a new session. Return the commands that were in flight, and the unsent ones."""
         sent, unsent = list(self.in_flight), list(self.outbox.values())
         self.in_flight.clear()
         self.outbox = {}
@@ -630,11 +643,11 @@ class Pipeline:
 
 
 _NOT_ANSWERS = (SequenceGap, Unavailable, OutcomeUnknown)
-"""Errors that leave open what becomes of the command: never an answer to it."""
+"""Errors that leave a command's outcome undecided, and so are invalid in a RESULTS frame."""
 
 
 def errors_by_offset(errors: list[object], count: int) -> dict[int, FolkmootError]:
-    """Errors as they travel in RESULTS and READ_RESULTS: [offset, code, message, data] each."""
+    """Decode the errors of RESULTS or READ_RESULTS. Each is [offset, code, message, data]."""
     found = {}
     for fields in errors:
         if (

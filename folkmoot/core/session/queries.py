@@ -1,14 +1,15 @@
-"""Requests that do not go through the log: reads, and what operators ask of a server.
+"""Requests that bypass the log: reads and admin requests.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/session/session.py`.
+Pure: no I/O, no clock, no randomness.
 
-All reads that were issued in one turn with one consistency and one `at_least` travel in one READ
-frame. A read changes nothing, so when the connection is lost it is simply asked again, on the next
-one and under the next session if need be.
+Reads that are issued in one turn with the same consistency and `at_least` share a READ frame, if
+they fit. A read changes nothing, so after a disconnect it is simply resent, in the next session if
+necessary.
 
-A SEQUENTIAL read must see what its session did before it (§6.4.1). It therefore waits until every
-command that was issued before it has been SENT, and names the last sequence; the server waits until
-that one is applied. What was sent between does no harm: it only makes the read newer.
+A sequential read must see its session's earlier writes (Raft dissertation, §6.4.1). It waits until
+all commands issued before it have been sent, and carries the last sequence number sent. The server
+responds once it has applied that command. If later commands were sent meanwhile, the read only sees
+a newer state.
 """
 
 from __future__ import annotations
@@ -52,10 +53,10 @@ class Query(SentOperation):
         """Whether the answer is [value, codec record] instead of the bare value."""
         self.number = 0
         self.after = 0
-        """How many commands had been issued before it; counts for sequential reads only."""
+        """The number of commands issued before this read, if it is sequential. Otherwise 0."""
 
     def head(self) -> bytes:
-        """What goes before `body`."""
+        """Return the encoded resource reference that precedes `body`."""
         self.asks_codec = not self.target.known and self.target.takes_claims
         self.resource_id = self.target.id
         return self.target.head(fenced=False)
@@ -63,19 +64,19 @@ class Query(SentOperation):
 
 @lazy_attrs.define
 class _Asked:
-    """One READ frame that is under way."""
+    """One READ frame in flight."""
 
     queries: list[Query]
-    """Those without an answer; they come in this order."""
+    """The unanswered reads, in the order in which their results will arrive."""
     size_bytes: int
 
 
 class Reads:
     """Reads that wait to be sent, and frames of reads that wait for their answer.
 
-    - A read is queued, or asked, or done.
-    - `asked_bytes` is what the frames count for on the server whose reads are in `asked`.
-    - No more is asked at once than the server lets wait; one frame always may.
+    - A read is queued, in flight, or done.
+    - `asked_bytes` is the total size that the server charges for the frames in flight.
+    - The frames in flight stay within the server's limits, but a single frame is always allowed.
     """
 
     def __init__(self, frame_bytes: int, limits: LimitsConfig) -> None:
@@ -87,14 +88,14 @@ class Reads:
         self._request_id = 0
 
     def keep_to(self, limits: LimitsConfig, frame_bytes: int) -> None:
-        """Ask what the servers take from now on: they have said it."""
+        """Apply the servers' limits to future frames."""
         self.pending_max = limits.pending_reads_per_client
         self.pending_bytes_max = limits.pending_read_bytes_per_client // 2
         self.frame_bytes = min(frame_bytes, self.pending_bytes_max // 2)
         self.frame_operations = limits.frame_operations_max
 
     def issue(self, query: Query, commands_issued: int) -> None:
-        """Queue a read behind `commands_issued` commands."""
+        """Queue a read. A sequential one waits until `commands_issued` commands have been sent."""
         self.issued += 1
         query.number = self.issued
         if query.consistency is Consistency.SEQUENTIAL:
@@ -116,7 +117,7 @@ class Reads:
         self.queued.pop(query.number, None)
 
     def take_frames(self, commands_sent: int, last_sequence: int, seen_index: int) -> list[bytes]:
-        """Build READ frames of what may be asked now, as far as the limit on frames reaches."""
+        """Build frames from the reads that are ready, up to the server's limit on pending reads."""
         frames: list[bytes] = []
         if self.asked and not self._has_room(0):
             return frames
@@ -149,12 +150,12 @@ class Reads:
         return [chunk for queries in groups.values() for chunk in self._chunks(queries)]
 
     def _has_room(self, size_bytes: int) -> bool:
-        """Whether the server will let another frame wait that counts for so much."""
+        """Whether another frame of this size stays within the server's limits on pending reads."""
         is_within = self.asked_bytes + size_bytes <= self.pending_bytes_max
         return not self.asked or (len(self.asked) < self.pending_max and is_within)
 
     def _end(self, request_id: int) -> list[Query]:
-        """Nothing more comes for a request; return what it has left unanswered."""
+        """Stop tracking a frame, and return its unanswered reads."""
         asked = self.asked.pop(request_id)
         self.asked_bytes -= asked.size_bytes
         return asked.queries
@@ -180,12 +181,13 @@ class Reads:
         errors: list[object] | None,
         done: list[SentOperation],
     ) -> bool:
-        """Match one READ_RESULTS; reads that are done now are appended to `done`. Tell whether a
-        majority stood behind the answer, as it does behind each linearizable one.
+        """Match a READ_RESULTS frame to its reads, and append the completed reads to `done`.
 
-        It answers the first reads of its request that have no answer yet, as many as fitted into
-        the frame; the others come in later ones. An answer to what is not asked (any more) is
-        passed over. Raises RemoteProtocolError for one that does not fit its question.
+        Returns whether a linearizable read succeeded, which shows that the server reaches a quorum.
+
+        The results belong to the request's first unanswered reads, and the rest follow in later
+        frames. A response to an unknown request is ignored. Raises RemoteProtocolError if the
+        response does not match its request.
         """
         asked = self.asked.get(request_id)
         if asked is None:
@@ -218,25 +220,25 @@ class Reads:
             self._end(request_id)
         return is_linearizable and len(failed) < len(
             values
-        )  # errors may come from the server alone
+        )  # a server can return an error without a quorum
 
     def repeat(self) -> None:
-        """The connection or the session is lost: what was asked is asked again, before the rest."""
+        """Requeue the reads in flight ahead of the others, after a lost connection or session."""
         self.queued = {query.number: query for query in self.take_back()} | self.queued
 
     def take_back(self) -> list[Query]:
-        """Return what was asked and has no answer: it is not asked any more."""
+        """Remove and return all reads in flight."""
         return [query for request_id in list(self.asked) for query in self._end(request_id)]
 
     def repeat_behind(self, command_number: int) -> None:
-        """Ask again what was asked behind a command that has not been taken yet after all."""
+        """Requeue the frames whose reads must follow a command that is returning to the outbox."""
         for request_id, asked in list(self.asked.items()):
             if any(query.after >= command_number for query in asked.queries):
                 self.queued |= {query.number: query for query in self._end(request_id)}
         self.queued = dict(sorted(self.queued.items()))
 
     def end(self) -> list[Query]:
-        """The client is closed: return everything that has no answer."""
+        """Remove and return all unanswered reads, whether queued or in flight."""
         self.repeat()
         left = list(self.queued.values())
         self.queued = {}
@@ -244,21 +246,21 @@ class Reads:
 
 
 class AdminRequest:
-    """Something asked of the connected server itself. Needs a connection but no session."""
+    """A request to the connected server itself. It needs a connection, but no session."""
 
     __slots__ = ("answered", "arguments", "error", "operation", "request_id", "value")
 
     def __init__(self, operation: str, arguments: tuple[object, ...]) -> None:
         self.operation = operation
         self.arguments = arguments
-        pack_operation(operation, arguments)  # fails here and now for what cannot be sent
+        pack_operation(operation, arguments)  # raises now if the arguments cannot be encoded
         self.request_id = 0
         self.answered = False
         self.value: object = None
         self.error: FolkmootError | None = None
 
     def finished(self) -> None:
-        """It has its answer, and the driver has come to it in `Effects.answers`."""
+        """Handle completion. The driver calls this for each of `SessionEffects.admin`."""
 
 
 class AdminRequests:
@@ -276,12 +278,12 @@ class AdminRequests:
         self.waiting[request.request_id] = request
 
     def withdraw(self, request: AdminRequest) -> bool:
-        """Take a request back; tell whether it was not sent."""
+        """Forget a request, and return whether it was still unsent."""
         self.asked.pop(request.request_id, None)
         return self.waiting.pop(request.request_id, None) is not None
 
     def take_frames(self) -> list[bytes]:
-        """Build the frames of what waits."""
+        """Build a frame for each queued request, and mark the requests as sent."""
         frames = [
             encode(FrameType.ADMIN, request.request_id, request.operation, request.arguments)
             for request in self.waiting.values()
@@ -302,7 +304,7 @@ class AdminRequests:
         return request
 
     def lost(self) -> list[AdminRequest]:
-        """The connection is lost: what was asked ends here, as its outcome is unknown."""
+        """Fail the requests in flight with OutcomeUnknown after a disconnect, and return them."""
         asked, self.asked = list(self.asked.values()), {}
         for request in asked:
             request.answered = True
@@ -313,6 +315,6 @@ class AdminRequests:
         return asked
 
     def end(self) -> list[AdminRequest]:
-        """The client is closed: return what was never sent."""
+        """Remove and return the unsent requests, when the client closes."""
         waiting, self.waiting = list(self.waiting.values()), {}
         return waiting

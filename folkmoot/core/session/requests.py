@@ -34,12 +34,14 @@ class Ending:
 
     cause: str
     index: int = 0
-    """The log index that ended it, if known."""
+    """The log index at which the request ended, or 0 if unknown."""
     detail: object = None
 
     @property
     def reason(self) -> str:
-        """The cause, for messages: EXPIRED covers every way in which a cluster ends a session."""
+        """The cause, for messages. If the cluster ended the session, this is the cluster's
+        reason.
+        """
         is_by_cluster = self.cause == EXPIRED and self.index and self.detail
         return str(self.detail) if is_by_cluster else self.cause
 
@@ -61,37 +63,37 @@ class Request:
     """
 
     reopens: ClassVar[bool] = False
-    """Whether it survives the loss of the session, to be registered again in the next one."""
+    """Whether the request survives a lost session, to be registered again in the next one."""
     receives_all_events: ClassVar[bool] = False
 
     resource: object
     key: object
     call: Command | None = None
-    """The latest command that registers it in the current session."""
+    """The latest command that registers the request in the current session."""
     needs_undo = False
-    """Whether an earlier command may have registered it, whatever becomes of `call`."""
+    """Whether an earlier command may have registered the request, even if `call` fails."""
     is_open = False
-    """Whether it is in the table."""
+    """Whether the request is in the table."""
 
     @property
     def is_granted(self) -> bool:
-        """Whether it is a grant that has not ended."""
+        """Whether the request is a grant that has not ended."""
         return False
 
     @property
     def is_relied_on(self) -> bool:
-        """Whether application code may be acting on the assumption that it exists."""
+        """Whether application code may be acting on the assumption that the request exists."""
         return self.is_granted
 
     def undo(self) -> object:
-        """Send the command that removes it from the servers."""
+        """Send the command that removes the request from the servers."""
         raise NotImplementedError
 
     def on_event(self, index: int, kind: str, payload: Any) -> None:
         """Handle an event of its resource."""
 
     def on_end(self, ending: Ending) -> None:
-        """Handle its removal by the table."""
+        """Handle the end of the request, after the table has removed it."""
 
     def on_interrupted(self) -> None:
         """Handle the loss of its session, if it `reopens`."""
@@ -112,7 +114,7 @@ class RequestTable:
         self._receivers: dict[object, dict[Request, None]] = {}
         self._interrupted: dict[Request, None] = {}
         self.on_add: Callable[[Request], None] | None = None
-        """Told of each added request, if several users share the client."""
+        """Called with each added request. Set if several users share the client."""
 
     def all(self) -> list[Request]:
         """Return all requests. Safe from any thread."""
@@ -222,7 +224,7 @@ class RequestTable:
     def _session_ended(self, ending: Ending) -> None:
         for request in self.all():
             if self._is_queued(request.call):
-                continue  # issued after a pause: it belongs to the next session
+                continue  # issued after a process stall, so it belongs to the next session
             if request.reopens and ending.cause == EXPIRED:
                 request.call, request.needs_undo = None, False
                 self._interrupted[request] = None

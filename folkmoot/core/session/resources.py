@@ -38,12 +38,12 @@ _NO_CODEC = CodecSupport()
 _NOT_REGISTERED: Iterator[object] = iter(())
 
 _Heads = tuple[bytes, bytes, object]
-"""A head without and with a fence, and the reference in them. Any thread may cache the triple."""
+"""A cache of (unfenced head, fenced head, resource reference). Any thread may replace it."""
 _NO_HEADS: _Heads = b"", b"", None
 
 
 def check_name(name: object, bytes_max: int) -> None:
-    """Raise UsageError unless it is text, TooLarge where it is too long."""
+    """Raise UsageError unless `name` is a non-empty string, or TooLarge if it is too long."""
     if not isinstance(name, str) or not name:
         raise UsageError(f"a resource's name is {name!r}: it must be a non-empty string")
     size_bytes = len(name.encode(errors="replace"))
@@ -53,10 +53,11 @@ def check_name(name: object, bytes_max: int) -> None:
 
 
 class Target:
-    """A resource as operations name it.
+    """The session's reference to one resource.
 
-    - Operations name the `id` while it is `known`. It is forgotten with its session.
-    - Once it `is_left` it is never `known` again; it still learns its `id`, to get its events.
+    - Operations use `id` while `known` is true. The ID is forgotten when the session ends.
+    - Once `is_left` is true, `known` stays false. The target still learns its `id`, to receive
+      events.
     - `deleted` is permanent: the resource with that ID is gone, and its name may mean another one.
     """
 
@@ -96,7 +97,9 @@ class Target:
         self.is_left = False
         """Whether the session may have left the resource, so that the ID is no longer reliable."""
         self.named_by = 0
-        """The number of the latest request that was sent by name, and so may create it."""
+        """The number of the latest command that was sent by name, and so may create the
+        resource.
+        """
         self.note = ""
         """How the configuration differs from that of the existing resource, if it does."""
         self.owner: Callable[[], Any] | None = None
@@ -109,7 +112,9 @@ class Target:
         self.configure(type_version, config)
 
     def configure(self, type_version: int, config: Mapping[str, Any]) -> None:
-        """Set the arguments for creating it. Raises UsageError unless they are plain data."""
+        """Set the arguments for creating the resource. Raises UsageError unless they are plain
+        data.
+        """
         config = dict(config)
         by_name = [self.name, self.type_name, type_version, config]
         if config or not (self.name.isascii() and self.type_name.isascii()):
@@ -120,12 +125,14 @@ class Target:
 
     @property
     def takes_claims(self) -> bool:
-        """Whether its type has a codec record, and the connected server accepts claims."""
+        """Whether this type has a codec record, and the connected server accepts codec claims."""
         return self._support.is_supported
 
     @property
     def head_bytes_max(self) -> int:
-        """The size of its longest head, which is by name."""
+        """The maximum size of the encoded resource reference, which is longest when sent by
+        name.
+        """
         claim_bytes = _CLAIM_BYTES_MAX if self.type_name in TYPES_WITH_CODEC else 0
         return len(self._pack(self.by_name, fenced=False)) + claim_bytes
 
@@ -148,12 +155,12 @@ class Target:
         return rest and head + rest
 
     def learn(self, resource_id: int) -> None:
-        """Name the resource by this ID from now on."""
+        """Record the resource's ID. Later operations use it, unless `is_left` is true."""
         self.id = resource_id
         self.known, self.is_refused = not self.is_left, False
 
     def leave(self) -> None:
-        """Name the resource by name from now on.
+        """Refer to the resource by name from now on.
 
         An idle resource is removed when its last session leaves. Its ID would then look deleted.
         """
@@ -167,7 +174,7 @@ class Target:
             self.id = 0
 
     def head(self, *, fenced: bool) -> bytes:
-        """Return what precedes a packed operation in its array. Safe from any thread."""
+        """Return an operation's array header and resource reference. Safe from any thread."""
         reference = self.id if self.known else self._reference()
         heads = self._heads
         if heads[2] != reference:
@@ -199,7 +206,7 @@ class Target:
 
     @staticmethod
     def _pack(reference: object, *, fenced: bool) -> bytes:
-        """Like `pack_resource`, for what `configure` has checked."""
+        """Encode a head without validation, because `configure` has checked the reference."""
         return (FENCED_HEAD if fenced else PLAIN_HEAD) + pack_checked(reference)
 
     def __repr__(self) -> str:
@@ -231,7 +238,9 @@ class Targets:
         """The directory itself, which always exists."""
         self.directory.learn(DIRECTORY)
         self.dropped: list[Owner] = []
-        """Those whose handle was garbage collected, oldest first. Any thread may append."""
+        """References to handles that were garbage collected, oldest first. Any thread may
+        append.
+        """
         self._by_name: dict[tuple[str, str], Target] = {}
         self._by_id: dict[int, Target] = {}
         self._open: dict[int, Target] = {}
@@ -293,7 +302,10 @@ class Targets:
         ]
 
     def _register(self, target: Target) -> Any:
-        """Make it the newest of its name, unless another has a usable handle. Return that."""
+        """Register a target under its name, unless another target there has a usable handle.
+
+        Returns that handle, or None if `target` was registered.
+        """
         key = target.name, target.type_name
         target.unregistering = map(self._by_name.pop, [key])
         while (found := self._by_name.setdefault(key, target)) is not target:
@@ -327,7 +339,7 @@ class Targets:
         targets = [owner.target for owner in self.dropped[:]]
         del self.dropped[: len(targets)]
         for target in targets:
-            target.owner = None  # a reference cycle
+            target.owner = None  # break the reference cycle
         return targets
 
     def drop(self, target: Target) -> bool:
@@ -344,7 +356,10 @@ class Targets:
         return must_close
 
     def _remember_codec(self, target: Target) -> None:
-        """Save a program that creates a proxy for each call a rejected write each time."""
+        """Remember a dropped target's codec for the next target of that name.
+
+        Otherwise a program that creates a proxy for each call would have to send each write twice.
+        """
         hints, codec = self._codec_hints, target.codec.likely
         hints.pop(target.name, None)
         if codec != DEFAULT_CODEC:
@@ -357,7 +372,9 @@ class Targets:
         self._open[target.id] = target
 
     def take_open(self) -> Target | None:
-        """Return the next of those to close, unless it is in use again."""
+        """Return the next dropped target whose close should be retried, unless its name is in
+        use.
+        """
         if not self._open:
             return None
         target = self._open.pop(next(iter(self._open)))
@@ -373,7 +390,7 @@ class Targets:
                 target.leave()
 
     def session_ended(self) -> None:
-        """Forget what was open."""
+        """Forget the IDs of all resources that the session had open."""
         self._open.clear()
         for target in self._by_id.values():
             target.forget()

@@ -1,30 +1,30 @@
-"""The client's side of a session: what is sent, what comes back, how long grants may be trusted.
+"""The client's side of a session: opening, resuming, expiry and closing.
 
-Pure: no I/O, no clock, no randomness. Time is an argument (seconds, monotonic), randomness is
-injected. Driven by `core/client/client.py`, and by the simulator. The words on the wire:
-`core/protocol/client_frames.py`.
+Pure: no I/O, no clock, no randomness. The caller supplies the time, in monotonic seconds, and a
+random generator. `core/protocol/client_frames.py` defines the frames.
 
-Who drives it puts inputs in, at any time and in any number, and then takes everything that shall
-happen as one `SessionEffects`:
+The driver (`core/client/driver.py`, or the simulator) supplies any number of inputs, and then
+collects the resulting `SessionEffects`:
 
-    start, issue, read, ask, close, abandon           what the application wants
-    connected, received, disconnected                 what the network brings
-    tick                                              time has passed: see `deadline`
-      -> effects(now)                                 bytes, connections, answers, notices
+    start, issue, read, ask, close, abandon    calls from the application
+    connected, received, disconnected          network events
+    tick                                       timers: see `deadline`
+      -> effects(now)                          frames, connections, results, notices
 
-It keeps the session's life. Its parts know the rest: `connector` which server carries the session,
-and whether another should, `signs` the local deadline, `traffic` the commands, reads and events,
-`admin` what operators ask. What leaves, and when, is in `core/session/traffic.py`.
+`SessionClient` delegates server selection to `connector`, heartbeats and the local deadline to
+`signs`, commands, reads and events to `traffic`, and admin requests to `admin`.
 
-A SESSION outlives connections. It is opened once and resumed on each new connection; what has no
-answer is then sent again under its old sequences, and the server applies each at most once (§6.3).
+A session is opened once, and resumed on each new connection. Unanswered commands are then resent
+with their original sequence numbers, and the cluster applies each at most once (Raft dissertation,
+§6.3).
 
     opening -> live -> ended by the cluster                          -> opening, a new secret
                  |
                  +---> local deadline: doomed -> resume, close, gone -> opening, a new secret
 
-At the local deadline the session is over for the application, whatever the cluster says later. It
-is then DOOMED: it is closed before a new one is used, so that nothing is half owned.
+At the local deadline, the session is lost for the application, whatever the cluster reports later.
+The session is then *doomed*: the client closes it before opening another, so that the cluster keeps
+no grants that the application considers lost.
 """
 
 from __future__ import annotations
@@ -68,21 +68,24 @@ from folkmoot.core.types import ConnectionState
 from folkmoot.transport.frame import Frame
 
 _NOTHING = 1 << 62
-"""As the last event and the first unanswered sequence: nothing is to be told again."""
+"""Sent as the event index and sequence number of RESUME_SESSION, so that nothing is replayed."""
 _ORDINARY = frozenset({FrameType.RESULTS, FrameType.EVENTS, FrameType.READ_RESULTS, FrameType.KEPT})
-"""Frames that change nothing but what is under way."""
+"""Routine frames, which do not by themselves require the timers to be recomputed."""
 _REFUSALS_MAX = 3
-"""So often what is under way may be refused as malformed; then reads end, else the session."""
+"""After this many refusals for malformed frames, the client fails its reads in flight. If there are
+none, it gives up the session.
+"""
 
 
 class SessionClient:
-    """One client: its connection, its present session, and everything that has no answer.
+    """One client's connections, current session and unanswered operations.
 
-    - `bound`: the present connection carries the session. Only then commands and reads go out.
-    - An operation that was issued comes exactly once in `SessionEffects.answers`, unless withdrawn
-      unsent.
+    - `bound` is true while the current connection carries the session. Commands and reads are sent
+      only then.
+    - Each issued operation appears exactly once in `SessionEffects.answers`, unless it is withdrawn
+      before it is sent.
     - `state` is CONNECTED only while `bound` and before the local deadline, or while the session
-      moves to a server that has shown that it serves.
+      moves to a server that has shown that it reaches a quorum.
     """
 
     def __init__(
@@ -119,13 +122,13 @@ class SessionClient:
         self._running = self._closing = self._hurried = self._is_holding = False
         self._refusals = 0
         self._stood_still = (-NEVER, 0.0)
-        """When this process went on that had stood still, and for how long it had."""
+        """When this process's latest stall ended, and how many seconds it lasted."""
         self._loss: AdminRequest | None = None
-        """Tells the cluster how the last session was lost, once there is another."""
+        """A report of how the last session was lost, to be sent once a new session is open."""
         self._asked_on = 0
-        """The connection on which the session was asked for, to resume it."""
+        """The number of the connection on which RESUME_SESSION was last sent."""
         self._asked_at = 0.0
-        """When it was last asked for, to open or to resume it."""
+        """When OPEN_SESSION or RESUME_SESSION was last sent."""
         self._seen_before = 0
         """The highest index seen before the request that the next SESSION frame answers."""
         self._handlers: dict[int, Callable[[float, list[object]], None]] = {
@@ -143,10 +146,10 @@ class SessionClient:
             FrameType.ADMIN_RESULT: self._on_admin_result,
         }
 
-    # what the application wants
+    # Calls from the application
 
     def look(self) -> None:
-        """Something rare has happened: what is due, and when, is found out anew."""
+        """Make `tick` due at once, so that all timers are checked and recomputed."""
         self.due_at = -NEVER
 
     def start(self) -> None:
@@ -156,11 +159,11 @@ class SessionClient:
         self._new_session()
 
     def issue(self, command: Command) -> None:
-        """Send a command as soon as its turn comes."""
+        """Queue a command after all earlier ones."""
         self.pipeline.issue(command)
 
     def issue_together(self, commands: Sequence[Command]) -> None:
-        """Send commands in one frame, or end them with TooLarge where none can have them."""
+        """Queue a transaction's commands, or fail them with TooLarge if they exceed one frame."""
         self.pipeline.issue_together(commands)
         self.traffic.refuse_too_many([commands], self._effects)
 
@@ -178,7 +181,7 @@ class SessionClient:
         self.look()
 
     def read(self, query: Query) -> None:
-        """Ask a query as soon as there is a session."""
+        """Queue a read, to be sent once there is a session."""
         self.reads.issue(query, self.pipeline.issued)
 
     def set_holding(self, is_holding: bool) -> None:
@@ -192,18 +195,19 @@ class SessionClient:
             self.look()
 
     def stood_still(self, now: float, stood_s: float) -> None:
-        """This process was stopped for so long, or its event loop blocked."""
+        """Record that this process was paused, or its event loop blocked, for `stood_s` seconds."""
         self._stood_still = (now, stood_s)
 
     def ask(self, request: AdminRequest) -> None:
-        """Ask the connected server as soon as there is one."""
+        """Queue an admin request, to be sent once a server is connected."""
         self.admin.issue(request)
         self.look()
 
     def close(self, now: float, *, hurried: bool = False) -> None:
-        """End the session: `state` becomes CLOSED when the server says so, or there is none.
+        """Close the session. `state` becomes CLOSED when the server confirms it.
 
-        `hurried`: do not connect again for it.
+        Without a live session, the client closes at once. If `hurried` is true, it does not
+        reconnect just to close the session.
         """
         if self._closing or self.state is ConnectionState.CLOSED:
             return
@@ -240,11 +244,11 @@ class SessionClient:
             finish(query, error, self._effects)
 
     def closed(self, text: str) -> FolkmootError:
-        """Return what an operation fails with that is not answered, as this has ended."""
+        """Return the error for an operation that cannot complete because the client has closed."""
         why = self.connector.addresses.why_to_end()
         return why or ClosedError(f"the client {text}")
 
-    # what the network brings
+    # Network events
 
     def handshaking(self, number: int, now: float) -> None:
         """An attempt has a TCP connection, and begins its TLS handshake."""
@@ -252,19 +256,20 @@ class SessionClient:
         self.connector.handshaking(number, now)
 
     def connected(self, number: int, now: float) -> None:
-        """The attempt of that number has succeeded."""
+        """Handle a successful connection attempt."""
         self.look()
         self.connector.connected(number, now)
         if number == self.connector.number and self.session.id:
-            self._ask_to_resume(now)  # with HELLO: the server may have thousands to greet
+            # Do not wait for WELCOME: the server may have thousands of clients queued.
+            self._ask_to_resume(now)
 
     def disconnected(self, number: int, reason: str, now: float) -> None:
-        """The attempt or connection of that number has ended."""
+        """Handle a failed attempt or a lost connection."""
         self.look()
         self.connector.disconnected(number, reason, now)
 
     def received(self, number: int, frames: Sequence[Frame], now: float) -> None:
-        """Take the frames of one receive. What does not fit ends that connection only."""
+        """Handle received frames. A protocol error closes only this connection."""
         connector = self.connector
         try:
             for frame_type, flags, body in frames:
@@ -282,18 +287,21 @@ class SessionClient:
                         self._on_fleet_size(1 << flags)
                 elif number in connector.trials:
                     connector.heard(number, now, frame_type, decode(frame_type, body))
-                    if connector.is_waiting:  # it has moved there, and checks are due
+                    # The trial became the current connection, and cluster checks are due.
+                    if connector.is_waiting:
                         self.look()
                 elif connector.is_standby(number):
                     connector.heard_standby(now, frame_type, decode(frame_type, body))
                 else:
-                    return  # it was given up, perhaps by the frame before: what is lost comes again
+                    # The connection was dropped, perhaps by the previous frame; lost data is
+                    # resent.
+                    return
         except RemoteProtocolError as error:
             self.look()
             connector.drop(number, str(error), now)
 
     def receiving(self, number: int, unfinished_bytes: int, now: float) -> None:
-        """Take notice that so much has come of a frame that is not complete."""
+        """Record how many bytes of an incomplete frame have arrived."""
         present = self.connector.present
         if present is not None and present.number == number:
             if present.unfinished_bytes != unfinished_bytes:
@@ -301,14 +309,16 @@ class SessionClient:
             present.unfinished_bytes = unfinished_bytes
 
     def _is_sending(self, now: float) -> None:
-        """The present server sends what is long. That shows no majority, so it is patience for a
-        while only: a server that was cut off may have much to send.
+        """Give the current server more time to respond, because it is busy sending data.
+
+        This stops once heartbeats are overdue, since a server without a quorum may also have much
+        data to send.
         """
         if not self.signs.is_overdue(now):
             self.connector.doubt.postpone(now)
 
     def tick(self, now: float) -> None:
-        """Do what is due by now."""
+        """Run the timers that are due."""
         if now < self.due_at or not self._running:
             return
         self._is_looked_at = True
@@ -316,7 +326,7 @@ class SessionClient:
             self.pipeline.paused_until = None
         if now >= self.local_deadline:
             self.deadline_passed(now)
-        # A session that is CONNECTED and not bound is on its way to a server that serves.
+        # A session that is CONNECTED but not bound is moving to a working server.
         if self._hurried and not self.bound and self.state is not ConnectionState.CONNECTED:
             self.abandon("closed by the client without a connection", now)
         if self.state is ConnectionState.CONNECTED and now >= self.signs.doubtful_at:
@@ -335,16 +345,16 @@ class SessionClient:
 
     @property
     def _may_move(self) -> bool:
-        """Whether nothing would be lost if the session went elsewhere now."""
+        """Whether the session can move to another server now without losing a request."""
         return self.bound and not self._closing and not self.admin.asked
 
     @property
     def local_deadline(self) -> float:
-        """When all that the session owns must be taken as lost; infinity while it owns nothing."""
+        """When the session's grants must be treated as lost, or NEVER if it cannot have any."""
         return self.signs.local_deadline if self.session.owns else NEVER
 
     def deadline(self) -> float:
-        """Find out when something is due next. (`due_at` is never later.)"""
+        """Compute when the next timer is due. `due_at` is never later than this."""
         if not self._running:
             return NEVER
         due = min(self.local_deadline, self.connector.deadline(may_move=self._may_move))
@@ -357,7 +367,7 @@ class SessionClient:
         return due
 
     def effects(self, now: float) -> SessionEffects:
-        """Take everything that shall happen now; builds the frames of what was issued."""
+        """Build frames for the queued operations, then return and reset the pending effects."""
         if self._running:
             if self.admin.waiting and self.connector.is_greeted and not self.connector.is_waiting:
                 self._sender.send(self.admin.take_frames())
@@ -376,10 +386,10 @@ class SessionClient:
         self._effects = self.connector.effects = SessionEffects()
         return effects
 
-    # the connection
+    # The connection
 
     def _keep_to(self, told: dict[str, object]) -> None:
-        """Keep to the limits that the server has told, from now on."""
+        """Apply the limits and capabilities from the server's WELCOME."""
         try:
             limits = with_told_limits(self.traffic.limits, told)
         except ConfigError as error:
@@ -393,7 +403,7 @@ class SessionClient:
         self._pace()
 
     def begin(self, now: float) -> None:
-        """Open the session on the present connection, or resume it. (What `Carried` says.)"""
+        """Open or resume the session on the current connection."""
         assert self.connector.present is not None, "a session without a connection"
         self._keep_to(self.connector.present.limits)
         session = self.session
@@ -408,9 +418,9 @@ class SessionClient:
             self._ask_to_resume(now)
 
     def _ask_to_resume(self, now: float) -> None:
-        """Ask the present server for the session."""
+        """Send RESUME_SESSION on the current connection."""
         session, self._asked_on = self.session, self.connector.number
-        # One that is doomed is resumed to be closed: its missed events are not wanted.
+        # A doomed session is resumed only to close it, so it needs no missed events or results.
         missed = (self.traffic.events.last, self.pipeline.low_water + 1)
         event_index, first = (_NOTHING, _NOTHING) if session.doomed else missed
         self._asked_at, self._seen_before = now, self.traffic.seen_index
@@ -432,10 +442,10 @@ class SessionClient:
         self.connector.refused(self.connector.present, error, now)
 
     def _malformed(self, error: RemoteProtocolError, now: float) -> None:
-        """What was sent makes no sense to a server. If that goes on, whatever it is must end.
+        """Handle a server's report of a malformed frame, so that it is not resent forever.
 
-        A doomed session that cannot even be closed ends by itself, after its timeout: the client
-        does not wait for that.
+        After repeated reports, the reads in flight fail, or else the session does. A doomed session
+        is replaced at once, and left to expire on the cluster.
         """
         self._refusals += 1
         if self.session.doomed:
@@ -453,14 +463,14 @@ class SessionClient:
             self._effects.admin.append(request)
 
     def left(self) -> None:
-        """The present connection is gone, and what was under way on it. (What `Carried` says.)"""
+        """Handle the end of the current connection: requeue reads, and fail sent admin requests."""
         self.bound = False
         self.signs.forget()
         self.pipeline.left()
         self.reads.repeat()
         self._effects.admin.extend(self.admin.lost())
 
-    # the session
+    # The session
 
     def _on_session(self, now: float, fields: list[Any]) -> None:
         session_id, timeout_ms, index, sequence = fields
@@ -500,7 +510,10 @@ class SessionClient:
             self._loss = None
 
     def _is_rolled_back(self, index: int, sequence: int) -> bool:
-        """Check a SESSION frame, which reflects all that was committed before it was requested."""
+        """Detect and record that the cluster has lost state that this client has seen.
+
+        A SESSION frame reflects everything that was committed before it was requested.
+        """
         if index < self._seen_before:
             evidence = f"it is at revision {index}, and this client has seen {self._seen_before}"
         elif sequence < self.pipeline.low_water:
@@ -526,7 +539,7 @@ class SessionClient:
         self.begin(now)
 
     def _close_session(self, now: float) -> None:
-        self.pipeline.pace_bytes = math.inf  # what is not sent now never is
+        self.pipeline.pace_bytes = math.inf  # this is the last chance to send queued commands
         self.pipeline.paused_until = None
         self._sender.send_waiting(self.session.id, now)
         self._sender.ask(now, FrameType.CLOSE_SESSION, self.session.id)
@@ -537,7 +550,7 @@ class SessionClient:
         self._refusals = 0
 
     def _doom(self, cause: str, now: float) -> None:
-        """The session is over for the application; the cluster is told as soon as it can be."""
+        """Declare the session lost, and close it on the cluster as soon as possible."""
         self._expire(cause, now)
         self.session.doomed = True
         if self._closing:
@@ -547,14 +560,16 @@ class SessionClient:
             self._sender.ask(now, FrameType.CLOSE_SESSION, self.session.id)
 
     def _expire(self, cause: str, now: float, index: int = 0) -> None:
-        """Everything that the session owned is lost, and what it was doing has ended."""
+        """Report the session as expired, and fail its unanswered commands."""
         self._loss = self._report_loss(cause, now)
         self._change(ConnectionState.EXPIRED, cause, index)
         text = f"session {self.session.id} ended before this was sent: {cause}"
         self.traffic.session_ended(SessionExpired(text), cause, self._effects)
 
     def _report_loss(self, cause: str, now: float) -> AdminRequest:
-        """Say what it was like here, which no server can know."""
+        """Build a report of whether the client was stalled or unserved, which servers cannot
+        see.
+        """
         session, (went_on_at, stood_s) = self.session, self._stood_still
         what, lasted_s = UNSERVED, now - self.signs.alive_at
         if went_on_at > self.signs.alive_at:
@@ -564,7 +579,7 @@ class SessionClient:
         return AdminRequest("report_loss", arguments)
 
     def _look_alive(self, now: float) -> None:
-        """Say CONNECTED if the session is bound and was alive lately."""
+        """Enter CONNECTED if the session is on a responsive server and was renewed recently."""
         session = self.session
         connected = self.state is ConnectionState.CONNECTED
         is_served = self.bound and not self.connector.doubt.is_certain
@@ -574,12 +589,12 @@ class SessionClient:
             self._change(ConnectionState.CONNECTED, cause)
 
     def suspend(self, cause: str) -> None:
-        """No server serves the session at present. (What `Carried` says.)"""
+        """Change from CONNECTED to SUSPENDED, because no server is serving the session."""
         if self.state is ConnectionState.CONNECTED:
             self._change(ConnectionState.SUSPENDED, cause)
 
     def leisure(self, now: float) -> float:
-        """How fresh the last acknowledged sign of life is. (What `Carried` says.)"""
+        """Return how recently the session was renewed, from 1 (now) to 0 (keep-alive due)."""
         return self.signs.leisure(now)
 
     @property
@@ -599,7 +614,7 @@ class SessionClient:
         self.state = state
         self._effects.notices.append(StateChange(state, cause, self.session.id, index))
 
-    # answers and events
+    # Responses and events
 
     def _on_kept(self, now: float, fields: list[Any]) -> None:
         if self.bound:
@@ -619,7 +634,7 @@ class SessionClient:
 
     def _on_results(self, now: float, fields: list[object]) -> None:
         if not self.bound:
-            return  # of a session that is over
+            return  # the results belong to a session that has ended
         gone = self.traffic.results(fields, self._effects)
         self._refusals = 0
         if not self.session.announced:  # an answer may be a grant, so the deadline applies now
@@ -638,7 +653,8 @@ class SessionClient:
         if not self.bound:
             return
         if self.traffic.refused(first, code, message, now, self._effects):
-            # Those may be in the log from before: they keep their sequences, and come again.
+            # Commands sent on an earlier connection may already be in the log. They keep their
+            # sequence numbers, and are resent on a new connection.
             reason = f"refused what was sent again: {message}"
             self.connector.drop(self.connector.number, reason, now)
         elif not self._owes:
@@ -649,7 +665,8 @@ class SessionClient:
         if fields[0] == QUESTION:
             is_confirmed = not fields[3]
         elif self.signs.is_overdue(now):
-            is_confirmed = False  # the rest of a long answer, from a server that was cut off since
+            # This may be the tail of a long response from a server that has since lost its quorum.
+            is_confirmed = False
         if is_confirmed:
             self._serves(now)
         elif not self._owes:
@@ -657,12 +674,12 @@ class SessionClient:
 
     @property
     def _owes(self) -> bool:
-        """Whether the present server has something to answer."""
+        """Whether a response from the current server is outstanding."""
         waits = self.pipeline.in_flight or self.reads.asked or self.signs.is_waiting
         return bool(waits) or not self.bound
 
     def _serves(self, now: float) -> None:
-        """An answer has come that only a server with a majority can give."""
+        """Handle a response that shows that the server reaches a quorum."""
         if self.connector.doubt.is_certain:
             self.look()
         self.connector.serves(now, owes=self._owes)

@@ -2,8 +2,9 @@
 
 Pure: no I/O, no clock, no randomness. Driven by `core/session/connector.py`.
 
-Hundreds of simultaneous handshakes can take longer than a session's timeout. Clients in a TLS crowd
-therefore do theirs in advance. A standby has no session, so a full server evicts it first.
+Hundreds of simultaneous handshakes can take longer than a session's timeout. If a cluster has many
+TLS clients, they therefore do theirs in advance. A standby has no session, so a full server evicts
+it first.
 """
 
 from __future__ import annotations

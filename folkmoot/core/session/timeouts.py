@@ -1,7 +1,7 @@
 """The timeouts of all callers in one heap, swept by the client's loop.
 
-Pure: no I/O, no clock, no randomness. A timeout scope per operation would cost as much as the
-operation (performance: what decides).
+Pure: no I/O, no clock, no randomness. A cancel scope for each operation would cost as much as the
+operation itself (see docs/internals/performance.md).
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ class Pending(Protocol):
 
     @property
     def done(self) -> bool:
-        """Whether the caller has been told."""
+        """Whether the wait has ended."""
 
     def run_out(self) -> None:
-        """The caller's time has run out."""
+        """Handle the expiry of the timeout."""
 
 
 class Timeouts:
@@ -37,15 +37,19 @@ class Timeouts:
     def __init__(self) -> None:
         self._heap: list[tuple[float, int, Pending]] = []
         self.due = NEVER
-        """When to run next."""
+        """When to call `run` next."""
         self.sweep_due = 0.0
-        """When to sweep next. This is no reason to wake up."""
+        """When to call `sweep` next. The loop does not wake up just for this."""
         self._numbers = itertools.count()
         self._sweep_at = 0
-        """Has no minimum: finished calls hold their results and slow the garbage collector."""
+        """The heap size at which `add` drops finished operations.
+
+        There is no minimum, because finished calls hold their results and slow the garbage
+        collector.
+        """
 
     def add(self, at: float, pending: Pending) -> bool:
-        """Call `pending.run_out()` at that time; tell whether this is the earliest now."""
+        """Schedule `pending.run_out()` for time `at`. Return whether it is the earliest timeout."""
         heap = self._heap
         if len(heap) >= self._sweep_at:
             self._drop_finished()
@@ -55,7 +59,7 @@ class Timeouts:
         return heap[0] is entry
 
     def run(self, now: float) -> None:
-        """Tell each caller whose time has come, unless it is done."""
+        """Expire the unfinished operations whose timeouts have passed."""
         heap = self._heap
         while heap and heap[0][0] <= now:
             pending = heapq.heappop(heap)[2]

@@ -1,9 +1,10 @@
 """A session's traffic: commands, reads, their answers, and events.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/session/session.py`, which knows when
-there is a session and which connection carries it; this only knows what belongs to the present one.
+Pure: no I/O, no clock, no randomness. `SessionClient` manages sessions and connections, and this
+module handles the data of the current session.
 
-It holds together what must be in one order: answers teach the ids that events name.
+Responses and events are handled together because their order matters: a response supplies the
+resource ID that later events refer to.
 """
 
 from __future__ import annotations
@@ -34,13 +35,13 @@ from folkmoot.core.session.resources import Target, Targets
 from folkmoot.transport.codec import pack_checked
 
 PAUSE_S = 0.05
-"""Before a command is sent again that an overloaded server has refused."""
+"""The delay before resending commands that were refused during an overload or an upgrade."""
 _FRAME_OVERHEAD_BYTES = 64
-"""What a frame has beside its operations, at most."""
+"""The maximum size of a frame without its operations."""
 
 
 class Close(Command):
-    """Says that this client does not use a resource any more."""
+    """The command that tells the cluster that this session no longer uses a resource."""
 
     __slots__ = ("_left", "_targets")
     keeps_place = True
@@ -52,24 +53,24 @@ class Close(Command):
 
     @staticmethod
     def packed(targets: Targets, left: Target) -> bytes:
-        """Return the bytes that it has in a frame."""
+        """Return the encoded command, including its head."""
         return pack_checked((targets.directory.id, "close", ((left.id,),)))
 
     def finished(self) -> None:
-        """Remember what stays open, as the session owns something in it."""
+        """Arrange a retry if the resource stayed open because the session owns something in it."""
         if self.value:
             self._targets.stays_open(self._left)
 
 
 class Traffic:
-    """Everything of the application's that is under way.
+    """A client's unanswered commands and reads, with its resources and event chain.
 
-    - `seen_index` never falls, not even from one session to the next.
+    - `seen_index` never decreases, even from one session to the next.
     """
 
     def __init__(self, config: ClientConfig) -> None:
         self.limits = config.limits
-        """What the servers take: as configured, until one has said it."""
+        """The servers' limits. The configured values apply until a server reports its own."""
         self._config = config
         self.pipeline = Pipeline(config.window_bytes, self._frame_bytes, config.limits)
         self.reads = Reads(self._frame_bytes, config.limits)
@@ -78,10 +79,10 @@ class Traffic:
         self.closes = 0
         """The number of `Close` commands issued."""
         self.seen_index = 0
-        """Highest index that any answer, event or sign of life came with."""
+        """The highest log index seen in any response or event."""
 
     def keep_to(self, limits: LimitsConfig, effects: SessionEffects) -> None:
-        """Send only what the servers take from now on. What waits and is too large ends here."""
+        """Apply the servers' limits, and fail the queued operations that are now too large."""
         before, self.limits = self.limits, limits
         self.pipeline.keep_to(limits, self._frame_bytes)
         self.reads.keep_to(limits, self._frame_bytes)
@@ -101,7 +102,7 @@ class Traffic:
     def refuse_too_many(
         self, waiting: Iterable[Sequence[Command]], effects: SessionEffects
     ) -> None:
-        """End those commands that must be in one frame, and do not fit into any."""
+        """Fail each of these transactions with TooLarge if it does not fit into one frame."""
         limits = self.limits
         most = min(limits.session_window, limits.frame_operations_max)
         bytes_max = limits.frame_bytes_max - _FRAME_OVERHEAD_BYTES
@@ -120,11 +121,11 @@ class Traffic:
 
     @property
     def _frame_bytes(self) -> int:
-        """So many bytes of operations go into one frame."""
+        """The number of bytes of operations at which a frame is full."""
         return min(self._config.frame_bytes, self.limits.frame_bytes_max - _FRAME_OVERHEAD_BYTES)
 
     def too_large(self, operation: SentOperation) -> TooLarge | None:
-        """Say what is wrong with an operation that does not fit into a frame, if it does not."""
+        """Return the error for an operation that does not fit into a frame, or None if it fits."""
         size_bytes = len(operation.body) + len(operation.target.head(fenced=operation.fenced))
         if operation.claim is not None:
             size_bytes = len(operation.body) + operation.target.head_bytes_max
@@ -143,10 +144,10 @@ class Traffic:
         )
 
     def release(self, target: Target) -> None:
-        """Leave the resource of a target that has no holder any more, so that it can be collected.
+        """Close the resource of a dropped handle, so that the cluster can remove it if it is idle.
 
-        The directory hears of it behind everything issued so far and before whatever is done
-        through a new target of that name, which so opens the resource again.
+        The close is ordered after all commands issued so far, and before those of any new target
+        with the same name, which therefore reopens the resource.
         """
         if self.targets.drop(target):
             self.closes += 1
@@ -158,29 +159,29 @@ class Traffic:
 
     @property
     def asked_by_application(self) -> int:
-        """How many commands and reads were issued, without those of `release`."""
+        """The number of commands and reads issued, excluding automatic `Close` commands."""
         return self.pipeline.issued - self.closes + self.reads.issued
 
     def saw(self, index: int) -> None:
-        """Something has come with this index."""
+        """Advance `seen_index` to at least `index`."""
         if index > self.seen_index:
             self.seen_index = index
 
-    # sending
+    # Sending
 
     def take_reads(self) -> list[bytes]:
-        """Build the frames of the reads that may go out."""
+        """Build frames for the reads that are ready to be sent."""
         pipeline = self.pipeline
         return self.reads.take_frames(pipeline.sent, pipeline.last_sequence, self.seen_index)
 
     def repeat_commands(self, session_id: int) -> list[bytes]:
-        """Build the frames of what must be sent again, and may."""
+        """Build frames that resend unanswered commands, as far as the window allows."""
         return self.pipeline.repeat_frames(session_id, self.events.last)
 
-    # receiving
+    # Receiving
 
     def results(self, fields: list[Any], effects: SessionEffects) -> SessionEnded | None:
-        """Take a RESULTS frame; return the error that says the session is gone, if any."""
+        """Handle a RESULTS frame. Return its SessionEnded error, if it has one."""
         first, index, values, errors = fields
         begin = len(effects.answers)
         try:
@@ -189,7 +190,7 @@ class Traffic:
             for operation in effects.answers[begin:]:
                 if operation.by_name and operation.target.id:
                     self.targets.learned(operation.target)
-        if index > self.seen_index:  # `saw`
+        if index > self.seen_index:  # inlined from `saw`
             self.seen_index = index
         if not errors:
             return None
@@ -199,10 +200,11 @@ class Traffic:
         return next((error for error in found if isinstance(error, SessionEnded)), None)
 
     def _repeat_mismatched(self, begin: int, effects: SessionEffects) -> None:
-        """Resend the last commands if the record changed while they were on their way.
+        """Resend the last commands if they failed because the codec record changed in flight.
 
-        One that a later command has overtaken keeps its error, because session order must hold.
-        The close of an unused resource does not count: the program has not ordered it.
+        A command keeps its error if a later one has completed, since resending it would break
+        session order. An automatic `Close` does not count, because the application did not issue
+        it.
         """
         commands: list[Command] = []
         for one in reversed(effects.answers[begin:]):
@@ -242,12 +244,15 @@ class Traffic:
     def refused(
         self, first: int, code: str, message: str, now: float, effects: SessionEffects
     ) -> bool:
-        """Take a REFUSED_COMMANDS frame; tell whether some of it must be sent again.
+        """Handle a REFUSED_COMMANDS frame. Return whether the client must reconnect and resend.
 
-        Where the disk is full, that is said of one frame. What was sent behind it was not looked
-        at, and some of it may well be taken (a release, a delete): it is sent again, in its place.
-        Under overload the same goes for each command that `keeps_place`, after a pause. While
-        an upgrade is being finished, every command keeps its place.
+        The refused commands fail, except for the following, which are requeued in order:
+
+        - After a codec mismatch, all commands. Their values are re-encoded if necessary.
+        - If storage is full, the commands after the refused frame. The server has not examined
+          them, and may accept a release or a delete.
+        - While an upgrade is finishing, all commands, after a pause.
+        - Otherwise, as under overload, the commands with `keeps_place`, after a pause.
         """
         index, records = decode_refusal(message) if code == CodecMismatch.code else (0, {})
         end = self.pipeline.frame_end(first)
@@ -279,21 +284,21 @@ class Traffic:
         return again
 
     def read_results(self, fields: list[Any], effects: SessionEffects) -> bool:
-        """Take a READ_RESULTS frame; tell whether a majority stood behind the answer."""
+        """Handle a READ_RESULTS frame. Return whether it shows that the server reaches a quorum."""
         request_id, index, values, errors = fields
         is_confirmed = self.reads.answer(request_id, index, values, errors, effects.answers)
         self.saw(index)
         return is_confirmed
 
     def end_reads(self, error: FolkmootError, effects: SessionEffects) -> bool:
-        """End the reads that were sent, as servers refuse them; say whether there were any."""
+        """Fail all reads in flight with `error`, and return whether there were any."""
         refused = self.reads.take_back()
         for query in refused:
             finish(query, type(error)(*error.args), effects)
         return bool(refused)
 
     def take_events(self, batches: list[object], effects: SessionEffects) -> tuple[int, int]:
-        """Take an EVENTS frame; return how many events, and how many bytes, were new."""
+        """Handle an EVENTS frame. Return the number and size in bytes of the new events."""
         new: list[Event] = []
         try:
             return self.events.receive(batches, new)
@@ -301,13 +306,13 @@ class Traffic:
             self.saw(self.events.last)
             effects.notices += new
 
-    # ends
+    # The end of a session
 
     def session_ended(self, unsent: FolkmootError, cause: str, effects: SessionEffects) -> None:
-        """End all commands: what was sent as unknown, what was not with the error given.
+        """Fail the sent commands with OutcomeUnknown, and the others with `unsent`.
 
-        Reads go on, by name: what no session has open may be collected, so that its id is
-        answered with ResourceDeleted.
+        Reads are resent by name in the next session. The cluster may remove a resource that no
+        session has open, and a read by ID would then fail with ResourceDeleted.
         """
         sent_commands, unsent_commands = self.pipeline.end()
         for command in sent_commands:
@@ -325,17 +330,17 @@ class Traffic:
 
 
 def finish(operation: SentOperation, error: FolkmootError, effects: SessionEffects) -> None:
-    """End an operation with an error that no server sent."""
+    """Fail an operation, and add it to the results that the driver delivers."""
     operation.fail(error)
     effects.answers.append(operation)
 
 
 class Sender:
-    """The frames for the present connection, in the order in which they leave.
+    """Queues frames for the current connection in the right order.
 
-    What must be answered makes the server OWE an answer (see `Doubt` in core/session/liveness.py).
-    While it is certain that it does not serve it gets signs of life only: what waits here was
-    certainly not applied, should the session end.
+    Requests start the failure detector (`Doubt` in `liveness.py`). An unresponsive server gets
+    keep-alives, but no new commands or reads. If the session then ends, the commands that were held
+    back are known not to have been applied.
     """
 
     def __init__(self, connector: Connector, traffic: Traffic, signs: SignsOfLife) -> None:
@@ -344,22 +349,22 @@ class Sender:
         self._signs = signs
 
     def send(self, frames: list[bytes]) -> None:
-        """Send these on the present connection."""
+        """Send frames on the current connection."""
         number = self._connector.number
         for frame in frames:
             self._connector.effects.send.append((number, frame))
 
     def ask(self, now: float, frame_type: FrameType, *fields: object) -> None:
-        """Send what the present server must answer soon."""
+        """Send a request, and start the failure detector's timer for its response."""
         self.send([encode(frame_type, *fields)])
         self._connector.doubt.owe(now)
 
     def send_waiting(self, session_id: int, now: float) -> None:
-        """Send the commands and reads that were issued, and a sign of life where one is due."""
+        """Send the queued commands and reads, and a keep-alive if one is due."""
         traffic, signs, doubt = self._traffic, self._signs, self._connector.doubt
         pipeline = traffic.pipeline
         if pipeline.sent_sequence < pipeline.last_sequence:
-            # The session was resumed a moment ago, so the server serves.
+            # The session was just resumed, so the server is known to be responsive.
             self.send(traffic.repeat_commands(session_id))
             doubt.owe(now)
         if pipeline.outbox and not doubt.is_certain:
@@ -371,7 +376,8 @@ class Sender:
             if frames:
                 connector = self._connector
                 connector.effects.send += zip(repeat(connector.number), frames)
-                # Behind throttled commands, the acknowledgement in these frames would wait too.
+                # These frames count as an acknowledgement only if no earlier command is in flight,
+                # because the server may be holding that command back.
                 if is_first_in_line:
                     signs.sent()
                 doubt.owe(now)
