@@ -252,7 +252,7 @@ class Herd:
 
     def leader(self) -> int:
         """Return the ID of the leader that most clients know."""
-        peers = (client.core.connector.present for client in self.clients)
+        peers = (client.core.connector.current for client in self.clients)
         return Counter(peer.leader_id for peer in peers if peer).most_common(1)[0][0]
 
     def call_at(self, at: float, function: Callable[[], None]) -> None:

@@ -752,8 +752,8 @@ def _(it: Pipeline) -> None:
 
 @holds(Reads)
 def _(it: Reads) -> None:
-    asked = [query for one in it.asked.values() for query in one.queries]
-    assert it.asked_bytes == sum(one.size_bytes for one in it.asked.values())
+    asked = [query for one in it.in_flight.values() for query in one.queries]
+    assert it.flight_bytes == sum(one.size_bytes for one in it.in_flight.values())
     assert not {query.number for query in asked} & it.queued.keys()
     assert not any(query.answered for query in [*asked, *it.queued.values()])
 
@@ -775,8 +775,8 @@ def _(it: Targets) -> None:
 
 @holds(Connector)
 def _(it: Connector) -> None:
-    assert it.number == (0 if it.present is None else it.present.number)
-    assert not it.trials or it.present is not None
+    assert it.number == (0 if it.current is None else it.current.number)
+    assert not it.trials or it.current is not None
 
 
 @holds(ClientSession)

@@ -30,7 +30,7 @@ Inbox = deque["tuple[Connection, list[Frame] | None, str]"]
 * (connection, frames, ""): it received frames.
 * (connection, None, reason): it ended.
 """
-LOOK_S = 0.1
+POLL_INTERVAL_S = 0.1
 """The interval for checking whether more of an incomplete frame has arrived."""
 
 
@@ -39,10 +39,10 @@ class Connection:
 
     __slots__ = (
         "_attempt",
+        "_drop_reason",
         "_has_reply",
         "_inbox",
         "_take_inbox",
-        "_unwanted",
         "limits",
         "link",
         "number",
@@ -53,7 +53,7 @@ class Connection:
         self.number = number
         self._inbox = inbox
         self._take_inbox = take_inbox
-        self._unwanted = ""
+        self._drop_reason = ""
         self._has_reply = False
         self._attempt: anyio.CancelScope | None = None
         self.link: Link | None = None
@@ -65,7 +65,7 @@ class Connection:
     def attempt(self) -> anyio.CancelScope:
         """Return the attempt's cancel scope. Call this in a task, and enter the scope at once."""
         self._attempt = anyio.CancelScope()
-        if self._unwanted:
+        if self._drop_reason:
             self._attempt.cancel()
         return self._attempt
 
@@ -75,14 +75,14 @@ class Connection:
         """
         if self.link is None:
             return
-        if self._unwanted:
-            self.link.close(self._unwanted)
+        if self._drop_reason:
+            self.link.close(self._drop_reason)
         else:
             self._put([], self.link.remote or "link")
 
     def drop(self, reason: str) -> None:
         """Close the link, or cancel the attempt."""
-        self._unwanted = reason
+        self._drop_reason = reason
         if self.link is not None:
             self.link.close(reason)
         elif self._attempt is not None:
@@ -121,7 +121,7 @@ class Connections:
         self._transport: Transport | None = None
         self._members: Sequence[str] = ()
         """The member addresses that were last prefetched."""
-        self.look_at = 0.0
+        self.poll_at = 0.0
         """When `feed` should next poll for incomplete frames, even if the inbox is empty."""
 
     def feed(self, core: SessionClient, now: float) -> None:
@@ -151,8 +151,8 @@ class Connections:
         if cluster.members is not self._members and self._transport is not None:
             self._members = cluster.members
             self._transport.prefetch([*cluster.given, *cluster.members])
-        if now >= self.look_at:
-            self.look_at = now + LOOK_S
+        if now >= self.poll_at:
+            self.poll_at = now + POLL_INTERVAL_S
             for number, connection in self._by_number.items():
                 if connection.link is not None and (size_bytes := connection.link.unfinished_bytes):
                     core.receiving(number, size_bytes, now)

@@ -68,9 +68,9 @@ CLOSE_TIMEOUT_S = 1.0
 If the cluster does not respond in time, the session is left to expire.
 """
 _CLOSED = ConnectionState.CLOSED  # a faster lookup
-_LOOKS = 12
+_TURNS_PER_TIMEOUT = 12
 """The minimum number of turns per session timeout, so that the driver can detect a stall."""
-_LOOK_MIN_S = 0.05
+_TURN_INTERVAL_MIN_S = 0.05
 _NAME_CHARACTERS_MAX = 256
 
 
@@ -150,8 +150,8 @@ class SessionDriver(ABC, Generic[Handle]):
         self._observers: dict[StateChanges, None] = {}
         self._ready: dict[ConnectionReady, None] = {}
         self._timeouts = Timeouts()
-        self._attachments = Connections(self._take_turn)
-        self._is_turn_asked = False
+        self._connections = Connections(self._take_turn)
+        self._is_turn_scheduled = False
         self.collector: Callable[[Any], None] | None = None
         """While a transaction is being built, receives the issued commands instead of the
         session.
@@ -176,7 +176,9 @@ class SessionDriver(ABC, Generic[Handle]):
         self._turned_at = NEVER
         self._holding_check_at = -NEVER
         self._overdue: ClientSession | None = None
-        self._look_s = max(self.config.session_timeout_s / _LOOKS, _LOOK_MIN_S)
+        self._turn_interval_s = max(
+            self.config.session_timeout_s / _TURNS_PER_TIMEOUT, _TURN_INTERVAL_MIN_S
+        )
         self._failure: Exception | None = None
         self.server_failure: Callable[[], object] = lambda: None
         """Returns the error that stopped the embedded server, or None."""
@@ -188,7 +190,7 @@ class SessionDriver(ABC, Generic[Handle]):
         self._unserved_since: float | None = None
         self.sessions_lost = 0
         """The number of sessions that ended without the client closing them."""
-        self._home = LoopOwner()
+        self._owner = LoopOwner()
         self._directory: Handle
 
     # Starting and closing
@@ -205,7 +207,7 @@ class SessionDriver(ABC, Generic[Handle]):
         if self._transport is None or not self.core.connector.addresses.cluster.given:
             raise UsageError("a client needs a transport and at least one address")
         self._was_entered = True
-        self._home.enter()
+        self._owner.enter()
         self._shelter = SHELTER.get()
         self._now = loop_clock()
         self._unserved_since = self._now()
@@ -252,7 +254,7 @@ class SessionDriver(ABC, Generic[Handle]):
         Guards are notified first, because the cluster gives their grants to other clients before
         its response arrives. If `hurried` is true, the client does not reconnect just to close.
         """
-        if self._running and not self._home.is_fork:
+        if self._running and not self._owner.is_fork:
             self.requests.closing()
             self._running = False
             self.core.close(self._now(), hurried=hurried)
@@ -273,7 +275,7 @@ class SessionDriver(ABC, Generic[Handle]):
     @property
     def state(self) -> ConnectionState:
         """The session's state. It is CLOSED in a forked child, which has no session."""
-        return ConnectionState.CLOSED if self._home.is_fork else self.core.state
+        return ConnectionState.CLOSED if self._owner.is_fork else self.core.state
 
     @property
     def limits(self) -> LimitsConfig:
@@ -289,13 +291,13 @@ class SessionDriver(ABC, Generic[Handle]):
     @property
     def session_lifetime(self) -> SessionLifetime | None:
         """The lifetime that the server gave the current session, or None without a session."""
-        if not self._running or self._home.is_fork or not self.session_id:
+        if not self._running or self._owner.is_fork or not self.session_id:
             return None
         return "heartbeat" if self.core.signs.can_time_out else "process"
 
     def is_overdue(self) -> bool:
         """Whether the current session has passed its local deadline. See `has_expired`."""
-        self._home.check_process()
+        self._owner.check_process()
         session = self.core.session
         return session.owns and self.has_expired(session.id)
 
@@ -311,8 +313,8 @@ class SessionDriver(ABC, Generic[Handle]):
         Once true, it stays true and the session ends, even if an unread acknowledgement would
         have extended the deadline. Raises UsageError in a forked process.
         """
-        if self._home.is_fork:
-            self._home.check_process()
+        if self._owner.is_fork:
+            self._owner.check_process()
         # The loop may replace the session at any point. Reading it last proves that the deadline
         # was that of this session.
         is_late = self._now() >= self.core.signs.local_deadline
@@ -411,8 +413,8 @@ class SessionDriver(ABC, Generic[Handle]):
         if len(call.body) > SMALL_BYTES or not call.target.known:
             self._check_size(call)
         pipeline.issue(call)
-        if not self._is_turn_asked:
-            self._is_turn_asked = True
+        if not self._is_turn_scheduled:
+            self._is_turn_scheduled = True
             self._call_soon(self._take_turn)
 
     def issue_urgent(self, call: Command) -> None:
@@ -422,7 +424,7 @@ class SessionDriver(ABC, Generic[Handle]):
 
     def cancel(self, call: Command) -> None:
         """Ask the server to drop a command that was sent, because its caller has given up."""
-        if call.sequence and not call.answered and self._running and not self._home.is_fork:
+        if call.sequence and not call.answered and self._running and not self._owner.is_fork:
             self.core.cancel(call)
             self._wakeup.set()
 
@@ -472,7 +474,7 @@ class SessionDriver(ABC, Generic[Handle]):
     def check_alone(self, what: str) -> None:
         """Raise UsageError inside a transaction, for an operation that needs several commands."""
         if self.collector is not None:
-            raise _several(what)
+            raise _not_single_command(what)
 
     def issue_together(self, calls: Sequence[Command]) -> None:
         """Queue the commands of a transaction, to be sent in one frame."""
@@ -480,8 +482,8 @@ class SessionDriver(ABC, Generic[Handle]):
         if waiting >= self.config.outbox_max:
             raise self._overloaded(waiting)
         self.core.issue_together(calls)
-        if not self._is_turn_asked:
-            self._is_turn_asked = True
+        if not self._is_turn_scheduled:
+            self._is_turn_scheduled = True
             self._call_soon(self._take_turn)
 
     def read(self, call: Query) -> None:
@@ -498,8 +500,8 @@ class SessionDriver(ABC, Generic[Handle]):
         if len(call.body) > SMALL_BYTES or not call.target.id:
             self._check_size(call)
         core.read(call)
-        if not self._is_turn_asked:
-            self._is_turn_asked = True
+        if not self._is_turn_scheduled:
+            self._is_turn_scheduled = True
             self._call_soon(self._take_turn)
 
     def expire_after(self, pending: Pending, timeout_s: float) -> None:
@@ -539,7 +541,7 @@ class SessionDriver(ABC, Generic[Handle]):
             return ClosedError(f"the embedded server has stopped: {error}")
         if self._failure is not None:
             return ClosedError(f"the client has stopped after an error: {self._failure!r}")
-        return self.core.connector.addresses.why_to_end()
+        return self.core.connector.addresses.fatal_error()
 
     def check_running(self) -> None:
         """Raise unless the caller may issue operations."""
@@ -547,7 +549,7 @@ class SessionDriver(ABC, Generic[Handle]):
 
     def check_process(self) -> None:
         """Raise UsageError in a fork of the process that entered the client. Any thread may ask."""
-        self._home.check_process()
+        self._owner.check_process()
 
     def log_error(self, what: str, error: BaseException) -> None:
         """Log an exception from application code that has no caller to receive it."""
@@ -563,7 +565,7 @@ class SessionDriver(ABC, Generic[Handle]):
                 "this client is not running yet: use it inside `async with`, or "
                 "`await cluster.start()` first"
             )
-        self._home.check()
+        self._owner.check()
 
     def _check_size(self, operation: SentOperation) -> None:
         too_large = self.core.traffic.too_large(operation)
@@ -591,12 +593,12 @@ class SessionDriver(ABC, Generic[Handle]):
         core.start()
         try:
             with self._loop_scope:
-                while not self._home.is_fork:
+                while not self._owner.is_fork:
                     self._check_holding()
                     now = self._turn()
                     if core.state is ConnectionState.CLOSED:
                         break
-                    self._attachments.start(tasks, transport, self.config)
+                    self._connections.start(tasks, transport, self.config)
                     self._due = due = self._next_due()
                     await self._wakeup.wait(None if due == NEVER else max(due - now, 0.0))
                     if self._failure is not None:
@@ -606,8 +608,8 @@ class SessionDriver(ABC, Generic[Handle]):
             raise
         finally:
             self._running = False
-            if self._home.is_fork:
-                self._attachments.forget()
+            if self._owner.is_fork:
+                self._connections.forget()
             core.abandon("the client was left", self._now())
             self._perform(core.effects(self._now()))
             if self.proofs is not None:
@@ -618,25 +620,25 @@ class SessionDriver(ABC, Generic[Handle]):
         """Tell the session whether it holds anything. Polling keeps this out of each acquire."""
         now = self._now()
         if now >= self._holding_check_at and self.core.connector.addresses.keep_alive_s < NEVER:
-            self._holding_check_at = now + self._look_s / 4
+            self._holding_check_at = now + self._turn_interval_s / 4
             requests = self.requests.all()
             self.core.set_holding(any(one.is_granted or one.is_relied_on for one in requests))
 
     def _next_due(self) -> float:
-        return min(self.core.due_at, self._timeouts.due, self._turned_at + self._look_s)
+        return min(self.core.due_at, self._timeouts.due, self._turned_at + self._turn_interval_s)
 
-    def _notice_standstill(self, stood_s: float) -> None:
+    def _report_stall(self, stall_s: float) -> None:
         """Record a stall of the event loop, and warn if it was long enough to endanger locks."""
         timeout_s = self.config.session_timeout_s
-        self.core.stood_still(self._turned_at, stood_s)
-        if stood_s >= timeout_s / 3 and self.core.local_deadline != NEVER:
+        self.core.record_stall(self._turned_at, stall_s)
+        if stall_s >= timeout_s / 3 and self.core.local_deadline != NEVER:
             logger.warning(
                 "the event loop stalled for %.1f s; after %g s locks and leaderships are lost. "
                 "Either the process was paused, or a call kept the GIL (run it in another "
                 "process), or async code blocked (run it with anyio.to_thread.run_sync)",
-                stood_s,
+                stall_s,
                 timeout_s,
-                extra={"folkmoot_event": "standstill", "folkmoot_seconds": stood_s},
+                extra={"folkmoot_event": "standstill", "folkmoot_seconds": stall_s},
             )
 
     def _take_for_next_session(self, now: float) -> Sequence[Command]:
@@ -659,7 +661,7 @@ class SessionDriver(ABC, Generic[Handle]):
         This saves the task switch of waking the loop. An exception is passed to the loop and raised
         there, so that it is not mistaken for a failure of the link.
         """
-        if self._home.is_fork:
+        if self._owner.is_fork:
             return
         try:
             self._turn()
@@ -674,21 +676,21 @@ class SessionDriver(ABC, Generic[Handle]):
         """Process network events and timers, and perform the effects. Return the turn's start
         time.
         """
-        core, self._is_turn_asked = self.core, False
+        core, self._is_turn_scheduled = self.core, False
         now = self._now()
-        stood_s, self._turned_at = now - self._turned_at, now
+        stall_s, self._turned_at = now - self._turned_at, now
         carried: Sequence[Command] = ()
-        if stood_s > 2 * self._look_s:
-            self._notice_standstill(stood_s)
+        if stall_s > 2 * self._turn_interval_s:
+            self._report_stall(stall_s)
             carried = self._take_for_next_session(now)
         if now >= self._timeouts.sweep_due:
             self._timeouts.sweep(now)
         if core.targets.dropped:
             for target in core.targets.take_dropped():
                 core.traffic.release(target)
-        attachments = self._attachments
-        if attachments.inbox or now >= attachments.look_at:
-            attachments.feed(core, now)
+        connections = self._connections
+        if connections.inbox or now >= connections.poll_at:
+            connections.feed(core, now)
         if self._overdue is core.session:
             core.deadline_passed(now)
         if now >= core.due_at:
@@ -706,11 +708,11 @@ class SessionDriver(ABC, Generic[Handle]):
         return now
 
     def _perform(self, effects: SessionEffects) -> None:
-        if self.recorder is not None and not self._home.is_fork:
+        if self.recorder is not None and not self._owner.is_fork:
             self.recorder.record(effects)
         if effects.send:
-            self._attachments.send(effects.send)
-        if (effects.connect or effects.disconnect) and self._attachments.perform(effects):
+            self._connections.send(effects.send)
+        if (effects.connect or effects.disconnect) and self._connections.perform(effects):
             self._wakeup.set()
         for warning in effects.warnings:
             logger.warning("%s", warning, extra={"folkmoot_event": "outage"})
@@ -763,6 +765,6 @@ class SessionDriver(ABC, Generic[Handle]):
             ready.announce(state, self.core.closed)
 
 
-def _several(what: str) -> UsageError:
+def _not_single_command(what: str) -> UsageError:
     """Return the error for an operation that needs several commands, inside a transaction."""
     return UsageError(f"{what} is not a single command: it cannot be done in a transaction")

@@ -35,7 +35,7 @@ from folkmoot.system.processes import at_fork
 
 TURNS_WITHIN_S = 1.0
 """How long a call waits for the event loop to run after a fork, before assuming it never will."""
-_HOMES: WeakSet[LoopOwner] = WeakSet()
+_OWNERS: WeakSet[LoopOwner] = WeakSet()
 
 
 class LoopOwner:
@@ -57,7 +57,7 @@ class LoopOwner:
         self._loop = _get_running_loop()
         if self._loop is None:
             self._trio_token = sys.modules["trio"].lowlevel.current_trio_token()
-        _HOMES.add(self)
+        _OWNERS.add(self)
 
     def check(self) -> None:
         """Raise UsageError if called from another process, thread or event loop."""
@@ -136,8 +136,8 @@ class _TaskSteps:
 
 
 def _after_fork() -> None:
-    for home in list(_HOMES):
-        home.forked()
+    for owner in list(_OWNERS):
+        owner.forked()
 
 
 at_fork(after_in_child=_after_fork)

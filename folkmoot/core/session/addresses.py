@@ -45,7 +45,7 @@ from folkmoot.core.session.own_cluster import OwnCluster
 
 NEVER = float("inf")
 _CAUSES_MAX = 32
-_TOLD_MAX = 32
+_ADVERTISED_MAX = 32
 _ADDRESS_CHARACTERS_MAX = 300
 """Longer than any valid host name and port."""
 _AVOID_S = 1.0
@@ -54,17 +54,17 @@ _STABLE_S = 1.0
 """A connection that has carried the session for this long resets the backoff."""
 _GROWTH = 2.0
 """The factor by which the maximum delay between rounds grows with each round."""
-_GROWTH_UNHEARD = 1.25
+_GROWTH_UNREACHABLE = 1.25
 """Replaces _GROWTH if the attempt did not connect. Such attempts cost the servers nothing, and
 frequent ones find a starting server sooner.
 """
-_PATIENCE_S = 0.5
+_STEP_TIMEOUT_S = 0.5
 """The initial timeout for each step of a connection attempt."""
-_PATIENCE_LATENCIES = 2
+_STEP_LATENCIES = 2
 """The step timeout is raised to this multiple of the write latency. A write takes two round trips,
 and every step takes fewer than four.
 """
-_GREETED_PER_S = 1024
+_WELCOMES_PER_S = 1024
 """The assumed rate at which a server accepts clients, used to estimate the wait in a large herd.
 
 A client that timed out too early would go to the back of the queue, and waste the server's work.
@@ -81,7 +81,7 @@ _HANDSHAKE_DIALS = 4
 """A TLS handshake may take this many times as long as opening its connection did. A slow opening
 shows a busy process, a distant server, or an outage from which all clients return together.
 """
-_DOUBT_S = 1.0
+_RESPONSE_TIMEOUT_S = 1.0
 """How long a response may be outstanding before the client looks for another server.
 
 Most elections finish within this time. A fifth of the session timeout is used if that is shorter.
@@ -95,13 +95,13 @@ The moves begin only after a session timeout. Any server can serve a connected c
 leader must first serve the disconnected ones, whose sessions would otherwise expire.
 """
 _WAIT_MAX_S = 30.0
-_FEW = 256
+_SMALL_HERD = 256
 """A herd of up to this size reconnects without delay when its server fails."""
-_RETURNS_PER_S = 4096
+_RECONNECTS_PER_S = 4096
 """The rate at which a larger herd reconnects, so that the servers have time to elect a leader."""
-_RETURN_SHARE = 0.2
+_RECONNECT_SHARE = 0.2
 """Limits the delay before reconnecting to this share of the session timeout."""
-_RETURN_JITTER = 0.25
+_RECONNECT_JITTER = 0.25
 """The random share of the reconnection delay. The rest orders the clients by their deadlines."""
 _FAILOVER_S = 3.0
 """Maximum duration of failover. Afterwards, patience grows to suit a slow network or server."""
@@ -112,7 +112,7 @@ _POSTPONE_S = 1.25
 _STAGGER_SHARE = 0.05
 """Parallel attempts start at least this share of the session timeout apart."""
 _STAGGER_MIN_S = 0.1
-_STAGGER_CROWD, _STAGGERED_PER_S = 512, 2048
+_STAGGER_HERD, _STAGGERED_PER_S = 512, 2048
 """A herd above this size waits longer before a parallel attempt. A silent server may only have a
 queue of clients, which more attempts would lengthen.
 """
@@ -130,7 +130,7 @@ class Peer:
     """Whether the connection only checks which cluster the address belongs to."""
     is_standby: bool = False
     """Whether the connection is kept idle for a failover (see standby.py)."""
-    leads: int = 0
+    expected_leader: int = 0
     """The node ID of the leader expected at this address, or 0 if no leader hint led here."""
     node_id: int = 0
     """The server's node ID, or 0 until WELCOME arrives."""
@@ -146,7 +146,7 @@ class Peer:
     """How many bytes of an incomplete frame had arrived at the last poll."""
     trial_until: float = NEVER
     """When the current step times out, if this is a trial connection."""
-    trial_rest_s: float = 0.0
+    trial_extra_s: float = 0.0
     """Additional time for the step, counted from when the client notices `trial_until`."""
     step_at: float = 0.0
     """When the current step of the attempt began."""
@@ -170,13 +170,13 @@ class Addresses:
         """The error from each address that has denied access since the client was last served."""
         self._config = config
         self._rng = rng
-        self._told: list[str] = []
-        """Advertised addresses that were not given, newest last. At most _TOLD_MAX are kept."""
+        self._advertised: list[str] = []
+        """Advertised addresses that were not given, newest last, up to _ADVERTISED_MAX."""
         self._served: set[str] = set()
         """Addresses at which this client was served."""
-        self._told_left: list[str] = []
+        self._fallbacks_left: list[str] = []
         """The fallback addresses to try before any fallback is repeated."""
-        self._told_last = ""
+        self._last_fallback = ""
         """The fallback address of the previous round."""
         self._round: list[str] = []
         self._rounds = 0
@@ -192,7 +192,9 @@ class Addresses:
         self._postponed_until = -NEVER
         self._jitter = rng.uniform(1.0, 1.25)
         """A random factor for this client's timeouts, so that clients do not time out together."""
-        self.doubt_s = min(_DOUBT_S, config.session_timeout_s / 5) * self._jitter
+        self.response_timeout_s = (
+            min(_RESPONSE_TIMEOUT_S, config.session_timeout_s / 5) * self._jitter
+        )
         self._avoided: dict[int, tuple[float, float]] = {}
         """For each avoided leader's node ID: when the avoidance ends, and its duration."""
         self.sessions = 0
@@ -214,7 +216,7 @@ class Addresses:
             self._new_round("", self.next_at)
         return self._begin(self._round.pop())
 
-    def next_beside(self, busy: Container[str]) -> Peer | None:
+    def next_parallel(self, busy: Container[str]) -> Peer | None:
         """Begin an attempt at the next address that is not `busy`, if there is one."""
         if all(address in busy for address in self._round):
             self._new_round("", self.next_at)
@@ -226,9 +228,9 @@ class Addresses:
     @property
     def stagger_s(self) -> float:
         """How long attempts may be silent before another one starts in parallel."""
-        crowd_s = (self._crowd - _STAGGER_CROWD) / _STAGGERED_PER_S
+        herd_s = (self._herd_size - _STAGGER_HERD) / _STAGGERED_PER_S
         share_s = _STAGGER_SHARE * self._config.session_timeout_s
-        return max(_STAGGER_MIN_S, share_s, crowd_s, self._distance_s)
+        return max(_STAGGER_MIN_S, share_s, herd_s, self._step_latency_s)
 
     def dial_s(self, lag_s: float) -> float:
         """Estimate how long a process whose timers are `lag_s` late takes to open a connection."""
@@ -236,7 +238,7 @@ class Addresses:
 
     def handshake_s(self, dial_s: float) -> float:
         """Estimate the duration of a TLS handshake on a connection that took `dial_s` to open."""
-        estimate_s = max(_HANDSHAKE_DIALS * dial_s, self._crowd / _GREETED_PER_S)
+        estimate_s = max(_HANDSHAKE_DIALS * dial_s, self._herd_size / _WELCOMES_PER_S)
         return min(estimate_s, self._step_max_s)
 
     @property
@@ -249,20 +251,20 @@ class Addresses:
         """The interval at which all sessions together would use up the keep-alive budget."""
         return self.sessions / self._keep_alives_per_s if self._keep_alives_per_s > 0 else NEVER
 
-    def told_leader(self, peer: Peer, now: float, leader_id: int, leader_address: str) -> None:
+    def update_leader(self, peer: Peer, now: float, leader_id: int, leader_address: str) -> None:
         """Record the leader that a server reports. `leader_id` is 0 if it knows of none."""
         peer.leader_id, peer.leader_address = leader_id, leader_address
         self._leader_address = leader_address or self._leader_address
         if leader_id not in (0, self._leader):
-            wait_s = self._rng.uniform(0.0, max(_SPREAD_S, self._crowd / _MOVES_PER_S))
-            if self._crowd > _FEW:
+            wait_s = self._rng.uniform(0.0, max(_SPREAD_S, self._herd_size / _MOVES_PER_S))
+            if self._herd_size > _SMALL_HERD:
                 wait_s += min(self._config.session_timeout_s, _WAIT_MAX_S)
             self._leader_at = now + (wait_s if self._leader else 0.0)
             self._leader = leader_id
 
-    def leader_at(self, present: Peer) -> float:
+    def leader_at(self, current: Peer) -> float:
         """Return when to move to the leader that the current server names, or NEVER."""
-        return self._named_leader_at(present) if self._config.prefer_leader else NEVER
+        return self._named_leader_at(current) if self._config.prefer_leader else NEVER
 
     def refer(self, silent: Peer, now: float) -> None:
         """A server has not answered in time. Try the leader that it names next, unless avoided."""
@@ -281,84 +283,84 @@ class Addresses:
         peer.is_check = True
         return peer
 
-    def needs_standby(self, present: Peer) -> bool:
+    def needs_standby(self, current: Peer) -> bool:
         """Whether the herd is large and uses TLS, and the servers accept standby connections."""
-        is_possible = present.limits.get("standby") and present.limits.get("members")
-        return bool(is_possible and self._config.tls.directory and self._crowd > _FEW)
+        is_possible = current.limits.get("standby") and current.limits.get("members")
+        return bool(is_possible and self._config.tls.directory and self._herd_size > _SMALL_HERD)
 
     def standby_delay_s(self) -> float:
         """Draw a delay that outlasts a failover and spreads the clients' TLS handshakes."""
-        spread_s = self._rng.uniform(0.0, self._crowd / _MOVES_PER_S)
+        spread_s = self._rng.uniform(0.0, self._herd_size / _MOVES_PER_S)
         return min(self._config.session_timeout_s, _WAIT_MAX_S) + spread_s
 
-    def for_standby(self, present: Peer) -> Peer:
+    def for_standby(self, current: Peer) -> Peer:
         """Begin an attempt at an address that may lead to another server."""
         known = [*self.cluster.given, *self.cluster.members]
-        others = [address for address in known if address != present.address]
+        others = [address for address in known if address != current.address]
         peer = self._begin(self._rng.choice(others or known))
         peer.is_standby = True
         return peer
 
-    def to_leader(self, present: Peer) -> Peer:
+    def to_leader(self, current: Peer) -> Peer:
         """Begin an attempt at the leader that a server names."""
-        return self._begin(present.leader_address, present.leader_id)
+        return self._begin(current.leader_address, current.leader_id)
 
-    def _begin(self, address: str, leads: int = 0) -> Peer:
+    def _begin(self, address: str, expected_leader: int = 0) -> Peer:
         self.attempts += 1
-        return Peer(self.attempts, address, leads=leads, due_at=self.next_at)
+        return Peer(self.attempts, address, expected_leader=expected_leader, due_at=self.next_at)
 
     @property
-    def _is_hurried(self) -> bool:
+    def _skips_backoff(self) -> bool:
         """Whether failover suspends the backoff. A large herd keeps it, to protect the servers."""
-        return self.next_at < self._failover_until and self._crowd <= _FEW
+        return self.next_at < self._failover_until and self._herd_size <= _SMALL_HERD
 
     def _is_unproven(self, address: str) -> bool:
         """Whether an address is only advertised, and has never served this client."""
         return address not in self._served and address not in self.cluster.given
 
     def _postpone_if_silent(self, peer: Peer, now: float) -> None:
-        is_silent = not peer.node_id and now >= peer.due_at + _PATIENCE_S / 2
+        is_silent = not peer.node_id and now >= peer.due_at + _STEP_TIMEOUT_S / 2
         if is_silent and self._is_unproven(peer.address):
             self._postponed_until = min(now + _POSTPONE_S, self._failover_until)
             peer.due_at = NEVER  # do not postpone again when this attempt times out
 
     @property
-    def patience_s(self) -> float:
+    def step_timeout_s(self) -> float:
         """The timeout for each step of a connection attempt."""
-        if self._is_hurried:
-            return min(self._backed_off_s, max(_PATIENCE_S, self._distance_s))
+        if self._skips_backoff:
+            return min(self._backed_off_s, max(_STEP_TIMEOUT_S, self._step_latency_s))
         return self._backed_off_s
 
     @property
-    def _distance_s(self) -> float:
+    def _step_latency_s(self) -> float:
         """How long a step may take because the network or the disks are slow."""
-        return min(_PATIENCE_LATENCIES * self.latency_s, self._step_max_s)
+        return min(_STEP_LATENCIES * self.latency_s, self._step_max_s)
 
     @property
-    def _crowd(self) -> int:
+    def _herd_size(self) -> int:
         """The cost of reconnecting all sessions, in plaintext connections."""
         return self.sessions * (_TLS_COST if self._config.tls.directory else 1)
 
     @property
     def _backed_off_s(self) -> float:
         share = _TLS_QUEUE_SHARE if self._config.tls.directory else _QUEUE_SHARE
-        queue_s = min(self._crowd / _GREETED_PER_S, share * self._config.session_timeout_s)
-        queue_s = max(queue_s, self._distance_s)
-        least_s = max(_PATIENCE_S, queue_s)
+        queue_s = min(self._herd_size / _WELCOMES_PER_S, share * self._config.session_timeout_s)
+        queue_s = max(queue_s, self._step_latency_s)
+        least_s = max(_STEP_TIMEOUT_S, queue_s)
         doublings = min(self._rounds + self._unanswered, 16)
         return min(least_s * (1 << doublings), max(self._config.connect_timeout_s, queue_s))
 
-    def patience_with(self, trial: Peer) -> float:
+    def trial_timeout_s(self, trial: Peer) -> float:
         """Return the step timeout for a trial connection.
 
         The first cluster checks get the minimum, because the session waits for them. Later checks
         get the full connect timeout, so that they do not miss a slow server.
         """
         if not trial.is_check:
-            patience_s = self._backed_off_s if trial.node_id else self.patience_s
-            return max(patience_s, 2 * trial.expected_s)
-        longest_s = max(self._config.connect_timeout_s, _PATIENCE_S)
-        return longest_s if self.cluster.is_checked else _PATIENCE_S
+            step_timeout_s = self._backed_off_s if trial.node_id else self.step_timeout_s
+            return max(step_timeout_s, 2 * trial.expected_s)
+        longest_s = max(self._config.connect_timeout_s, _STEP_TIMEOUT_S)
+        return longest_s if self.cluster.is_checked else _STEP_TIMEOUT_S
 
     def welcomed(
         self,
@@ -385,8 +387,8 @@ class Addresses:
         sessions, budget = limits.get("sessions"), limits.get("keep_alives_per_s")
         self._keep_alives_per_s = budget if type(budget) is int else 0
         self.sessions = sessions if type(sessions) is int else 0
-        self.told_members(peer, limits.get("members", []))
-        self.told_leader(peer, now, leader_id, leader_address)
+        self.update_members(peer, limits.get("members", []))
+        self.update_leader(peer, now, leader_id, leader_address)
 
     def ready(self, peer: Peer, now: float) -> None:
         """Record that a connection carries the session, which ends the failover."""
@@ -395,19 +397,19 @@ class Addresses:
         peer.ready_at = now
         self._failover_until = self._postponed_until = -NEVER
         self._unanswered, self._referrer = 0, None
-        self._told_left = []
+        self._fallbacks_left = []
         self._served = {
             peer.address,
-            *self._served.intersection([*self.cluster.given, *self._told]),
+            *self._served.intersection([*self.cluster.given, *self._advertised]),
         }
         self.causes.pop(peer.address, None)
-        self._avoided.pop(peer.leads, None)
-        peer.leads = 0
+        self._avoided.pop(peer.expected_leader, None)
+        peer.expected_leader = 0
 
-    def failed(self, peer: Peer, reason: str, now: float, leisure: float = 0.0) -> None:
+    def failed(self, peer: Peer, reason: str, now: float, freshness: float = 0.0) -> None:
         """Record a failed attempt or a lost connection, and schedule the next attempt.
 
-        `leisure` is explained in `unsettled`.
+        `freshness` is explained in `begin_search`.
         """
         self.note(peer, reason)
         if peer.is_check:
@@ -415,12 +417,12 @@ class Addresses:
             return
         if peer.is_connected and not peer.node_id:
             self._unanswered += 1
-        if peer.leads:
-            self._avoid(peer.leads, now)
+        if peer.expected_leader:
+            self._avoid(peer.expected_leader, now)
             return
         self._postpone_if_silent(peer, now)
         if peer.ready_at is not None:
-            self.unsettled(peer, now, leisure)
+            self.begin_search(peer, now, freshness)
             # The address may be a load balancer with other servers behind it, so retry it before
             # the unproven addresses.
             self._round.sort(key=self._is_unproven, reverse=True)
@@ -428,9 +430,9 @@ class Addresses:
             self.next_at = now
             return
         config = self._config
-        growth = _GROWTH if peer.is_connected else _GROWTH_UNHEARD
+        growth = _GROWTH if peer.is_connected else _GROWTH_UNREACHABLE
         factor = growth ** min(self._rounds - 1, 32)
-        if self._is_hurried and not peer.node_id:  # a balancer accepts even for a dead server
+        if self._skips_backoff and not peer.node_id:  # a balancer accepts even for a dead server
             factor = min(factor, _FAILOVER_GROWTH_MAX)
         bound_s = config.reconnect_delay_s * factor
         bound_s = bound_s if self._rounds else 0.0
@@ -438,10 +440,10 @@ class Addresses:
         self.next_at = max(self.next_at, now + delay_s)
         self._rounds += 1
 
-    def unsettled(self, peer: Peer, now: float, leisure: float) -> None:
+    def begin_search(self, peer: Peer, now: float, freshness: float) -> None:
         """Start a round that tries all other addresses before that of the failed server.
 
-        `leisure` ranges from 1, for a session that was just renewed, to 0, for one whose keep-alive
+        `freshness` ranges from 1, for a newly renewed session, to 0, for one whose keep-alive
         is due. In a large herd, the clients with the least time left reconnect first.
         """
         if peer.ready_at is None:
@@ -452,10 +454,10 @@ class Addresses:
             if now - peer.ready_at >= _STABLE_S:
                 self._rounds = 0
         self._new_round(peer.address, now)
-        crowd_s = max(self._crowd - _FEW, 0) / _RETURNS_PER_S
-        most_s = min(crowd_s, _RETURN_SHARE * self._config.session_timeout_s)
-        rank = (1 - _RETURN_JITTER) * leisure + _RETURN_JITTER * self._rng.random()
-        self.next_at = now + most_s * rank
+        herd_s = max(self._herd_size - _SMALL_HERD, 0) / _RECONNECTS_PER_S
+        max_delay_s = min(herd_s, _RECONNECT_SHARE * self._config.session_timeout_s)
+        rank = (1 - _RECONNECT_JITTER) * freshness + _RECONNECT_JITTER * self._rng.random()
+        self.next_at = now + max_delay_s * rank
 
     def refused(self, peer: Peer, error: FolkmootError) -> None:
         """Record that a server has refused the client."""
@@ -464,14 +466,14 @@ class Addresses:
         elif isinstance(error, OtherCluster):
             self.cluster.refused(peer.address, is_check=peer.is_check)
 
-    def why_to_end(self) -> FolkmootError | None:
+    def fatal_error(self) -> FolkmootError | None:
         """Return the error that makes further attempts pointless, or None if there is none."""
         if self._denied and 2 * len(self._denied.keys() & set(self.cluster.given)) > len(
             self.cluster.given
         ):
             # A majority is required because one server's access rules may be out of date.
             return PermissionDenied(next(iter(self._denied.values())))
-        return self.cluster.why_to_end()
+        return self.cluster.fatal_error()
 
     def note(self, peer: Peer, reason: str) -> None:
         """Record the reason for a failure at the peer's address."""
@@ -484,16 +486,16 @@ class Addresses:
         tried += [address for address in self.cluster.given if address not in self.causes]
         return "addresses: " + ", ".join(tried)
 
-    def told_members(self, peer: Peer, others: object) -> None:
+    def update_members(self, peer: Peer, others: object) -> None:
         """Record the member addresses that a server advertises."""
         if type(others) is not list or not all(type(other) is str for other in others):
             raise RemoteProtocolError(f"{peer.address} tells members that are no list of addresses")
-        self.cluster.members = [peer.address, *others[:_TOLD_MAX]]
-        for told in (peer.address, *others):
-            is_new = told not in self.cluster.given and told not in self._told
-            if is_new and 0 < len(told) <= _ADDRESS_CHARACTERS_MAX:
-                self._told.append(told)
-        del self._told[:-_TOLD_MAX]
+        self.cluster.members = [peer.address, *others[:_ADVERTISED_MAX]]
+        for member in (peer.address, *others):
+            is_new = member not in self.cluster.given and member not in self._advertised
+            if is_new and 0 < len(member) <= _ADDRESS_CHARACTERS_MAX:
+                self._advertised.append(member)
+        del self._advertised[:-_ADVERTISED_MAX]
 
     def _new_round(self, last: str, now: float) -> None:
         """Build a shuffled round in which `last` is tried last. Attempts pop from the end.
@@ -507,18 +509,20 @@ class Addresses:
             return
         gone = [address for address in self.cluster.given if served and self._is_gone(address)]
         first = [address for address in (*self.cluster.given, *served) if address not in gone]
-        rest = [address for address in (*self._told, *gone) if address not in first]
-        left = [address for address in self._told_left if address != last and address in rest]
-        left = left or self._shuffled(rest, last)
+        fallbacks = [address for address in (*self._advertised, *gone) if address not in first]
+        left = [
+            address for address in self._fallbacks_left if address != last and address in fallbacks
+        ]
+        left = left or self._shuffled(fallbacks, last)
         left.sort(key=lambda address: address in self.cluster.members)
         leader = self._leader_address
-        if leader in rest and leader not in (last, self._told_last):
+        if leader in fallbacks and leader not in (last, self._last_fallback):
             left = [*(address for address in left if address != leader), leader]
         self._round = [last] if last else []
         first = self._shuffled(list(dict.fromkeys(first)), last)
         first.sort(key=lambda address: address in self._served or address not in self.causes)
         self._round += left[-1:] + first
-        self._told_left, self._told_last = left[:-1], left[-1] if left else ""
+        self._fallbacks_left, self._last_fallback = left[:-1], left[-1] if left else ""
 
     def _is_gone(self, address: str) -> bool:
         """Whether a given address has failed, and is not advertised by the cluster either."""

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 ROUND_TRIP_S = 0.1
 """The target latency for commands in flight. It is well below the usual timeouts."""
-DISTANCES = 3
+BASE_LATENCY_FACTOR = 3
 """The target latency is at least this multiple of the connection's base latency."""
 WINDOW_BYTES = 32 << 10
 """The initial window, and also the minimum while responses take less than SLOW_S."""
@@ -53,7 +53,7 @@ def window_after(flight_bytes: int, round_trip_s: float, fastest_s: float) -> fl
     """Return the new window in bytes, after `flight_bytes` were answered in `round_trip_s`."""
     if GROWTH * round_trip_s <= ROUND_TRIP_S:  # a shortcut: the code below gives the same result
         return max(flight_bytes * GROWTH, WINDOW_BYTES)
-    wanted_s = max(DISTANCES * fastest_s, ROUND_TRIP_S)
+    wanted_s = max(BASE_LATENCY_FACTOR * fastest_s, ROUND_TRIP_S)
     factor = GROWTH if GROWTH * round_trip_s <= wanted_s else wanted_s / round_trip_s
     slow_s = max(wanted_s, SLOW_S)
     return max(flight_bytes * factor, WINDOW_BYTES * slow_s / max(round_trip_s, slow_s))
@@ -61,7 +61,7 @@ def window_after(flight_bytes: int, round_trip_s: float, fastest_s: float) -> fl
 
 def is_worth_probing(flight_bytes: int, round_trip_s: float, fastest_s: float) -> bool:
     """Whether latency holds the window back, and a probe would not queue behind own commands."""
-    is_slow = 2 * round_trip_s > max(DISTANCES * fastest_s, ROUND_TRIP_S)
+    is_slow = 2 * round_trip_s > max(BASE_LATENCY_FACTOR * fastest_s, ROUND_TRIP_S)
     return is_slow and flight_bytes <= WINDOW_BYTES
 
 
@@ -70,7 +70,7 @@ def fastest_at_first(greeting_s: float) -> float:
 
     That request does not queue behind commands, so it measures the latency even under a backlog.
     """
-    return max(greeting_s, SLOW_S / DISTANCES)
+    return max(greeting_s, SLOW_S / BASE_LATENCY_FACTOR)
 
 
 class Congestion:

@@ -42,7 +42,7 @@ from folkmoot.core.session.liveness import Doubt, Outage
 from folkmoot.core.session.standby import Standby
 from folkmoot.transport.frame import encode_frame
 
-_QUESTION_FRAME = encode_frame(FrameType.READ, QUESTION_BODY)
+_TEST_READ_FRAME = encode_frame(FrameType.READ, QUESTION_BODY)
 
 
 class Carried(Protocol):
@@ -60,11 +60,11 @@ class Carried(Protocol):
     def suspend(self, cause: str) -> None:
         """Report that no server serves the session. Not called for a move to a working server."""
 
-    def leisure(self, now: float) -> float:
+    def freshness(self, now: float) -> float:
         """Return how recently the session was renewed, from 1 (now) to 0 (keep-alive due)."""
 
     @property
-    def doubtful_at(self) -> float:
+    def at_risk_at(self) -> float:
         """When the session needs the rest of its timeout to find another server."""
 
     @property
@@ -81,7 +81,7 @@ class Connector:
 
     def __init__(self, addresses: Addresses, session: Carried, name: str, token: str) -> None:
         self.addresses = addresses
-        self.present: Peer | None = None
+        self.current: Peer | None = None
         self.trials: dict[int, Peer] = {}
         """The trial connections by number, oldest first."""
         self.standby = Standby(addresses)
@@ -99,7 +99,7 @@ class Connector:
         """When the latest attempt will have been silent long enough to start another."""
 
     @property
-    def is_greeted(self) -> bool:
+    def is_welcomed(self) -> bool:
         """Whether the current server has sent WELCOME."""
         return self.node_id != 0
 
@@ -112,7 +112,7 @@ class Connector:
             return
         peer.is_accepted = True
         peer.expected_s = self.addresses.handshake_s(now - peer.step_at)
-        self._step(peer, now)
+        self._begin_step(peer, now)
         for trial in [one for one in self.trials.values() if not one.is_accepted]:
             self._disconnect(self.trials.pop(trial.number), "another attempt has connected")
 
@@ -121,7 +121,7 @@ class Connector:
         peer = self._peer(number)
         if peer is not None:
             peer.is_accepted = peer.is_connected = True
-            self._step(peer, now)
+            self._begin_step(peer, now)
             hello = hello_frame(self.addresses.cluster.id, self._name, self._token)
             self.effects.send.append((number, hello))
 
@@ -129,14 +129,14 @@ class Connector:
         """Handle a failed attempt or a lost connection."""
         peer = self._peer(number)
         if peer is not None:
-            self._over(peer, reason, now)
+            self._on_ended(peer, reason, now)
 
     def drop(self, number: int, reason: str, now: float) -> None:
         """Close a connection, and treat it as failed."""
         peer = self._peer(number)
         if peer is not None:
             self._disconnect(peer, reason)
-            self._over(peer, reason, now)
+            self._on_ended(peer, reason, now)
 
     def refused(self, peer: Peer, error: FolkmootError, now: float) -> None:
         """Handle a server's refusal of the client."""
@@ -146,83 +146,85 @@ class Connector:
 
     def welcomed(self, now: float, fields: list[Any]) -> None:
         """Handle the current server's WELCOME. Raises RemoteProtocolError if it is unacceptable."""
-        assert self.present is not None, "WELCOME without a connection"
-        if self.is_greeted:
+        assert self.current is not None, "WELCOME without a connection"
+        if self.is_welcomed:
             raise RemoteProtocolError("a second WELCOME")
-        self.addresses.welcomed(self.present, now, *fields)
-        self._settle(now)
+        self.addresses.welcomed(self.current, now, *fields)
+        self._restart_detector(now)
         self._begin(now)
 
-    def told_leader(self, now: float, fields: list[Any]) -> None:
+    def update_leader(self, now: float, fields: list[Any]) -> None:
         """Handle a LEADER frame. If the current server has no leader, test it at once."""
-        assert self.present is not None, "LEADER without a connection"
-        self.addresses.told_leader(self.present, now, *fields)
+        assert self.current is not None, "LEADER without a connection"
+        self.addresses.update_leader(self.current, now, *fields)
         self.doubt.leader_changed(now)
-        if self.present.leader_id == 0 and not self.is_waiting:
-            self.doubt.ask_now(now)
+        if self.current.leader_id == 0 and not self.is_waiting:
+            self.doubt.test_now(now)
 
-    def told_members(self, now: float, fields: list[Any]) -> None:
+    def update_members(self, now: float, fields: list[Any]) -> None:
         """Handle a MEMBERS frame, in which the current server advertises the other members."""
-        assert self.present is not None, "MEMBERS without a connection"
-        self.addresses.told_members(self.present, *fields)
+        assert self.current is not None, "MEMBERS without a connection"
+        self.addresses.update_members(self.current, *fields)
 
-    def heard(self, number: int, now: float, frame_type: int, fields: list[Any]) -> None:
+    def on_trial_frame(self, number: int, now: float, frame_type: int, fields: list[Any]) -> None:
         """Handle a frame on a trial connection. Raises RemoteProtocolError for a wrong server."""
         trial = self.trials[number]
         if frame_type == FrameType.REFUSED:
             self.refused(trial, from_wire(*fields), now)
         elif frame_type == FrameType.LEADER:
-            self.addresses.told_leader(trial, now, *fields)
-            if trial.leader_id and not trial.leads:  # the election is over, so it can answer soon
-                self._step(trial, now)
+            self.addresses.update_leader(trial, now, *fields)
+            if (
+                trial.leader_id and not trial.expected_leader
+            ):  # the election is over, so it can answer soon
+                self._begin_step(trial, now)
         elif frame_type == FrameType.READ_RESULTS and fields[0] == QUESTION and not fields[3]:
             self._move(trial, now)
         elif frame_type == FrameType.WELCOME:
-            met = self.addresses.cluster.met
+            seen_id = self.addresses.cluster.seen_id
             self.addresses.welcomed(trial, now, *fields)
             if trial.is_check:
                 self._cancel_trials("it belongs to this cluster")
             elif trial.is_standby:
                 self.standby.peer = self.trials.pop(number)
                 self._drop_useless_standby(now)
-            elif not self.is_greeted or self._has_left(met):
+            elif not self.is_welcomed or self._has_switched_cluster(seen_id):
                 self._move(trial, now)
-            elif trial.leads and trial.leader_id != trial.node_id:
+            elif trial.expected_leader and trial.leader_id != trial.node_id:
                 self.drop(trial.number, "it does not lead", now)
             else:
-                self._step(trial, now)
-                self.effects.send.append((trial.number, _QUESTION_FRAME))
+                self._begin_step(trial, now)
+                self.effects.send.append((trial.number, _TEST_READ_FRAME))
 
-    def heard_standby(self, now: float, frame_type: int, fields: list[Any]) -> None:
+    def on_standby_frame(self, now: float, frame_type: int, fields: list[Any]) -> None:
         """Handle a frame on the standby connection."""
         peer = self.standby.peer
         assert peer is not None, "a frame without a connection"
         if frame_type == FrameType.REFUSED:
             self.refused(peer, from_wire(*fields), now)
         elif frame_type == FrameType.LEADER:
-            self.addresses.told_leader(peer, now, *fields)
+            self.addresses.update_leader(peer, now, *fields)
 
     # Reports from the session
 
-    def serves(self, now: float, *, owes: bool) -> None:
+    def record_quorum(self, now: float, *, is_pending: bool) -> None:
         """Record that the current server has shown that it reaches a quorum.
 
-        `owes` is true if further responses are outstanding.
+        `is_pending` is true if further responses are outstanding.
         """
-        if self.doubt.is_asked:
-            if self.doubt.is_certain:
+        if self.doubt.is_test_sent:
+            if self.doubt.is_unresponsive:
                 self._cancel_trials("not needed any more")
             self.doubt.answered_late(now)
-        self.doubt.shown(now, owes=owes)
+        self.doubt.record_progress(now, is_pending=is_pending)
 
     def ready(self, now: float) -> None:
         """Record that the session was opened or resumed on the current connection."""
-        assert self.present is not None, "a session without a connection"
-        if self.present.ready_at is None:
+        assert self.current is not None, "a session without a connection"
+        if self.current.ready_at is None:
             self._cancel_trials("not needed any more")
-        self.addresses.ready(self.present, now)
-        self.doubt.trust(self.addresses.doubt_s)
-        self.standby.plan(self.present, now)
+        self.addresses.ready(self.current, now)
+        self.doubt.set_limit(self.addresses.response_timeout_s)
+        self.standby.plan(self.current, now)
         self._drop_useless_standby(now)
 
     # Timers
@@ -234,22 +236,22 @@ class Connector:
         """
         for trial in tuple(self.trials.values()):
             if now >= trial.trial_until:
-                self._lose_patience(trial, now)
+                self._on_trial_timeout(trial, now)
         if now >= self.doubt.due_at:
-            self._look(now)
+            self._on_overdue(now)
         if now >= self._attempt_at(may_move=may_move):
             self._attempt(now, may_move=may_move)
         if now >= self._parallel_at:
             self._attempt_in_parallel(now)
         if now >= self._standby_at:
             self._open_standby(now)
-        if is_bound and not self.doubt.is_certain:
+        if is_bound and not self.doubt.is_unresponsive:
             if self.outage.since is not None:
-                self._served_again(now)
+                self._end_outage(now)
         else:
             self.outage.begin(now)
             if now >= self.outage.due_at:
-                self._say_outage(now)
+                self._warn_of_outage(now)
 
     def deadline(self, *, may_move: bool) -> float:
         """When `tick` must be called next."""
@@ -261,10 +263,10 @@ class Connector:
     def stop(self, reason: str) -> None:
         """Close all connections and cancel all attempts."""
         self._cancel_trials(reason)
-        for peer in (self.standby.take(), self.present):
+        for peer in (self.standby.take(), self.current):
             if peer is not None:
                 self._disconnect(peer, reason)
-        self._sit(None)
+        self._set_current(None)
         self.outage.end()
 
     def describe(self) -> str:
@@ -273,13 +275,13 @@ class Connector:
         if self.is_waiting:
             others = ", ".join(self.addresses.cluster.to_check)
             return f"{text}; {self.address} answers, and does not name {others}, which is checked"
-        is_ready = self.present is not None and self.present.ready_at is not None
+        is_ready = self.current is not None and self.current.ready_at is not None
         return f"{text}; connected to {self.address}" if is_ready else text
 
     @property
     def address(self) -> str:
         """The address of the current connection or attempt, or an empty string."""
-        return "" if self.present is None else self.present.address
+        return "" if self.current is None else self.current.address
 
     @property
     def attempts(self) -> int:
@@ -289,7 +291,7 @@ class Connector:
     @property
     def node_id(self) -> int:
         """The current server's node ID, or 0 until WELCOME arrives."""
-        return 0 if self.present is None else self.present.node_id
+        return 0 if self.current is None else self.current.node_id
 
     # Helpers
 
@@ -302,38 +304,38 @@ class Connector:
         if peer is not None and peer.node_id == self.node_id:
             self.drop(peer.number, "the session is on the same server", now)
 
-    def _has_left(self, met: bytes) -> bool:
-        """Whether a client that never had a session has switched from cluster `met` to another.
+    def _has_switched_cluster(self, seen_id: bytes) -> bool:
+        """Whether a client that never had a session has switched from cluster `seen_id` to another.
 
         The client must then leave the current server at once, before that server opens a session.
         """
-        return not self.addresses.cluster.id and self.addresses.cluster.met != met
+        return not self.addresses.cluster.id and self.addresses.cluster.seen_id != seen_id
 
     def _peer(self, number: int) -> Peer | None:
         if number == self.number:
-            return self.present
+            return self.current
         if self.is_standby(number):
             return self.standby.peer
         return self.trials.get(number)
 
     def _attempt_at(self, *, may_move: bool) -> float:
         """When the next attempt is due."""
-        present = self.present
+        current = self.current
         if self.trials:
             return NEVER
-        if present is None or self.doubt.is_certain:
+        if current is None or self.doubt.is_unresponsive:
             return self.addresses.next_at
-        may_check = self.is_waiting or present.ready_at is not None
+        may_check = self.is_waiting or current.ready_at is not None
         check_at = self.addresses.cluster.next_round.at if may_check else NEVER
-        if may_move and present.leader_id != present.node_id:
-            return min(check_at, self.addresses.leader_at(present))
+        if may_move and current.leader_id != current.node_id:
+            return min(check_at, self.addresses.leader_at(current))
         return check_at
 
     @property
     def _parallel_at(self) -> float:
         """When to start an attempt beside those in flight."""
-        is_dialing = self.present is not None and not self.present.is_connected
-        is_searching = bool(self.trials) if self.doubt.is_certain else is_dialing
+        is_dialing = self.current is not None and not self.current.is_connected
+        is_searching = bool(self.trials) if self.doubt.is_unresponsive else is_dialing
         if is_searching and self._stagger_at < self._session.urgent_until:
             return self._stagger_at
         return NEVER
@@ -341,164 +343,164 @@ class Connector:
     def _attempt_in_parallel(self, now: float) -> None:
         lag_s, self._stagger_at = now - self._stagger_at, now + self.addresses.stagger_s
         busy = {one.address for one in self.trials.values() if one.is_connected}
-        if peer := self.addresses.next_beside(busy):
+        if peer := self.addresses.next_parallel(busy):
             peer.due_at, peer.expected_s = now, self.addresses.dial_s(lag_s)
             self._add_trial(peer, now)
             self.effects.connect.append((peer.number, peer.address))
 
     def _add_trial(self, peer: Peer, now: float) -> None:
         self.trials[peer.number] = peer
-        self._step(peer, now)
+        self._begin_step(peer, now)
 
     @property
     def _standby_at(self) -> float:
         """When to open a standby. Every other attempt has priority."""
-        is_served = self.present is not None and self.present.ready_at is not None
-        is_free = not self.trials and not self.doubt.is_certain
+        is_served = self.current is not None and self.current.ready_at is not None
+        is_free = not self.trials and not self.doubt.is_unresponsive
         return self.standby.due_at if is_served and is_free else NEVER
 
     def _open_standby(self, now: float) -> None:
-        assert self.present is not None, "a standby without a present connection"
-        peer = self.addresses.for_standby(self.present)
+        assert self.current is not None, "a standby without a present connection"
+        peer = self.addresses.for_standby(self.current)
         self.standby.postpone(now)
         self._add_trial(peer, now)
         self.effects.connect.append((peer.number, peer.address))
 
     def _attempt(self, now: float, *, may_move: bool) -> None:
         """Start the attempt that is due."""
-        if self.doubt.is_certain and (standby := self.standby.take()):
+        if self.doubt.is_unresponsive and (standby := self.standby.take()):
             standby.is_standby = False
             self.standby.postpone(now)
             self._add_trial(standby, now)
-            self.effects.send.append((standby.number, _QUESTION_FRAME))
+            self.effects.send.append((standby.number, _TEST_READ_FRAME))
             return
-        present, addresses = self.present, self.addresses
-        if present is None or self.doubt.is_certain:
+        current, addresses = self.current, self.addresses
+        if current is None or self.doubt.is_unresponsive:
             peer = addresses.next()
         elif now < addresses.cluster.next_round.at:
-            peer = addresses.to_leader(present)
+            peer = addresses.to_leader(current)
         elif unchecked := addresses.cluster.to_check:
             peer = addresses.for_check(unchecked[0])
         else:
-            self._checked(now)
+            self._finish_checks(now)
             if self._attempt_at(may_move=may_move) > now:
                 return
-            peer = addresses.to_leader(present)
-        if present is None:
-            self._sit(peer)
-            self._step(peer, now)
+            peer = addresses.to_leader(current)
+        if current is None:
+            self._set_current(peer)
+            self._begin_step(peer, now)
         else:
             self._add_trial(peer, now)
         self.effects.connect.append((peer.number, peer.address))
 
-    def _checked(self, now: float) -> None:
+    def _finish_checks(self, now: float) -> None:
         """Finish a round of cluster checks, and open the session if it was waiting for them."""
         self.addresses.cluster.end_round(now)
         if self.is_waiting:
             self._begin(now)
 
-    def _step(self, peer: Peer, now: float) -> None:
+    def _begin_step(self, peer: Peer, now: float) -> None:
         """Restart an attempt's timers, because it begins its next step."""
         peer.step_at = now
         self._stagger_at = now + max(self.addresses.stagger_s, peer.expected_s)
         if peer.number in self.trials:
-            patience_s = self.addresses.patience_with(peer)
+            step_timeout_s = self.addresses.trial_timeout_s(peer)
             # A cluster check's timeout runs in two halves. A stall of this process, such as a
             # garbage collection, uses up only one, so a healthy server is not mistaken for a silent
             # one.
-            peer.trial_rest_s = patience_s / 2 if peer.is_check else 0.0
-            peer.trial_until = now + patience_s - peer.trial_rest_s
+            peer.trial_extra_s = step_timeout_s / 2 if peer.is_check else 0.0
+            peer.trial_until = now + step_timeout_s - peer.trial_extra_s
         else:
-            self._settle(now)
+            self._restart_detector(now)
 
-    def _lose_patience(self, trial: Peer, now: float) -> None:
+    def _on_trial_timeout(self, trial: Peer, now: float) -> None:
         """Handle a trial's timeout: start its second half if it has one, or drop the trial."""
-        if trial.trial_rest_s:
-            trial.trial_until, trial.trial_rest_s = now + trial.trial_rest_s, 0.0
+        if trial.trial_extra_s:
+            trial.trial_until, trial.trial_extra_s = now + trial.trial_extra_s, 0.0
             return
         if trial.leader_address != self.address:
             self.addresses.refer(trial, now)
-        reason = f"no answer within {self.addresses.patience_with(trial):g} s"
+        reason = f"no answer within {self.addresses.trial_timeout_s(trial):g} s"
         self.drop(trial.number, reason, now)
 
-    def _settle(self, now: float) -> None:
+    def _restart_detector(self, now: float) -> None:
         """Restart the failure detector, because the current connection begins its next step."""
-        assert self.present is not None, "a step without a connection"
+        assert self.current is not None, "a step without a connection"
         addresses = self.addresses
-        least_s = addresses.doubt_s if self.is_greeted else 0.0
-        self.doubt.trust(max(addresses.patience_s, least_s, self.present.expected_s))
-        self.doubt.shown(now, owes=True)
+        least_s = addresses.response_timeout_s if self.is_welcomed else 0.0
+        self.doubt.set_limit(max(addresses.step_timeout_s, least_s, self.current.expected_s))
+        self.doubt.record_progress(now, is_pending=True)
 
-    def _look(self, now: float) -> None:
+    def _on_overdue(self, now: float) -> None:
         """Handle an overdue response: first send a test read, and later look for another server."""
-        present = self.present
-        assert present is not None, "doubts without a connection"
-        if present.leader_id and self.doubt.extend(now, self._session.doubtful_at):
+        current = self.current
+        assert current is not None, "doubts without a connection"
+        if current.leader_id and self.doubt.extend(now, self._session.at_risk_at):
             return
         if self.doubt.ask(now):
             # Until then, the pending session request serves as the test.
-            if present.ready_at is not None:
-                self.effects.send.append((self.number, _QUESTION_FRAME))
+            if current.ready_at is not None:
+                self.effects.send.append((self.number, _TEST_READ_FRAME))
             return
-        leaderless = self.is_greeted and present.leader_id == 0
+        leaderless = self.is_welcomed and current.leader_id == 0
         reason = "it has no leader" if leaderless else "it does not answer"
-        self.addresses.note(present, reason)
-        self._session.suspend(f"{present.address}: {reason}")
-        self.addresses.unsettled(present, now, self._session.leisure(now))
-        if present.is_connected:  # else the trials are parallel attempts, which continue
+        self.addresses.note(current, reason)
+        self._session.suspend(f"{current.address}: {reason}")
+        self.addresses.begin_search(current, now, self._session.freshness(now))
+        if current.is_connected:  # else the trials are parallel attempts, which continue
             self._cancel_trials("any server will do")
 
-    def _over(self, peer: Peer, reason: str, now: float) -> None:
+    def _on_ended(self, peer: Peer, reason: str, now: float) -> None:
         """Handle the end of a connection or attempt, and replace it if it was the current one."""
         if peer is self.standby.peer:
             self.standby.take()
             self.standby.postpone(now)
             return
         if not peer.is_standby:
-            self.addresses.failed(peer, reason, now, self._session.leisure(now))
+            self.addresses.failed(peer, reason, now, self._session.freshness(now))
         if self.trials.pop(peer.number, None):
             return
         trial = max(self.trials.values(), key=_progress, default=None) or self.standby.take()
-        self._sit(trial)
+        self._set_current(trial)
         self._session.left()
         self._session.suspend(reason)
         if trial is not None:
             trial.is_standby = False
             trial.is_check = False  # no other cluster is known to answer at the same time
-            self._settle(now)
-            if self.is_greeted:
+            self._restart_detector(now)
+            if self.is_welcomed:
                 self._begin(now)
 
     def _move(self, trial: Peer, now: float) -> None:
         """Close the current connection, and move the session to a successful trial."""
-        present = self.present
-        assert present is not None, "a trial without a present connection"
-        why = "it leads" if trial.leads else f"{present.address} does not serve"
-        self._disconnect(present, f"moving to {trial.address}: {why}")
-        self._sit(trial)
+        current = self.current
+        assert current is not None, "a trial without a present connection"
+        why = "it leads" if trial.expected_leader else f"{current.address} does not serve"
+        self._disconnect(current, f"moving to {trial.address}: {why}")
+        self._set_current(trial)
         self._session.left()
-        self._settle(now)
+        self._restart_detector(now)
         self._begin(now)
 
     def _begin(self, now: float) -> None:
         """Open or resume the session, unless it must wait for the cluster checks."""
         cluster = self.addresses.cluster
-        self.is_waiting = bool(cluster.met and not cluster.is_checked and cluster.to_check)
+        self.is_waiting = bool(cluster.seen_id and not cluster.is_checked and cluster.to_check)
         if self.is_waiting:
-            self.doubt.shown(now, owes=False)
+            self.doubt.record_progress(now, is_pending=False)
             return
         try:
             self._session.begin(now)
         except RemoteProtocolError as error:
             self.drop(self.number, str(error), now)
 
-    def _sit(self, peer: Peer | None) -> None:
+    def _set_current(self, peer: Peer | None) -> None:
         """Make `peer` the current connection, and cancel all other trials."""
-        self.present, self.is_waiting = peer, False
+        self.current, self.is_waiting = peer, False
         self.number = 0 if peer is None else peer.number
         self.trials.pop(self.number, None)
         self._cancel_trials("another server was chosen")
-        self.doubt.shown(0.0, owes=False)
+        self.doubt.record_progress(0.0, is_pending=False)
 
     def _cancel_trials(self, reason: str) -> None:
         for trial in self.trials.values():
@@ -510,17 +512,17 @@ class Connector:
 
     # Warnings for the application's log
 
-    def _say_outage(self, now: float) -> None:
+    def _warn_of_outage(self, now: float) -> None:
         since = self.outage.since
         assert since is not None, "nothing to say"
         text = f"the cluster has been unavailable for {now - since:.1f} s; retrying"
         self.effects.warnings.append(f"{text}; {self.addresses.describe()}")
-        self.outage.said(now)
+        self.outage.warned(now)
 
-    def _served_again(self, now: float) -> None:
-        since, is_said = self.outage.since, self.outage.is_said
+    def _end_outage(self, now: float) -> None:
+        since, has_warned = self.outage.since, self.outage.has_warned
         self.outage.end()
-        if is_said and since is not None:
+        if has_warned and since is not None:
             text = f"reconnected after {now - since:.1f} s to {self.address}"
             self.effects.warnings.append(text)
 

@@ -63,7 +63,7 @@ class ClientSession:
     """
 
     secret: bytes
-    asked_at: float | None = None
+    requested_at: float | None = None
     """When OPEN_SESSION was first sent. A retry may find the session open since then."""
     id: int = 0
     announced: bool = False

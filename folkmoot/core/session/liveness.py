@@ -37,7 +37,7 @@ IDLE_KEEP_ALIVES, HOLDER_KEEP_ALIVES = 3, 10
 """Keep-alives per session timeout."""
 HOLDER_INTERVAL_MIN_S = 0.2
 """More frequent keep-alives would gain little, as they wait for the leader's next heartbeat."""
-OUTAGE_SAID_S = 1.75
+OUTAGE_WARNING_S = 1.75
 """The first warning is logged when an outage has lasted this long."""
 OUTAGE_AGAIN_S = 10.0
 OUTAGE_AGAIN_MAX_S = 600.0
@@ -56,7 +56,7 @@ class SignsOfLife:
     """
 
     def __init__(self, drift_margin: float, limits: LimitsConfig) -> None:
-        self.keep_to(limits)
+        self.apply_limits(limits)
         self.timeout_s = 0.0
         self.can_time_out = True
         self.alive_at = 0.0
@@ -79,7 +79,7 @@ class SignsOfLife:
         self._event_bytes = 0
         self._result_bytes = 0
 
-    def keep_to(self, limits: LimitsConfig) -> None:
+    def apply_limits(self, limits: LimitsConfig) -> None:
         """Set the acknowledgement thresholds well below the servers' limits on unacknowledged data.
 
         The thresholds for events are lowest, because thousands of sessions may read one topic, and
@@ -113,18 +113,18 @@ class SignsOfLife:
         """Make the next keep-alive due no later than `at`."""
         self._planned_at, self.due_at = min(self._planned_at, at), min(self.due_at, at)
 
-    def asks_to_resume(self, now: float) -> None:
+    def resume_sent(self, now: float) -> None:
         """Record that RESUME_SESSION is being sent. The server may count it as a heartbeat."""
         self._resumed_at = now
 
-    def resume(self, timeout_s: float, now: float, *, is_sign: bool) -> None:
+    def resume(self, timeout_s: float, now: float, *, is_heartbeat: bool) -> None:
         """Schedule a keep-alive on a new connection, because the last ones may have been lost.
 
-        It is due at once, unless `is_sign` says that the server counted the resume as a heartbeat.
+        It is due at once, unless `is_heartbeat` says that the resume counted as a heartbeat.
         The server does not retry that one, so a keep-alive follows if it is not acknowledged soon.
         """
         self.timeout_s, self._interval_s = timeout_s, self._interval_for(timeout_s)
-        self.due_at = self._planned_at = now + timeout_s / 10 if is_sign else now
+        self.due_at = self._planned_at = now + timeout_s / 10 if is_heartbeat else now
 
     @property
     def local_deadline(self) -> float:
@@ -134,11 +134,11 @@ class SignsOfLife:
         return self.alive_at + self.timeout_s * (1.0 - self._drift_margin)
 
     @property
-    def doubtful_at(self) -> float:
+    def at_risk_at(self) -> float:
         """When two thirds of the timeout will have passed without an acknowledged heartbeat."""
         return self.alive_at + self.timeout_s * 2 / 3
 
-    def leisure(self, now: float) -> float:
+    def freshness(self, now: float) -> float:
         """Return how recently the session was renewed, from 1 (now) to 0 (keep-alive due)."""
         if not self.timeout_s:
             return 0.0
@@ -233,18 +233,18 @@ class Doubt:
 
     def __init__(self) -> None:
         self.limit_s = 0.0
-        self.is_certain = False
+        self.is_unresponsive = False
         """Whether the server has failed to answer the test read in time."""
         self.due_at = NEVER
         """When to call `ask`."""
         self._since: float | None = None
-        self.is_asked = False
+        self.is_test_sent = False
         self._silent_since = 0.0
-        """When the silence that led to the test read began. Valid while `is_asked`."""
+        """When the silence that led to the test read began. Valid while `is_test_sent`."""
         self._late_answers: deque[tuple[float, float]] = deque()
         """Recent late responses, as (expiry time, preceding silence), longest silence first."""
 
-    def owe(self, now: float) -> None:
+    def expect_response(self, now: float) -> None:
         """Start the timer for a request that is being sent, unless the timer is already running."""
         if self._since is None:
             self._begin(now)
@@ -252,32 +252,32 @@ class Doubt:
     def _begin(self, since: float | None) -> None:
         """Restart the timer from `since`, or stop it if that is None."""
         self._since = since
-        self.due_at = NEVER if since is None or self.is_certain else since + self.limit_s / 2
+        self.due_at = NEVER if since is None or self.is_unresponsive else since + self.limit_s / 2
 
-    def trust(self, limit_s: float) -> None:
+    def set_limit(self, limit_s: float) -> None:
         """Set how long the server may stay silent."""
         self.limit_s = limit_s
         self._begin(self._since)
 
-    def shown(self, now: float, *, owes: bool) -> None:
+    def record_progress(self, now: float, *, is_pending: bool) -> None:
         """Clear the suspicion, because the server has responded or completed a connection step.
 
-        `owes` is true if further responses are outstanding.
+        `is_pending` is true if further responses are outstanding.
         """
-        self.is_asked = self.is_certain = False
-        if owes:
+        self.is_test_sent = self.is_unresponsive = False
+        if is_pending:
             self._begin(now)
         else:
             self._since, self.due_at = None, NEVER
 
     def postpone(self, now: float) -> None:
         """Restart the timer, because the response may be queued behind data that is arriving."""
-        if self._since is not None and not self.is_certain:
+        if self._since is not None and not self.is_unresponsive:
             self._begin(now)
 
     def settled(self) -> None:
         """Stop the timer because no response is outstanding, unless a test read was sent."""
-        if not self.is_asked:
+        if not self.is_test_sent:
             self._begin(None)
 
     def answered_late(self, now: float) -> None:
@@ -299,7 +299,7 @@ class Doubt:
     def extend(self, now: float, until: float) -> bool:
         """Give a slow server more time for the test read. Return whether it got any."""
         self._forget_late_answers(now)
-        if not self.is_asked or not self._late_answers:
+        if not self.is_test_sent or not self._late_answers:
             return False
         until = min(until, self._silent_since + SLOW_MARGIN * self._late_answers[0][1])
         if now >= until:
@@ -307,9 +307,9 @@ class Doubt:
         self.due_at = min(until, now + self.limit_s / 2)
         return True
 
-    def ask_now(self, now: float) -> None:
+    def test_now(self, now: float) -> None:
         """Make the test read due at once, unless it was already sent."""
-        if not self.is_asked:
+        if not self.is_test_sent:
             self._begin(now - self.limit_s / 2)
 
     def ask(self, now: float) -> bool:
@@ -317,10 +317,10 @@ class Doubt:
 
         If the test read was already sent, mark the server as unresponsive instead.
         """
-        if self.is_asked:
-            self.is_certain, self.due_at = True, NEVER
+        if self.is_test_sent:
+            self.is_unresponsive, self.due_at = True, NEVER
             return False
-        self.is_asked = True
+        self.is_test_sent = True
         self._silent_since = now - self.limit_s / 2  # excludes a stall of this process
         self._begin(now)
         return True
@@ -331,7 +331,7 @@ class Outage:
 
     def __init__(self) -> None:
         self.since: float | None = None
-        self.is_said = False
+        self.has_warned = False
         self.due_at = NEVER
         """When the next warning is due."""
         self._interval_s = 0.0
@@ -340,15 +340,15 @@ class Outage:
         """Start an outage, unless one is in progress."""
         if self.since is None:
             self.since = now
-            self.due_at = now + OUTAGE_SAID_S
+            self.due_at = now + OUTAGE_WARNING_S
             self._interval_s = OUTAGE_AGAIN_S
 
-    def said(self, now: float) -> None:
+    def warned(self, now: float) -> None:
         """Record that a warning was logged, and schedule the next. The intervals double."""
-        self.is_said = True
+        self.has_warned = True
         self.due_at = now + self._interval_s
         self._interval_s = min(2 * self._interval_s, OUTAGE_AGAIN_MAX_S)
 
     def end(self) -> None:
         """End the outage."""
-        self.since, self.is_said, self.due_at = None, False, NEVER
+        self.since, self.has_warned, self.due_at = None, False, NEVER

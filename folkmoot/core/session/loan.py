@@ -58,9 +58,9 @@ class NeedsLoop(BaseException):
 def is_idle(core: SessionClient) -> bool:
     """Return whether the session is connected, and has nothing queued or unanswered."""
     pipeline, reads, doubt = core.pipeline, core.reads, core.connector.doubt
-    is_busy = pipeline.outbox or pipeline.in_flight or reads.queued or reads.asked
-    is_waiting = core.signs.is_waiting or core.admin.waiting or core.admin.asked
-    is_held_up = doubt.is_asked or pipeline.paused_until is not None
+    is_busy = pipeline.outbox or pipeline.in_flight or reads.queued or reads.in_flight
+    is_waiting = core.signs.is_waiting or core.admin.waiting or core.admin.in_flight
+    is_held_up = doubt.is_test_sent or pipeline.paused_until is not None
     is_served = core.bound and core.state is ConnectionState.CONNECTED
     return is_served and not (is_busy or is_waiting or is_held_up)
 
@@ -99,7 +99,7 @@ class SessionLoan:
             signs.acknowledged(signs.alive_at)  # the borrower has kept `alive_at` up to date
             signs.received_results(commands, size_bytes)
             if signs.due_at < core.due_at:
-                core.look()
+                core.reschedule()
 
 
 class LentRequest:
@@ -218,7 +218,7 @@ class LentCommand(LentRequest):
         core.traffic.closes += len(closes)
         core.pipeline.adopt([operation, *closes], self._loan.session_id, sent_at)
         core.signs.sent()
-        core.connector.doubt.owe(sent_at)
+        core.connector.doubt.expect_response(sent_at)
 
 
 class LentRead(LentRequest):
@@ -275,7 +275,7 @@ class LentRead(LentRequest):
         frames = core.traffic.take_reads()
         assert len(frames) == 1, f"an idle session built {len(frames)} frames for one read"
         reads.queued, core.pipeline.outbox = queued, outbox
-        core.connector.doubt.owe(sent_at)
+        core.connector.doubt.expect_response(sent_at)
 
 
 def _learning_codec(target: Target, record: object, index: int) -> Change | None:

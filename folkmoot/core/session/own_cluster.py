@@ -33,7 +33,7 @@ class OwnCluster:
     def __init__(self, given: Sequence[str], expected_name: str = "") -> None:
         self.given = list(dict.fromkeys(given))
         self.id = b""
-        self.met = b""
+        self.seen_id = b""
         """The cluster ID in the latest accepted WELCOME. Equal to `id` once that is set."""
         self.members: Sequence[str] = ()
         """The members' addresses, as last advertised."""
@@ -46,7 +46,7 @@ class OwnCluster:
         """Given addresses whose latest response came from another cluster."""
         self._silent: set[str] = set()
         """Addresses that have not responded in this round of checks."""
-        self._stranger = ""
+        self._mismatched_address = ""
         """The given address at which a check found another cluster, if any."""
         self._expected_name = expected_name
         self._wrong_name = ""
@@ -79,27 +79,27 @@ class OwnCluster:
     ) -> None:
         """Check a server's cluster ID. Raises RemoteProtocolError if the client must not use it."""
         if not cluster_id:
-            if self.met:
+            if self.seen_id:
                 raise RemoteProtocolError(f"{address} belongs to a cluster that has not formed yet")
             return
-        if self.met and self.met in succeeds:
+        if self.seen_id and self.seen_id in succeeds:
             if is_check:  # the old cluster still responds, so the recovery was premature
                 raise RemoteProtocolError(
                     f"{address} belongs to a cluster that was recovered from this one"
                 )
-            self.met = cluster_id
+            self.seen_id = cluster_id
             if self.id:
                 self.id = cluster_id
             self._foreign.clear()
-        elif cluster_id != self.met:
-            self._meet(address, cluster_id, is_check=is_check)
+        elif cluster_id != self.seen_id:
+            self._switch_cluster(address, cluster_id, is_check=is_check)
         if address in self.given:
             self._foreign.discard(address)
             self._ours.add(address)
 
-    def _meet(self, address: str, cluster_id: bytes, *, is_check: bool) -> None:
+    def _switch_cluster(self, address: str, cluster_id: bytes, *, is_check: bool) -> None:
         """Switch to a newly seen cluster, or raise OtherCluster if that is not allowed."""
-        if not self.met and address not in self.given:
+        if not self.seen_id and address not in self.given:
             raise OtherCluster(
                 f"{address} was advertised by a server whose cluster has not formed yet, and may "
                 "belong to another cluster: list all members in the URL"
@@ -108,22 +108,22 @@ class OwnCluster:
             self.refused(address, is_check=is_check)
             raise OtherCluster(
                 f"{address} belongs to cluster {cluster_id.hex()}, this client to "
-                f"{self.met.hex()}: the list of addresses mixes clusters"
+                f"{self.seen_id.hex()}: the list of addresses mixes clusters"
             )
-        self.met, self.is_checked, self.next_round = cluster_id, False, Reminder(-math.inf)
+        self.seen_id, self.is_checked, self.next_round = cluster_id, False, Reminder(-math.inf)
         self._ours.clear()
         self._silent.clear()
 
     def served(self) -> None:
         """Bind the client to the cluster last seen, which has given it a session."""
-        self.id, self.is_checked = self.met, True
+        self.id, self.is_checked = self.seen_id, True
 
     def refused(self, address: str, *, is_check: bool) -> None:
         """Record that the server at `address` belongs to another cluster."""
         if address in self.given:
             self._foreign.add(address)
             if is_check:
-                self._stranger = address
+                self._mismatched_address = address
 
     def rolled_back(self, address: str, evidence: str) -> None:
         """The cluster has an older history than the client has seen, so the client must end.
@@ -155,14 +155,14 @@ class OwnCluster:
         if not self.to_check:
             self.next_round.at = math.inf
 
-    def why_to_end(self) -> OtherCluster | None:
+    def fatal_error(self) -> OtherCluster | None:
         """Return the error that makes further attempts pointless, or None if there is none."""
         if self._rollback:
             return OtherCluster(self._rollback)
-        if self._stranger:
+        if self._mismatched_address:
             return OtherCluster(
-                f"{self._stranger} belongs to another cluster than the other addresses: correct "
-                "the list, or clients may connect to different clusters"
+                f"{self._mismatched_address} belongs to another cluster than the other "
+                "addresses: correct the list, or clients may connect to different clusters"
             )
         if self._foreign and self._foreign.issuperset(self.given):
             return OtherCluster(

@@ -232,7 +232,7 @@ class Command(SentOperation):
         return f"the transaction on {', '.join(map(repr, islice(targets, 5))) or 'a grant'}"
 
     @property
-    def is_behind(self) -> bool:
+    def continues_transaction(self) -> bool:
         """Whether the command continues a transaction, and so must not start a frame."""
         return bool(self.together) and self is not self.together[0]
 
@@ -250,7 +250,7 @@ class Pipeline:
 
     def __init__(self, window_bytes: int, frame_bytes: int, limits: LimitsConfig) -> None:
         self._window_bytes = window_bytes
-        self.keep_to(limits, frame_bytes)
+        self.apply_limits(limits, frame_bytes)
         self.outbox: dict[int, Command] = {}
         self.in_flight: deque[Command] = deque()
         self.low_water = 0
@@ -261,7 +261,7 @@ class Pipeline:
         """The total number of commands issued. Reads use it to wait for earlier commands."""
         self.paused_until: float | None = None
         """While this is set, no command leaves the outbox, so that the server can catch up."""
-        self._any_together = False
+        self._has_transactions = False
         """Whether this client has ever issued a transaction."""
         self._repeated = 0
         self._frames: deque[tuple[int, float, int]] = deque()
@@ -276,7 +276,7 @@ class Pipeline:
         self._next_probe_at = math.inf
         self._congestion: Congestion | None = None
 
-    def keep_to(self, limits: LimitsConfig, frame_bytes: int) -> None:
+    def apply_limits(self, limits: LimitsConfig, frame_bytes: int) -> None:
         """Apply the servers' limits to future frames."""
         self.window = limits.session_window
         self.window_bytes = min(self._window_bytes, limits.session_window_bytes)
@@ -303,15 +303,15 @@ class Pipeline:
 
     def issue_together(self, commands: Sequence[Command]) -> None:
         """Queue the commands of a transaction, which must fit into one frame."""
-        self._any_together = True
+        self._has_transactions = True
         for command in commands:
             command.together = commands
             command.number = self.issued = self.issued + 1
             self.outbox[self.issued] = command
 
-    def waiting_together(self) -> list[Sequence[Command]]:
+    def queued_transactions(self) -> list[Sequence[Command]]:
         """Return the transactions in the outbox."""
-        if not self._any_together:
+        if not self._has_transactions:
             return []
         found = [one.together for one in self.outbox.values() if one.together]
         return [one for at, one in enumerate(found) if not at or one is not found[at - 1]]
@@ -320,10 +320,10 @@ class Pipeline:
         """Remove an unsent command and the rest of its transaction. Return whether it was
         unsent.
         """
-        is_here = self.outbox.pop(command.number, None) is not None
+        was_queued = self.outbox.pop(command.number, None) is not None
         for one in command.together:
             self.outbox.pop(one.number, None)
-        return is_here
+        return was_queued
 
     def take_frames(self, session_id: int, event_index: int, now: float) -> list[bytes]:
         """Build frames from the outbox until the window is full.
@@ -367,7 +367,7 @@ class Pipeline:
 
     def _take_lone(self) -> list[Command] | None:
         """Shortcut for `_gather`: an idle session's only command, if it is sent by resource ID."""
-        if self.in_flight or len(self.outbox) != 1 or self._any_together:
+        if self.in_flight or len(self.outbox) != 1 or self._has_transactions:
             return None
         (command,) = self.outbox.values()
         target = command.target
@@ -380,13 +380,13 @@ class Pipeline:
 
     def _gather(self) -> list[Command]:
         """Remove one frame's worth of commands from the outbox, and prepend their heads."""
-        room = self.window - (self.last_sequence - self.low_water)
+        free_slots = self.window - (self.last_sequence - self.low_water)
         bytes_left = self.window_bytes - self.flight_bytes
         pace_left = self.pace_bytes - self.flight_bytes - COMMAND_BYTES * len(self.in_flight)
         taken: list[Command] = []
         size_bytes = 0
-        most = max(min(room, self.frame_operations), 0)
-        for command in islice(self.outbox.values(), most):
+        count_max = max(min(free_slots, self.frame_operations), 0)
+        for command in islice(self.outbox.values(), count_max):
             target = command.target
             head, by_name = target.head(fenced=command.fenced), not target.known
             if command.claim is not None:
@@ -405,8 +405,8 @@ class Pipeline:
             command.by_name, command.head_bytes, command.resource_id = by_name, len(head), target.id
             command.body = head + command.body
             taken.append(command)
-        if self._any_together:
-            self._keep_together(taken, most, min(bytes_left, pace_left))
+        if self._has_transactions:
+            self._keep_transaction_whole(taken, count_max, min(bytes_left, pace_left))
         if len(taken) == len(self.outbox):
             self.outbox = {}
         else:
@@ -432,19 +432,25 @@ class Pipeline:
             del self.outbox[command.number]
         return found
 
-    def _keep_together(self, taken: list[Command], most: int, bytes_left: float) -> None:
+    def _keep_transaction_whole(
+        self, taken: list[Command], count_max: int, bytes_left: float
+    ) -> None:
         """Adjust `taken` so that the frame does not end in the middle of a transaction.
 
         A transaction that starts the frame is completed if the window allows, even beyond
         `frame_bytes`. Otherwise the whole transaction is left for a later frame.
         """
-        behind = taken[-1].together if taken else ()
-        if not behind or taken[-1] is behind[-1]:
+        transaction = taken[-1].together if taken else ()
+        if not transaction or taken[-1] is transaction[-1]:
             return
-        begin = taken.index(behind[0])
-        size_bytes = sum(one.size_bytes for one in behind)
-        if begin == 0 and len(behind) <= most and (size_bytes <= bytes_left or not self.in_flight):
-            for command in behind[len(taken) :]:
+        begin = taken.index(transaction[0])
+        size_bytes = sum(one.size_bytes for one in transaction)
+        if (
+            begin == 0
+            and len(transaction) <= count_max
+            and (size_bytes <= bytes_left or not self.in_flight)
+        ):
+            for command in transaction[len(taken) :]:
                 command.add_head()
                 taken.append(command)
             return
@@ -488,7 +494,7 @@ class Pipeline:
         """
         self._congestion = None
 
-    def repeat_frames(self, session_id: int, event_index: int) -> list[bytes]:
+    def resend_frames(self, session_id: int, event_index: int) -> list[bytes]:
         """Build frames that resend unanswered commands in order. The server detects duplicates.
 
         Stops at the end of the window, which may have shrunk since the commands were first sent.
@@ -504,11 +510,11 @@ class Pipeline:
         chunk: list[Command] = []
         size_bytes = 0
         for command in islice(self.in_flight, self.sent_sequence - self.low_water, self.window):
-            if chunk and not command.is_behind:
-                coming = command.together or (command,)
-                coming_bytes = sum(one.size_bytes for one in coming)
-                is_full = len(chunk) + len(coming) > self.frame_operations
-                if is_full or size_bytes + coming_bytes > self.frame_bytes:
+            if chunk and not command.continues_transaction:
+                group = command.together or (command,)
+                group_bytes = sum(one.size_bytes for one in group)
+                is_full = len(chunk) + len(group) > self.frame_operations
+                if is_full or size_bytes + group_bytes > self.frame_bytes:
                     yield chunk
                     chunk, size_bytes = [], 0
             size_bytes += command.size_bytes
@@ -547,7 +553,7 @@ class Pipeline:
             command = self.in_flight[0]
             at = index - (len(values) - 1 - offset)
             if failed is not None and offset in failed:
-                if isinstance(failed[offset], _NOT_ANSWERS):
+                if isinstance(failed[offset], _INCONCLUSIVE_ERRORS):
                     raise RemoteProtocolError(
                         f"sequence {first + offset} was answered with {failed[offset]!r}"
                     )
@@ -642,7 +648,7 @@ class Pipeline:
         return sent, unsent
 
 
-_NOT_ANSWERS = (SequenceGap, Unavailable, OutcomeUnknown)
+_INCONCLUSIVE_ERRORS = (SequenceGap, Unavailable, OutcomeUnknown)
 """Errors that leave a command's outcome undecided, and so are invalid in a RESULTS frame."""
 
 

@@ -63,7 +63,7 @@ class Query(SentOperation):
 
 
 @lazy_attrs.define
-class _Asked:
+class _SentFrame:
     """One READ frame in flight."""
 
     queries: list[Query]
@@ -75,19 +75,19 @@ class Reads:
     """Reads that wait to be sent, and frames of reads that wait for their answer.
 
     - A read is queued, in flight, or done.
-    - `asked_bytes` is the total size that the server charges for the frames in flight.
+    - `flight_bytes` is the total size that the server charges for the frames in flight.
     - The frames in flight stay within the server's limits, but a single frame is always allowed.
     """
 
     def __init__(self, frame_bytes: int, limits: LimitsConfig) -> None:
-        self.keep_to(limits, frame_bytes)
+        self.apply_limits(limits, frame_bytes)
         self.queued: dict[int, Query] = {}
-        self.asked: dict[int, _Asked] = {}
-        self.asked_bytes = 0
+        self.in_flight: dict[int, _SentFrame] = {}
+        self.flight_bytes = 0
         self.issued = 0
         self._request_id = 0
 
-    def keep_to(self, limits: LimitsConfig, frame_bytes: int) -> None:
+    def apply_limits(self, limits: LimitsConfig, frame_bytes: int) -> None:
         """Apply the servers' limits to future frames."""
         self.pending_max = limits.pending_reads_per_client
         self.pending_bytes_max = limits.pending_read_bytes_per_client // 2
@@ -119,7 +119,7 @@ class Reads:
     def take_frames(self, commands_sent: int, last_sequence: int, seen_index: int) -> list[bytes]:
         """Build frames from the reads that are ready, up to the server's limit on pending reads."""
         frames: list[bytes] = []
-        if self.asked and not self._has_room(0):
+        if self.in_flight and not self._has_capacity(0):
             return frames
         for chunk in self._sendable(commands_sent):
             consistency, at_least, after = chunk[0].consistency, chunk[0].at_least, 0
@@ -128,12 +128,12 @@ class Reads:
             bodies = [query.head() + query.body for query in chunk]
             frame = read_frame(self._request_id + 1, consistency, at_least, after, bodies)
             size_bytes = READ_OVERHEAD_BYTES + len(frame)
-            if self.asked and not self._has_room(size_bytes):
+            if self.in_flight and not self._has_capacity(size_bytes):
                 break
             self._request_id += 1
             frames.append(frame)
-            self.asked[self._request_id] = _Asked(chunk, size_bytes)
-            self.asked_bytes += size_bytes
+            self.in_flight[self._request_id] = _SentFrame(chunk, size_bytes)
+            self.flight_bytes += size_bytes
             for query in chunk:
                 del self.queued[query.number]
         return frames
@@ -149,26 +149,26 @@ class Reads:
                 groups[query.consistency, query.at_least].append(query)
         return [chunk for queries in groups.values() for chunk in self._chunks(queries)]
 
-    def _has_room(self, size_bytes: int) -> bool:
+    def _has_capacity(self, size_bytes: int) -> bool:
         """Whether another frame of this size stays within the server's limits on pending reads."""
-        is_within = self.asked_bytes + size_bytes <= self.pending_bytes_max
-        return not self.asked or (len(self.asked) < self.pending_max and is_within)
+        is_within = self.flight_bytes + size_bytes <= self.pending_bytes_max
+        return not self.in_flight or (len(self.in_flight) < self.pending_max and is_within)
 
     def _end(self, request_id: int) -> list[Query]:
         """Stop tracking a frame, and return its unanswered reads."""
-        asked = self.asked.pop(request_id)
-        self.asked_bytes -= asked.size_bytes
-        return asked.queries
+        frame = self.in_flight.pop(request_id)
+        self.flight_bytes -= frame.size_bytes
+        return frame.queries
 
     def _chunks(self, queries: list[Query]) -> list[list[Query]]:
         chunks: list[list[Query]] = []
-        size_bytes = places = 0
+        size_bytes = free_slots = 0
         for query in queries:
             length = len(query.body) + len(query.target.head(fenced=False)) + query.surplus
-            if not places or size_bytes + length > self.frame_bytes:
+            if not free_slots or size_bytes + length > self.frame_bytes:
                 chunks.append([])
-                size_bytes, places = 0, self.frame_operations
-            places -= 1
+                size_bytes, free_slots = 0, self.frame_operations
+            free_slots -= 1
             size_bytes += length
             chunks[-1].append(query)
         return chunks
@@ -189,10 +189,10 @@ class Reads:
         frames. A response to an unknown request is ignored. Raises RemoteProtocolError if the
         response does not match its request.
         """
-        asked = self.asked.get(request_id)
-        if asked is None:
+        frame = self.in_flight.get(request_id)
+        if frame is None:
             return False
-        queries = asked.queries
+        queries = frame.queries
         if not 1 <= len(values) <= len(queries):
             raise RemoteProtocolError(
                 f"READ_RESULTS: {len(values)} answers to {len(queries)} reads"
@@ -228,12 +228,12 @@ class Reads:
 
     def take_back(self) -> list[Query]:
         """Remove and return all reads in flight."""
-        return [query for request_id in list(self.asked) for query in self._end(request_id)]
+        return [query for request_id in list(self.in_flight) for query in self._end(request_id)]
 
-    def repeat_behind(self, command_number: int) -> None:
+    def requeue_after(self, command_number: int) -> None:
         """Requeue the frames whose reads must follow a command that is returning to the outbox."""
-        for request_id, asked in list(self.asked.items()):
-            if any(query.after >= command_number for query in asked.queries):
+        for request_id, frame in list(self.in_flight.items()):
+            if any(query.after >= command_number for query in frame.queries):
                 self.queued |= {query.number: query for query in self._end(request_id)}
         self.queued = dict(sorted(self.queued.items()))
 
@@ -268,7 +268,7 @@ class AdminRequests:
 
     def __init__(self) -> None:
         self.waiting: dict[int, AdminRequest] = {}
-        self.asked: dict[int, AdminRequest] = {}
+        self.in_flight: dict[int, AdminRequest] = {}
         self._request_id = 0
 
     def issue(self, request: AdminRequest) -> None:
@@ -279,7 +279,7 @@ class AdminRequests:
 
     def withdraw(self, request: AdminRequest) -> bool:
         """Forget a request, and return whether it was still unsent."""
-        self.asked.pop(request.request_id, None)
+        self.in_flight.pop(request.request_id, None)
         return self.waiting.pop(request.request_id, None) is not None
 
     def take_frames(self) -> list[bytes]:
@@ -288,13 +288,13 @@ class AdminRequests:
             encode(FrameType.ADMIN, request.request_id, request.operation, request.arguments)
             for request in self.waiting.values()
         ]
-        self.asked |= self.waiting
+        self.in_flight |= self.waiting
         self.waiting = {}
         return frames
 
     def answer(self, request_id: int, code: str | None, result: object) -> AdminRequest | None:
         """Match one ADMIN_RESULT."""
-        request = self.asked.pop(request_id, None)
+        request = self.in_flight.pop(request_id, None)
         if request is not None:
             request.answered = True
             if code is None:
@@ -305,14 +305,14 @@ class AdminRequests:
 
     def lost(self) -> list[AdminRequest]:
         """Fail the requests in flight with OutcomeUnknown after a disconnect, and return them."""
-        asked, self.asked = list(self.asked.values()), {}
-        for request in asked:
+        in_flight, self.in_flight = list(self.in_flight.values()), {}
+        for request in in_flight:
             request.answered = True
             request.error = OutcomeUnknown(
                 f"the connection was lost before {request.operation!r} was answered: "
                 "it may have been applied"
             )
-        return asked
+        return in_flight
 
     def end(self) -> list[AdminRequest]:
         """Remove and return the unsent requests, when the client closes."""

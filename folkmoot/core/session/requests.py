@@ -184,11 +184,11 @@ class RequestTable:
             return
         self.remove(request)
         if self._may_exist(request):
-            heir = self.find(request.resource, request.key)
-            if heir is None:
+            sibling = self.find(request.resource, request.key)
+            if sibling is None:
                 request.undo()
             else:
-                heir.needs_undo = True
+                sibling.needs_undo = True
 
     def publish(self, resource: object, index: int, kind: str, payload: Any) -> None:
         """Deliver an event to the requests that it concerns."""

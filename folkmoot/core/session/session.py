@@ -67,7 +67,7 @@ from folkmoot.core.session.traffic import Sender, Traffic, finish
 from folkmoot.core.types import ConnectionState
 from folkmoot.transport.frame import Frame
 
-_NOTHING = 1 << 62
+_NO_REPLAY = 1 << 62
 """Sent as the event index and sequence number of RESUME_SESSION, so that nothing is replayed."""
 _ORDINARY = frozenset({FrameType.RESULTS, FrameType.EVENTS, FrameType.READ_RESULTS, FrameType.KEPT})
 """Routine frames, which do not by themselves require the timers to be recomputed."""
@@ -107,7 +107,7 @@ class SessionClient:
         """When `tick` and `effects` must be called next, even if nothing happens. Until then `tick`
         does nothing.
         """
-        self._is_looked_at = False
+        self._has_ticked = False
         self.connector = Connector(Addresses(addresses, config, rng), self, name, config.tls.token)
         self.traffic = Traffic(config)
         self.pipeline = self.traffic.pipeline
@@ -121,13 +121,13 @@ class SessionClient:
         self._effects = self.connector.effects
         self._running = self._closing = self._hurried = self._is_holding = False
         self._refusals = 0
-        self._stood_still = (-NEVER, 0.0)
+        self._last_stall = (-NEVER, 0.0)
         """When this process's latest stall ended, and how many seconds it lasted."""
-        self._loss: AdminRequest | None = None
+        self._loss_report: AdminRequest | None = None
         """A report of how the last session was lost, to be sent once a new session is open."""
-        self._asked_on = 0
+        self._resumed_on = 0
         """The number of the connection on which RESUME_SESSION was last sent."""
-        self._asked_at = 0.0
+        self._requested_at = 0.0
         """When OPEN_SESSION or RESUME_SESSION was last sent."""
         self._seen_before = 0
         """The highest index seen before the request that the next SESSION frame answers."""
@@ -140,7 +140,7 @@ class SessionClient:
             FrameType.SESSION: self._on_session,
             FrameType.SESSION_ENDED: self._on_session_ended,
             FrameType.LEADER: self._on_leader,
-            FrameType.MEMBERS: self.connector.told_members,
+            FrameType.MEMBERS: self.connector.update_members,
             FrameType.REFUSED: self._on_refused,
             FrameType.REFUSED_COMMANDS: self._on_refused_commands,
             FrameType.ADMIN_RESULT: self._on_admin_result,
@@ -148,14 +148,14 @@ class SessionClient:
 
     # Calls from the application
 
-    def look(self) -> None:
+    def reschedule(self) -> None:
         """Make `tick` due at once, so that all timers are checked and recomputed."""
         self.due_at = -NEVER
 
     def start(self) -> None:
         """Begin to connect."""
         self._running = True
-        self.look()
+        self.reschedule()
         self._new_session()
 
     def issue(self, command: Command) -> None:
@@ -165,7 +165,7 @@ class SessionClient:
     def issue_together(self, commands: Sequence[Command]) -> None:
         """Queue a transaction's commands, or fail them with TooLarge if they exceed one frame."""
         self.pipeline.issue_together(commands)
-        self.traffic.refuse_too_many([commands], self._effects)
+        self.traffic.fail_oversized([commands], self._effects)
 
     def issue_carried(self, commands: Sequence[Command]) -> None:
         """Queue unsent commands that were taken out of the session that has just ended."""
@@ -178,7 +178,7 @@ class SessionClient:
     def cancel(self, command: Command) -> None:
         """Ask the server to drop a sent command if it is still queued. It is answered anyway."""
         self._cancellations.add(command)
-        self.look()
+        self.reschedule()
 
     def read(self, query: Query) -> None:
         """Queue a read, to be sent once there is a session."""
@@ -192,16 +192,16 @@ class SessionClient:
     def _pace(self) -> None:
         self.signs.pace(self.connector.addresses.keep_alive_s if self._is_holding else NEVER)
         if self.bound and self.signs.due_at < self.due_at:
-            self.look()
+            self.reschedule()
 
-    def stood_still(self, now: float, stood_s: float) -> None:
-        """Record that this process was paused, or its event loop blocked, for `stood_s` seconds."""
-        self._stood_still = (now, stood_s)
+    def record_stall(self, now: float, stall_s: float) -> None:
+        """Record that this process was paused, or its event loop blocked, for `stall_s` seconds."""
+        self._last_stall = (now, stall_s)
 
     def ask(self, request: AdminRequest) -> None:
         """Queue an admin request, to be sent once a server is connected."""
         self.admin.issue(request)
-        self.look()
+        self.reschedule()
 
     def close(self, now: float, *, hurried: bool = False) -> None:
         """Close the session. `state` becomes CLOSED when the server confirms it.
@@ -211,7 +211,7 @@ class SessionClient:
         """
         if self._closing or self.state is ConnectionState.CLOSED:
             return
-        self.look()
+        self.reschedule()
         self._closing, self._hurried = True, hurried
         if self.session.id == 0 or self.session.doomed:
             self.abandon("closed by the client", now)
@@ -245,27 +245,27 @@ class SessionClient:
 
     def closed(self, text: str) -> FolkmootError:
         """Return the error for an operation that cannot complete because the client has closed."""
-        why = self.connector.addresses.why_to_end()
+        why = self.connector.addresses.fatal_error()
         return why or ClosedError(f"the client {text}")
 
     # Network events
 
     def handshaking(self, number: int, now: float) -> None:
         """An attempt has a TCP connection, and begins its TLS handshake."""
-        self.look()
+        self.reschedule()
         self.connector.handshaking(number, now)
 
     def connected(self, number: int, now: float) -> None:
         """Handle a successful connection attempt."""
-        self.look()
+        self.reschedule()
         self.connector.connected(number, now)
         if number == self.connector.number and self.session.id:
             # Do not wait for WELCOME: the server may have thousands of clients queued.
-            self._ask_to_resume(now)
+            self._send_resume(now)
 
     def disconnected(self, number: int, reason: str, now: float) -> None:
         """Handle a failed attempt or a lost connection."""
-        self.look()
+        self.reschedule()
         self.connector.disconnected(number, reason, now)
 
     def received(self, number: int, frames: Sequence[Frame], now: float) -> None:
@@ -274,7 +274,7 @@ class SessionClient:
         try:
             for frame_type, flags, body in frames:
                 if frame_type not in _ORDINARY:
-                    self.look()
+                    self.reschedule()
                 if number == connector.number:
                     handler = self._handlers.get(frame_type)
                     if handler is None:
@@ -286,29 +286,29 @@ class SessionClient:
                     elif frame_type == KEPT and flags:
                         self._on_fleet_size(1 << flags)
                 elif number in connector.trials:
-                    connector.heard(number, now, frame_type, decode(frame_type, body))
+                    connector.on_trial_frame(number, now, frame_type, decode(frame_type, body))
                     # The trial became the current connection, and cluster checks are due.
                     if connector.is_waiting:
-                        self.look()
+                        self.reschedule()
                 elif connector.is_standby(number):
-                    connector.heard_standby(now, frame_type, decode(frame_type, body))
+                    connector.on_standby_frame(now, frame_type, decode(frame_type, body))
                 else:
                     # The connection was dropped, perhaps by the previous frame; lost data is
                     # resent.
                     return
         except RemoteProtocolError as error:
-            self.look()
+            self.reschedule()
             connector.drop(number, str(error), now)
 
     def receiving(self, number: int, unfinished_bytes: int, now: float) -> None:
         """Record how many bytes of an incomplete frame have arrived."""
-        present = self.connector.present
-        if present is not None and present.number == number:
-            if present.unfinished_bytes != unfinished_bytes:
-                self._is_sending(now)
-            present.unfinished_bytes = unfinished_bytes
+        current = self.connector.current
+        if current is not None and current.number == number:
+            if current.unfinished_bytes != unfinished_bytes:
+                self._on_data_arriving(now)
+            current.unfinished_bytes = unfinished_bytes
 
-    def _is_sending(self, now: float) -> None:
+    def _on_data_arriving(self, now: float) -> None:
         """Give the current server more time to respond, because it is busy sending data.
 
         This stops once heartbeats are overdue, since a server without a quorum may also have much
@@ -321,7 +321,7 @@ class SessionClient:
         """Run the timers that are due."""
         if now < self.due_at or not self._running:
             return
-        self._is_looked_at = True
+        self._has_ticked = True
         if self.pipeline.paused_until is not None and now >= self.pipeline.paused_until:
             self.pipeline.paused_until = None
         if now >= self.local_deadline:
@@ -329,9 +329,9 @@ class SessionClient:
         # A session that is CONNECTED but not bound is moving to a working server.
         if self._hurried and not self.bound and self.state is not ConnectionState.CONNECTED:
             self.abandon("closed by the client without a connection", now)
-        if self.state is ConnectionState.CONNECTED and now >= self.signs.doubtful_at:
+        if self.state is ConnectionState.CONNECTED and now >= self.signs.at_risk_at:
             self.suspend("heartbeats are not acknowledged")
-        why = self.connector.addresses.why_to_end()
+        why = self.connector.addresses.fatal_error()
         if why:
             self._effects.warnings.append(f"this client is closing: {why}")
             self.abandon(str(why), now)
@@ -346,7 +346,7 @@ class SessionClient:
     @property
     def _may_move(self) -> bool:
         """Whether the session can move to another server now without losing a request."""
-        return self.bound and not self._closing and not self.admin.asked
+        return self.bound and not self._closing and not self.admin.in_flight
 
     @property
     def local_deadline(self) -> float:
@@ -361,7 +361,7 @@ class SessionClient:
         if self.bound and not self._closing:
             due = min(due, self.signs.due_at)
         if self.state is ConnectionState.CONNECTED:
-            due = min(due, self.signs.doubtful_at)
+            due = min(due, self.signs.at_risk_at)
         if self.pipeline.paused_until is not None:
             due = min(due, self.pipeline.paused_until)
         return due
@@ -369,15 +369,15 @@ class SessionClient:
     def effects(self, now: float) -> SessionEffects:
         """Build frames for the queued operations, then return and reset the pending effects."""
         if self._running:
-            if self.admin.waiting and self.connector.is_greeted and not self.connector.is_waiting:
+            if self.admin.waiting and self.connector.is_welcomed and not self.connector.is_waiting:
                 self._sender.send(self.admin.take_frames())
             if self.bound and not self._closing:
                 self._sender.send_waiting(self.session.id, now)
-            if self._is_looked_at:
+            if self._has_ticked:
                 if self.bound:
                     number = self.connector.number
                     self._sender.send(self._cancellations.take_frames(self.session.id, number))
-                self._is_looked_at, self.due_at = False, self.deadline()
+                self._has_ticked, self.due_at = False, self.deadline()
             elif self.connector.doubt.due_at < self.due_at:
                 self.due_at = self.connector.doubt.due_at
         else:
@@ -388,60 +388,60 @@ class SessionClient:
 
     # The connection
 
-    def _keep_to(self, told: dict[str, object]) -> None:
+    def _apply_limits(self, reported: dict[str, object]) -> None:
         """Apply the limits and capabilities from the server's WELCOME."""
         try:
-            limits = with_told_limits(self.traffic.limits, told)
+            limits = with_told_limits(self.traffic.limits, reported)
         except ConfigError as error:
             raise RemoteProtocolError(f"the server's limits make no sense: {error}") from error
-        self.traffic.targets.support_codecs(CODEC_KEY in told)
-        self._cancellations.is_supported = "cancel" in told
-        self.knows_leases = "leases" in told
+        self.traffic.targets.support_codecs(CODEC_KEY in reported)
+        self._cancellations.is_supported = "cancel" in reported
+        self.knows_leases = "leases" in reported
         self.traffic.pipeline.renew_codec_claims()
-        self.traffic.keep_to(limits, self._effects)
-        self.signs.keep_to(limits)
+        self.traffic.apply_limits(limits, self._effects)
+        self.signs.apply_limits(limits)
         self._pace()
 
     def begin(self, now: float) -> None:
         """Open or resume the session on the current connection."""
-        assert self.connector.present is not None, "a session without a connection"
-        self._keep_to(self.connector.present.limits)
+        assert self.connector.current is not None, "a session without a connection"
+        self._apply_limits(self.connector.current.limits)
         session = self.session
         if session.id == 0:
-            if session.asked_at is None:
-                session.asked_at, self._seen_before = now, self.traffic.seen_index
-            self._asked_at = now
+            if session.requested_at is None:
+                session.requested_at, self._seen_before = now, self.traffic.seen_index
+            self._requested_at = now
             timeout_ms = max(1, round(self.config.session_timeout_s * 1000))
             self._sender.ask(now, FrameType.OPEN_SESSION, session.secret, timeout_ms, self.name)
             return
-        if self._asked_on != self.connector.number:
-            self._ask_to_resume(now)
+        if self._resumed_on != self.connector.number:
+            self._send_resume(now)
 
-    def _ask_to_resume(self, now: float) -> None:
+    def _send_resume(self, now: float) -> None:
         """Send RESUME_SESSION on the current connection."""
-        session, self._asked_on = self.session, self.connector.number
+        session, self._resumed_on = self.session, self.connector.number
         # A doomed session is resumed only to close it, so it needs no missed events or results.
         missed = (self.traffic.events.last, self.pipeline.low_water + 1)
-        event_index, first = (_NOTHING, _NOTHING) if session.doomed else missed
-        self._asked_at, self._seen_before = now, self.traffic.seen_index
-        self.signs.asks_to_resume(now)
+        event_index, first = (_NO_REPLAY, _NO_REPLAY) if session.doomed else missed
+        self._requested_at, self._seen_before = now, self.traffic.seen_index
+        self.signs.resume_sent(now)
         self._sender.ask(
             now, FrameType.RESUME_SESSION, session.id, session.secret, event_index, first
         )
 
     def _on_leader(self, now: float, fields: list[Any]) -> None:
-        self.connector.told_leader(now, fields)
+        self.connector.update_leader(now, fields)
         if fields[0] and self.signs.is_waiting:  # servers drop keep-alives during an election
             self.signs.send_by(now)
 
     def _on_refused(self, now: float, fields: list[Any]) -> None:
         error = from_wire(*fields)
-        if isinstance(error, RemoteProtocolError) and self.connector.is_greeted:
-            self._malformed(error, now)
-        assert self.connector.present is not None, "REFUSED without a connection"
-        self.connector.refused(self.connector.present, error, now)
+        if isinstance(error, RemoteProtocolError) and self.connector.is_welcomed:
+            self._on_malformed(error, now)
+        assert self.connector.current is not None, "REFUSED without a connection"
+        self.connector.refused(self.connector.current, error, now)
 
-    def _malformed(self, error: RemoteProtocolError, now: float) -> None:
+    def _on_malformed(self, error: RemoteProtocolError, now: float) -> None:
         """Handle a server's report of a malformed frame, so that it is not resent forever.
 
         After repeated reports, the reads in flight fail, or else the session does. A doomed session
@@ -489,25 +489,25 @@ class SessionClient:
             )
         self.bound = True
         self.connector.ready(now)
-        present = self.connector.present
-        told = {} if present is None else present.limits
-        self.pipeline.bound(now - self._asked_at, takes_probes="probes" in told)
+        current = self.connector.current
+        reported = {} if current is None else current.limits
+        self.pipeline.bound(now - self._requested_at, takes_probes="probes" in reported)
         self.traffic.saw(index)
         self.signs.can_time_out = timeout_ms != NO_TIMEOUT_MS
         timeout_s = timeout_ms / 1000 if self.signs.can_time_out else self.config.session_timeout_s
         if session.id == 0:
             session.id = session_id
-            asked_at = now if session.asked_at is None else session.asked_at
-            self.signs.begin(timeout_s, asked_at)
+            requested_at = now if session.requested_at is None else session.requested_at
+            self.signs.begin(timeout_s, requested_at)
         else:
-            self.signs.resume(timeout_s, now, is_sign=bool(told.get("resuming_is_a_sign")))
+            self.signs.resume(timeout_s, now, is_heartbeat=bool(reported.get("resuming_is_a_sign")))
             self.pipeline.resume()
-        self._serves(now)
+        self._on_quorum_response(now)
         if self._closing:
             self._close_session(now)
-        elif self._loss is not None:
-            self.ask(self._loss)
-            self._loss = None
+        elif self._loss_report is not None:
+            self.ask(self._loss_report)
+            self._loss_report = None
 
     def _is_rolled_back(self, index: int, sequence: int) -> bool:
         """Detect and record that the cluster has lost state that this client has seen.
@@ -535,7 +535,7 @@ class SessionClient:
             self._expire(f"the cluster ended the session: {reason}", now, index)
         self.bound = False
         self._new_session()
-        self._serves(now)
+        self._on_quorum_response(now)
         self.begin(now)
 
     def _close_session(self, now: float) -> None:
@@ -561,7 +561,7 @@ class SessionClient:
 
     def _expire(self, cause: str, now: float, index: int = 0) -> None:
         """Report the session as expired, and fail its unanswered commands."""
-        self._loss = self._report_loss(cause, now)
+        self._loss_report = self._report_loss(cause, now)
         self._change(ConnectionState.EXPIRED, cause, index)
         text = f"session {self.session.id} ended before this was sent: {cause}"
         self.traffic.session_ended(SessionExpired(text), cause, self._effects)
@@ -570,20 +570,20 @@ class SessionClient:
         """Build a report of whether the client was stalled or unserved, which servers cannot
         see.
         """
-        session, (went_on_at, stood_s) = self.session, self._stood_still
+        session, (stall_ended_at, stall_s) = self.session, self._last_stall
         what, lasted_s = UNSERVED, now - self.signs.alive_at
-        if went_on_at > self.signs.alive_at:
-            what, lasted_s = STOOD_STILL, stood_s
+        if stall_ended_at > self.signs.alive_at:
+            what, lasted_s = STOOD_STILL, stall_s
         lasted_ms = max(round(1000 * lasted_s), 0)
         arguments = (session.id, session.secret, what, lasted_ms, cause)
         return AdminRequest("report_loss", arguments)
 
-    def _look_alive(self, now: float) -> None:
+    def _announce_if_connected(self, now: float) -> None:
         """Enter CONNECTED if the session is on a responsive server and was renewed recently."""
         session = self.session
         connected = self.state is ConnectionState.CONNECTED
-        is_served = self.bound and not self.connector.doubt.is_certain
-        if is_served and not connected and now < self.signs.doubtful_at:
+        is_served = self.bound and not self.connector.doubt.is_unresponsive
+        if is_served and not connected and now < self.signs.at_risk_at:
             session.announced = True
             cause = f"session {session.id} at {self.connector.address}"
             self._change(ConnectionState.CONNECTED, cause)
@@ -593,14 +593,14 @@ class SessionClient:
         if self.state is ConnectionState.CONNECTED:
             self._change(ConnectionState.SUSPENDED, cause)
 
-    def leisure(self, now: float) -> float:
+    def freshness(self, now: float) -> float:
         """Return how recently the session was renewed, from 1 (now) to 0 (keep-alive due)."""
-        return self.signs.leisure(now)
+        return self.signs.freshness(now)
 
     @property
-    def doubtful_at(self) -> float:
+    def at_risk_at(self) -> float:
         """When the session needs the rest of its timeout to find another server."""
-        return self.signs.doubtful_at
+        return self.signs.at_risk_at
 
     @property
     def urgent_until(self) -> float:
@@ -610,7 +610,7 @@ class SessionClient:
         return signs.alive_at + signs.timeout_s * 4 / 3 if is_timed else -NEVER
 
     def _change(self, state: ConnectionState, cause: str, index: int = 0) -> None:
-        self.look()
+        self.reschedule()
         self.state = state
         self._effects.notices.append(StateChange(state, cause, self.session.id, index))
 
@@ -625,7 +625,7 @@ class SessionClient:
                 latency_s = self.connector.addresses.latency_s = now - sent_at
                 if number & PROBE:
                     self.pipeline.probed(min(latency_s, BASE_SHARE_MAX * self.signs.timeout_s))
-            self._serves(now)
+            self._on_quorum_response(now)
 
     def _on_fleet_size(self, sessions: int) -> None:
         if sessions != self.connector.addresses.sessions:
@@ -639,12 +639,12 @@ class SessionClient:
         self._refusals = 0
         if not self.session.announced:  # an answer may be a grant, so the deadline applies now
             self.session.announced = True
-            self.look()
+            self.reschedule()
         sent_at = self.pipeline.answered(now)
         if sent_at is not None:
             self.signs.acknowledged(sent_at)
             self.connector.addresses.latency_s = now - sent_at
-        self._serves(now)
+        self._on_quorum_response(now)
         if gone is not None:
             self._on_session_ended(now, [self.session.id, str(gone), fields[1]])
 
@@ -657,7 +657,7 @@ class SessionClient:
             # sequence numbers, and are resent on a new connection.
             reason = f"refused what was sent again: {message}"
             self.connector.drop(self.connector.number, reason, now)
-        elif not self._owes:
+        elif not self._awaits_response:
             self.connector.doubt.settled()
 
     def _on_read_results(self, now: float, fields: list[Any]) -> None:
@@ -668,27 +668,27 @@ class SessionClient:
             # This may be the tail of a long response from a server that has since lost its quorum.
             is_confirmed = False
         if is_confirmed:
-            self._serves(now)
-        elif not self._owes:
+            self._on_quorum_response(now)
+        elif not self._awaits_response:
             self.connector.doubt.settled()
 
     @property
-    def _owes(self) -> bool:
+    def _awaits_response(self) -> bool:
         """Whether a response from the current server is outstanding."""
-        waits = self.pipeline.in_flight or self.reads.asked or self.signs.is_waiting
+        waits = self.pipeline.in_flight or self.reads.in_flight or self.signs.is_waiting
         return bool(waits) or not self.bound
 
-    def _serves(self, now: float) -> None:
+    def _on_quorum_response(self, now: float) -> None:
         """Handle a response that shows that the server reaches a quorum."""
-        if self.connector.doubt.is_certain:
-            self.look()
-        self.connector.serves(now, owes=self._owes)
+        if self.connector.doubt.is_unresponsive:
+            self.reschedule()
+        self.connector.record_quorum(now, is_pending=self._awaits_response)
         if self.state is not ConnectionState.CONNECTED:
-            self._look_alive(now)
+            self._announce_if_connected(now)
 
     def _on_events(self, now: float, fields: list[Any]) -> None:
         if self.bound:
             count, size_bytes = self.traffic.take_events(fields[0], self._effects)
             self.signs.received_events(count, size_bytes)
             if count:
-                self._is_sending(now)
+                self._on_data_arriving(now)

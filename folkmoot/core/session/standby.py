@@ -28,10 +28,10 @@ class Standby:
         """When to attempt a connection."""
         return self._next_at if self.peer is None else NEVER
 
-    def plan(self, present: Peer, now: float) -> None:
-        """Decide whether the session, which is now on `present`, needs a standby."""
+    def plan(self, current: Peer, now: float) -> None:
+        """Decide whether the session, which is now on `current`, needs a standby."""
         self._backoff, self._next_at = 1, NEVER
-        if self._addresses.needs_standby(present):
+        if self._addresses.needs_standby(current):
             self._next_at = now + self._addresses.standby_delay_s()
 
     def postpone(self, now: float) -> None:

@@ -81,12 +81,12 @@ class Traffic:
         self.seen_index = 0
         """The highest log index seen in any response or event."""
 
-    def keep_to(self, limits: LimitsConfig, effects: SessionEffects) -> None:
+    def apply_limits(self, limits: LimitsConfig, effects: SessionEffects) -> None:
         """Apply the servers' limits, and fail the queued operations that are now too large."""
         before, self.limits = self.limits, limits
-        self.pipeline.keep_to(limits, self._frame_bytes)
-        self.reads.keep_to(limits, self._frame_bytes)
-        self.refuse_too_many(self.pipeline.waiting_together(), effects)
+        self.pipeline.apply_limits(limits, self._frame_bytes)
+        self.reads.apply_limits(limits, self._frame_bytes)
+        self.fail_oversized(self.pipeline.queued_transactions(), effects)
         if limits.frame_bytes_max >= before.frame_bytes_max:
             return
         for command in list(self.pipeline.outbox.values()):
@@ -99,21 +99,19 @@ class Traffic:
                 self.reads.withdraw(query)
                 finish(query, error, effects)
 
-    def refuse_too_many(
-        self, waiting: Iterable[Sequence[Command]], effects: SessionEffects
-    ) -> None:
+    def fail_oversized(self, waiting: Iterable[Sequence[Command]], effects: SessionEffects) -> None:
         """Fail each of these transactions with TooLarge if it does not fit into one frame."""
         limits = self.limits
-        most = min(limits.session_window, limits.frame_operations_max)
+        count_max = min(limits.session_window, limits.frame_operations_max)
         bytes_max = limits.frame_bytes_max - _FRAME_OVERHEAD_BYTES
         for commands in waiting:
             size_bytes = 0
             for one in commands:
                 size_bytes += len(one.body) + one.surplus + one.target.head_bytes_max
-            if len(commands) > most or size_bytes > bytes_max:
+            if len(commands) > count_max or size_bytes > bytes_max:
                 error = TooLarge(
                     f"{len(commands) - 1} commands of {size_bytes} bytes at once: a frame takes "
-                    f"{most - 1}, and {bytes_max} bytes"
+                    f"{count_max - 1}, and {bytes_max} bytes"
                 )
                 self.pipeline.withdraw(commands[0])
                 for command in commands:
@@ -174,9 +172,9 @@ class Traffic:
         pipeline = self.pipeline
         return self.reads.take_frames(pipeline.sent, pipeline.last_sequence, self.seen_index)
 
-    def repeat_commands(self, session_id: int) -> list[bytes]:
+    def resend_commands(self, session_id: int) -> list[bytes]:
         """Build frames that resend unanswered commands, as far as the window allows."""
-        return self.pipeline.repeat_frames(session_id, self.events.last)
+        return self.pipeline.resend_frames(session_id, self.events.last)
 
     # Receiving
 
@@ -224,7 +222,7 @@ class Traffic:
         self, commands: list[Command], codecs: dict[Target, str], effects: SessionEffects
     ) -> None:
         """Put commands back in their places, and convert all unsent values for these targets."""
-        self.reads.repeat_behind(commands[0].number)
+        self.reads.requeue_after(commands[0].number)
         self.pipeline.take_back(commands)
         for command in list(self.pipeline.outbox.values()):
             is_affected = command.target in codecs and command.number in self.pipeline.outbox
@@ -239,7 +237,7 @@ class Traffic:
                     self.pipeline.withdraw(command)
                     for one in command.together or (command,):
                         finish(one, error, effects)
-        self.refuse_too_many(self.pipeline.waiting_together(), effects)
+        self.fail_oversized(self.pipeline.queued_transactions(), effects)
 
     def refused(
         self, first: int, code: str, message: str, now: float, effects: SessionEffects
@@ -266,19 +264,19 @@ class Traffic:
             self._resend_as(freed, codecs, effects)
             return again
         if code == StorageFull.code:
-            kept = [command for command in freed if command.sequence > end]
-            freed = freed[: len(freed) - len(kept)]
+            requeued = [command for command in freed if command.sequence > end]
+            freed = freed[: len(freed) - len(requeued)]
         elif code == FINISHING:
-            kept, freed = freed, []
+            requeued, freed = freed, []
             self.pipeline.paused_until = now + PAUSE_S
         else:
-            kept = [command for command in freed if command.keeps_place]
+            requeued = [command for command in freed if command.keeps_place]
             freed = [command for command in freed if not command.keeps_place]
-            if kept:
+            if requeued:
                 self.pipeline.paused_until = now + PAUSE_S
-        if kept:
-            self.reads.repeat_behind(kept[0].number)
-            self.pipeline.take_back(kept)
+        if requeued:
+            self.reads.requeue_after(requeued[0].number)
+            self.pipeline.take_back(requeued)
         for command in freed:
             finish(command, from_wire(code, message), effects)
         return again
@@ -357,7 +355,7 @@ class Sender:
     def ask(self, now: float, frame_type: FrameType, *fields: object) -> None:
         """Send a request, and start the failure detector's timer for its response."""
         self.send([encode(frame_type, *fields)])
-        self._connector.doubt.owe(now)
+        self._connector.doubt.expect_response(now)
 
     def send_waiting(self, session_id: int, now: float) -> None:
         """Send the queued commands and reads, and a keep-alive if one is due."""
@@ -365,9 +363,9 @@ class Sender:
         pipeline = traffic.pipeline
         if pipeline.sent_sequence < pipeline.last_sequence:
             # The session was just resumed, so the server is known to be responsive.
-            self.send(traffic.repeat_commands(session_id))
-            doubt.owe(now)
-        if pipeline.outbox and not doubt.is_certain:
+            self.send(traffic.resend_commands(session_id))
+            doubt.expect_response(now)
+        if pipeline.outbox and not doubt.is_unresponsive:
             if pipeline.is_probe_due:
                 pipeline.is_probe_due = False
                 self._send_keep_alive(session_id, now, PROBE)
@@ -380,12 +378,12 @@ class Sender:
                 # because the server may be holding that command back.
                 if is_first_in_line:
                     signs.sent()
-                doubt.owe(now)
+                doubt.expect_response(now)
         if now >= signs.due_at:
             self._send_keep_alive(session_id, now)
-        if traffic.reads.queued and not doubt.is_certain:
+        if traffic.reads.queued and not doubt.is_unresponsive:
             self.send(traffic.take_reads())
-            doubt.owe(now)
+            doubt.expect_response(now)
 
     def _send_keep_alive(self, session_id: int, now: float, flags: int = 0) -> None:
         number = self._signs.number_keep_alive(now) | flags

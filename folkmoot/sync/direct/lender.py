@@ -67,7 +67,7 @@ class Lane:
             return False
         if not is_idle(client.core) or _needs_loop(client):
             return False
-        connection = client._attachments._by_number.get(client.core.connector.number)
+        connection = client._connections._by_number.get(client.core.connector.number)
         link = None if connection is None else connection.link
         descriptor = link.idle_descriptor() if isinstance(link, ProtocolLink) else None
         if descriptor is None or (handles := self._lender.handles()) is None:

@@ -265,7 +265,7 @@ class Rig:
 
         def run():
             function()
-            self.client.core.look()
+            self.client.core.reschedule()
             self.client._wakeup.set()
 
         thread.evaluate(run)

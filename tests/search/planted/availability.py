@@ -19,5 +19,5 @@ def links_never_probed(self: LinkMonitor, now: float, *, can_probe: bool = True)
 @plants(Doubt, "ask")
 def client_stays_with_a_silent_server(self: Doubt, now: float) -> bool:
     """A client keeps asking its server whether it serves, and never tries another."""
-    self.is_asked = False
+    self.is_test_sent = False
     return _ask(self, now)

@@ -322,7 +322,7 @@ class Program:
                 client.core.deadline_passed(client.now())
                 client._take_turn()
             elif fault == "disconnect":
-                for connection in list(client._attachments._by_number.values()):
+                for connection in list(client._connections._by_number.values()):
                     if connection.link is not None:
                         connection.link.abort("a fault")
 

@@ -151,7 +151,7 @@ class SimClient:
     def is_stranded(self) -> bool:
         """Whether all servers went elsewhere while it was away, so that nobody could tell it."""
         world, addresses = self.world, self.core.connector.addresses
-        known = {*addresses.cluster.given, *addresses._told}
+        known = {*addresses.cluster.given, *addresses._advertised}
         present = [one.config.member().client_address for one in world.members.values()]
         return known.isdisjoint(present) and all(
             world.first_used_at[address] > self._served_at - TOLD_S for address in present
@@ -230,7 +230,7 @@ class SimClient:
 
 def _make_greedy(pipeline: Pipeline) -> None:
     """Let a client send more at once than the servers have said that they take."""
-    keep_to, repeat_frames = pipeline.keep_to, pipeline.repeat_frames
+    keep_to, repeat_frames = pipeline.apply_limits, pipeline.resend_frames
 
     def keep_to_more(limits: LimitsConfig, frame_bytes: int) -> None:
         keep_to(limits, frame_bytes)
@@ -244,5 +244,5 @@ def _make_greedy(pipeline: Pipeline) -> None:
         pipeline.frame_operations = usual
         return frames
 
-    pipeline.keep_to = keep_to_more  # type: ignore[method-assign]
-    pipeline.repeat_frames = repeat_in_frames_that_fit  # type: ignore[method-assign]
+    pipeline.apply_limits = keep_to_more  # type: ignore[method-assign]
+    pipeline.resend_frames = repeat_in_frames_that_fit  # type: ignore[method-assign]

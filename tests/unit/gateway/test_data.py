@@ -245,7 +245,7 @@ async def test_outage_is_reported_truthfully(node, monkeypatch):
     async with running(node.client_address, timeout_s=0.2) as api:
         await api.cluster.wait_ready()
         with monkeypatch.context() as patch:
-            patch.setattr(type(api.cluster.client._attachments), "send", lambda *_: None)
+            patch.setattr(type(api.cluster.client._connections), "send", lambda *_: None)
             assert problem(await api.do("POST counters/c/add")) == (
                 504,
                 "outcome_unknown",

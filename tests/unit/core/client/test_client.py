@@ -334,7 +334,7 @@ async def test_bug_k8_cancelled_after_sending_keeps_its_place_and_drops_the_answ
             tasks.cancel_scope.cancel()
         server.release()
         assert (await resource.command("add", 1))[0] == 3
-        assert not client.core.reads.asked
+        assert not client.core.reads.in_flight
 
 
 async def test_bug_k8_cancelled_at_every_turn_in_between() -> None:
@@ -584,7 +584,7 @@ async def test_a_fork_that_leaves_the_client_sends_nothing() -> None:
     async with in_memory() as (server, near):
         async with Client(server.addresses, near) as client:
             await client.wait_ready()
-            client._home.forked()
+            client._owner.forked()
         for _ in range(20):
             await anyio.lowlevel.checkpoint()
         assert FrameType.CLOSE_SESSION not in server.received

@@ -56,12 +56,12 @@ def test_only_a_new_round_waits_and_the_wait_grows_slower_where_nobody_listens(
 def test_the_wait_keeps_its_bound_however_long_an_outage_lasts() -> None:
     addresses = addresses_of()
     fail(addresses, 1100, connects=True)  # 2 ** 1100 is no float
-    assert (addresses.next_at, addresses.patience_s) == (101.0, 2.0)
+    assert (addresses.next_at, addresses.step_timeout_s) == (101.0, 2.0)
 
 
 def test_a_round_has_one_told_address_and_each_gets_its_turn() -> None:
     addresses = addresses_of("ab")
-    addresses.unsettled(served(addresses, members=list("bxyz")), 10.0, 0.0)
+    addresses.begin_search(served(addresses, members=list("bxyz")), 10.0, 0.0)
     assert fail(addresses, 12) == "bxa" + "aby" + "abz" + "abx"
 
 
@@ -71,17 +71,17 @@ def test_in_every_other_round_the_told_address_is_the_leader() -> None:
     """
     addresses = addresses_of("a")
     present = served(addresses, members=list("wxyz"))
-    addresses.told_leader(present, 10.0, 2, "z")
-    addresses.unsettled(present, 10.0, 0.0)
+    addresses.update_leader(present, 10.0, 2, "z")
+    addresses.begin_search(present, 10.0, 0.0)
     assert fail(addresses, 14).replace("a", "") == "zwzxzyz"
 
 
 def test_a_told_address_that_has_served_meanwhile_does_not_come_twice_in_a_round() -> None:
     addresses = addresses_of("a")
     present = served(addresses, members=list("xyz"))
-    addresses.unsettled(present, 10.0, 0.0)
+    addresses.begin_search(present, 10.0, 0.0)
     assert fail(addresses, 2) == "xa"
-    addresses.told_leader(present, 10.0, 2, "y")
+    addresses.update_leader(present, 10.0, 2, "y")
     leader = welcome(addresses, addresses.to_leader(present), members=list("axz"))
     addresses.ready(leader, 10.0)
     assert fail(addresses, 6) == "ayxayz"
@@ -90,7 +90,7 @@ def test_a_told_address_that_has_served_meanwhile_does_not_come_twice_in_a_round
 @pytest.mark.parametrize(("length", "is_tried"), [(0, False), (1, True), (300, True), (301, False)])
 def test_what_is_told_and_cannot_be_an_address_is_not_tried(length: int, is_tried: bool) -> None:
     addresses = addresses_of()
-    addresses.unsettled(served(addresses, members=["x" * length]), 10.0, 0.0)
+    addresses.begin_search(served(addresses, members=["x" * length]), 10.0, 0.0)
     assert ("x" * length in [addresses.next().address for _ in range(4)]) == is_tried
 
 
@@ -101,7 +101,7 @@ def test_a_told_address_is_forgotten_for_newer_ones_and_not_for_one_that_is_told
     addresses = addresses_of()
     present = served(addresses, members=["x"])
     for number in range(40):
-        addresses.told_members(present, [str(number % different)])
+        addresses.update_members(present, [str(number % different)])
     assert ("x" in fail(addresses, 100)) == is_kept
 
 
@@ -111,7 +111,7 @@ def test_members_are_refused_if_any_is_no_text() -> None:
 
 
 @pytest.mark.parametrize(
-    ("sessions", "share", "leisure", "wait_s"),
+    ("sessions", "share", "freshness", "wait_s"),
     [
         (256, 1.0, 1.0, 0.0),
         (256 + 2048, 1.0, 1.0, 0.5),
@@ -121,30 +121,30 @@ def test_members_are_refused_if_any_is_no_text() -> None:
     ],
 )
 def test_of_a_crowd_that_loses_its_server_who_has_least_time_comes_back_first(
-    sessions: int, share: float, leisure: float, wait_s: float
+    sessions: int, share: float, freshness: float, wait_s: float
 ) -> None:
     addresses = addresses_of("ab", share)
-    addresses.failed(served(addresses, sessions=sessions), "reset", 10.0, leisure)
+    addresses.failed(served(addresses, sessions=sessions), "reset", 10.0, freshness)
     assert addresses.next_at == 10.0 + wait_s
 
 
 def test_address_that_has_only_failed_is_tried_after_the_others() -> None:
     addresses = addresses_of("abc")
     assert fail(addresses) == "a"
-    addresses.unsettled(served(addresses, members=list("ac")), 100.0, 0.0)
+    addresses.begin_search(served(addresses, members=list("ac")), 100.0, 0.0)
     assert fail(addresses, 3) == "cab"
 
 
 def test_silent_advertised_address_postpones_the_others_during_failover() -> None:
     addresses = addresses_of("a")
     addresses.failed(served(addresses, members=list("xy")), "reset", 10.0)
-    tried, patience_s = "", set()
+    tried, step_timeout_s = "", set()
     while (peer := addresses.next()).address != "y":
         tried += peer.address
-        patience_s.add(addresses.patience_s)
+        step_timeout_s.add(addresses.step_timeout_s)
         peer.is_connected = peer.address == "a"
         addresses.failed(peer, "down", addresses.next_at + (0 if peer.is_connected else 0.5))
-    assert (tried, patience_s) == ("ax" + "a" * 9, {0.5})
+    assert (tried, step_timeout_s) == ("ax" + "a" * 9, {0.5})
     assert addresses.next_at < 12.0
 
 
@@ -152,49 +152,55 @@ def test_silent_advertised_address_postpones_the_others_during_failover() -> Non
 
 
 @pytest.mark.parametrize(
-    ("timeout_s", "share", "doubt_s"), [(60, 0.0, 1.0), (60, 1.0, 1.25), (2.5, 0.0, 0.5)]
+    ("timeout_s", "share", "response_timeout_s"), [(60, 0.0, 1.0), (60, 1.0, 1.25), (2.5, 0.0, 0.5)]
 )
 def test_a_server_is_trusted_for_about_a_second_and_less_where_sessions_are_short(
-    timeout_s: float, share: float, doubt_s: float
+    timeout_s: float, share: float, response_timeout_s: float
 ) -> None:
-    assert addresses_of(share=share, session_timeout_s=timeout_s).doubt_s == doubt_s
+    assert (
+        addresses_of(share=share, session_timeout_s=timeout_s).response_timeout_s
+        == response_timeout_s
+    )
 
 
 @pytest.mark.parametrize(
-    ("sessions", "patience_s"), [(10, 0.5), ("many", 0.5), (1024, 1.0), (4096, 4.0), (10**5, 12.0)]
+    ("sessions", "step_timeout_s"),
+    [(10, 0.5), ("many", 0.5), (1024, 1.0), (4096, 4.0), (10**5, 12.0)],
 )
 def test_a_server_has_time_to_greet_all_other_clients_first(
-    sessions: object, patience_s: float
+    sessions: object, step_timeout_s: float
 ) -> None:
     addresses = addresses_of(session_timeout_s=60)
     served(addresses, sessions=sessions)
-    assert addresses.patience_s == patience_s
+    assert addresses.step_timeout_s == step_timeout_s
 
 
 def test_patience_doubles_with_each_server_that_is_too_busy_to_greet_until_one_serves() -> None:
     addresses = addresses_of("abcde", connect_timeout_s=60)
     fail(addresses)
-    assert addresses.patience_s == 0.5, "one that does not listen is not busy"
+    assert addresses.step_timeout_s == 0.5, "one that does not listen is not busy"
     fail(addresses, 2, connects=True)
-    assert addresses.patience_s == 2.0
+    assert addresses.step_timeout_s == 2.0
     served(addresses)
-    assert addresses.patience_s == 0.5
+    assert addresses.step_timeout_s == 0.5
 
 
 def test_patience_doubles_with_a_server_that_is_given_up_before_it_gave_the_session() -> None:
     addresses = addresses_of("ab")
-    addresses.unsettled(welcome(addresses, addresses.next()), 10.0, 0.0)
-    assert addresses.patience_s == 1.0
+    addresses.begin_search(welcome(addresses, addresses.next()), 10.0, 0.0)
+    assert addresses.step_timeout_s == 1.0
 
 
-@pytest.mark.parametrize(("lasted_s", "patience_s"), [(0.99, 1.0), (1.0, 0.5)])
+@pytest.mark.parametrize(("lasted_s", "step_timeout_s"), [(0.99, 1.0), (1.0, 0.5)])
 def test_failed_rounds_are_forgotten_once_a_connection_has_lasted_a_second(
-    lasted_s: float, patience_s: float
+    lasted_s: float, step_timeout_s: float
 ) -> None:
     addresses = addresses_of()
     fail(addresses)
-    addresses.unsettled(served(addresses, sessions=512), lasted_s, 0.0)  # a crowd always backs off
-    assert addresses.patience_s == patience_s
+    addresses.begin_search(
+        served(addresses, sessions=512), lasted_s, 0.0
+    )  # a crowd always backs off
+    assert addresses.step_timeout_s == step_timeout_s
 
 
 # the leader
@@ -203,7 +209,7 @@ def test_failed_rounds_are_forgotten_once_a_connection_has_lasted_a_second(
 def following(addresses: Addresses, **told: Any) -> Peer:
     """A server that carries the session and says, at time 0.5, that node 2 leads."""
     present = served(addresses, **told)
-    addresses.told_leader(present, 0.5, 2, "l")
+    addresses.update_leader(present, 0.5, 2, "l")
     return present
 
 
@@ -221,7 +227,7 @@ def test_a_client_stays_unless_it_prefers_a_leader_that_is_known_to_be_elsewhere
 ) -> None:
     addresses = addresses_of(prefer_leader=prefers)
     present = served(addresses)
-    addresses.told_leader(present, 0.0, leader, address)
+    addresses.update_leader(present, 0.0, leader, address)
     assert addresses.leader_at(present) == NEVER
 
 
@@ -233,15 +239,15 @@ def test_a_crowd_goes_to_a_new_leader_only_after_a_timeout_and_then_slowly(
 ) -> None:
     addresses = addresses_of(session_timeout_s=timeout_s)
     present = following(addresses, sessions=sessions)
-    addresses.told_leader(present, 10.0, 1, "m")
+    addresses.update_leader(present, 10.0, 1, "m")
     assert addresses.leader_at(present) == 10.0 + wait_s
 
 
 def test_to_hear_of_the_same_leader_again_does_not_put_the_move_off() -> None:
     addresses = addresses_of()
     present = following(addresses)
-    addresses.told_leader(present, 10.0, 0, "")
-    addresses.told_leader(present, 11.0, 2, "l")
+    addresses.update_leader(present, 10.0, 0, "")
+    addresses.update_leader(present, 11.0, 2, "l")
     assert addresses.leader_at(present) == 0.5
 
 
@@ -251,7 +257,7 @@ def test_a_leader_that_fails_is_avoided_twice_as_long_each_time_up_to_minutes() 
     for length_s in (1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300):
         addresses.failed(addresses.to_leader(present), "down", 10.0)
         assert addresses.leader_at(present) == 10.0 + length_s * 1.25
-    assert addresses.patience_s == 0.5, "that is no failed round: the client is served"
+    assert addresses.step_timeout_s == 0.5, "that is no failed round: the client is served"
 
 
 def test_a_leader_that_has_served_is_not_avoided_even_when_that_connection_is_lost() -> None:
@@ -269,7 +275,7 @@ def test_a_bounded_number_of_leaders_is_avoided(others: int, is_avoided: bool) -
     addresses = addresses_of()
     present = following(addresses)
     for node_id in range(2, 3 + others):
-        addresses.failed(Peer(1, "l", leads=node_id), "down", 10.0)
+        addresses.failed(Peer(1, "l", expected_leader=node_id), "down", 10.0)
     assert (addresses.leader_at(present) > 10.0) == is_avoided
 
 
@@ -299,7 +305,7 @@ def test_a_client_ends_when_most_of_the_given_addresses_deny_it(
     addresses = addresses_of(given)
     for address in denying:
         addresses.refused(Peer(1, address), PermissionDenied("unknown token"))
-    assert isinstance(addresses.why_to_end(), PermissionDenied) == ends
+    assert isinstance(addresses.fatal_error(), PermissionDenied) == ends
 
 
 def test_denials_count_anew_once_the_client_was_served() -> None:
@@ -307,7 +313,7 @@ def test_denials_count_anew_once_the_client_was_served() -> None:
     addresses.refused(Peer(1, "b"), PermissionDenied("unknown token"))
     served(addresses)
     addresses.refused(Peer(2, "c"), PermissionDenied("unknown token"))
-    assert addresses.why_to_end() is None
+    assert addresses.fatal_error() is None
 
 
 # what is said of them
@@ -350,13 +356,13 @@ def test_parallel_attempts_are_further_apart_with_many_sessions_or_high_latency(
 
 
 @pytest.mark.parametrize(
-    ("sessions", "now", "patience_s"), [(256, 102.0, 0.5), (257, 102.0, 1), (256, 103.0, 1)]
+    ("sessions", "now", "step_timeout_s"), [(256, 102.0, 0.5), (257, 102.0, 1), (256, 103.0, 1)]
 )
-def test_failover_briefly_suspends_the_backoff_of_a_small_fleet(sessions, now, patience_s):
+def test_failover_briefly_suspends_the_backoff_of_a_small_fleet(sessions, now, step_timeout_s):
     addresses = addresses_of()
-    addresses.unsettled(served(addresses, sessions=sessions), 100.0, 0.0)
-    addresses.unsettled(addresses.next(), now, 0.0)
-    assert addresses.patience_s == patience_s
+    addresses.begin_search(served(addresses, sessions=sessions), 100.0, 0.0)
+    addresses.begin_search(addresses.next(), now, 0.0)
+    assert addresses.step_timeout_s == step_timeout_s
 
 
 def follows_referral(addresses: Addresses, now: float) -> bool:
@@ -367,8 +373,8 @@ def follows_referral(addresses: Addresses, now: float) -> bool:
 def after_silence(silent_s: float) -> tuple[Addresses, Peer]:
     """Failover began at time 100, and an advertised address was silent for this long."""
     addresses, silent = addresses_of(), Peer(9, "b", due_at=100.0)
-    addresses.unsettled(served(addresses, members=["b"]), 100.0, 0.0)
-    addresses.unsettled(silent, 100.0 + silent_s, 0.0)
+    addresses.begin_search(served(addresses, members=["b"]), 100.0, 0.0)
+    addresses.begin_search(silent, 100.0 + silent_s, 0.0)
     return addresses, silent
 
 
@@ -396,7 +402,7 @@ def test_each_outage_tries_current_members_before_former_ones():
     addresses = addresses_of("a")
     peer = served(addresses, members=list("pqr"))
     for _ in range(2):
-        addresses.told_members(peer, ["x", "y"])
+        addresses.update_members(peer, ["x", "y"])
         addresses.ready(peer, 99.0)
         addresses.failed(peer, "reset", 100.0)
         assert fail(addresses, 4).replace("a", "") == "xy"
@@ -404,6 +410,6 @@ def test_each_outage_tries_current_members_before_former_ones():
 
 def test_a_silent_advertised_address_does_not_come_twice_in_a_round():
     addresses = addresses_of("a")
-    addresses.unsettled(served(addresses, members=list("xyz")), 10.0, 0.0)
-    addresses.unsettled(Peer(9, "y"), 20.0, 0.0)
+    addresses.begin_search(served(addresses, members=list("xyz")), 10.0, 0.0)
+    addresses.begin_search(Peer(9, "y"), 20.0, 0.0)
     assert fail(addresses, 3) == "azy"

@@ -126,7 +126,7 @@ def test_the_clients_of_a_cluster_do_not_go_to_a_new_leader_all_at_once() -> Non
         addresses = Addresses(TWO, ClientConfig(), random.Random(seed))
         peer = addresses.next()
         addresses.welcomed(peer, 10.0, PROTOCOL_VERSION, b"cluster", 1, 1, "a:1", {})
-        addresses.told_leader(peer, 10.0, 2, "b:1")
+        addresses.update_leader(peer, 10.0, 2, "b:1")
         delays.append(addresses.leader_at(peer) - 10.0)
     assert max(delays) <= 1.0
     assert max(delays) - min(delays) > 0.8
@@ -145,7 +145,7 @@ def test_thousands_go_to_a_new_leader_once_no_session_is_in_danger_any_more() ->
     delays = []
     for seed in range(50):
         addresses, peer = in_a_crowd(seed)
-        addresses.told_leader(peer, 20.0, 2, "b:1")
+        addresses.update_leader(peer, 20.0, 2, "b:1")
         delays.append(addresses.leader_at(peer) - 20.0)
     assert min(delays) >= 5.0
     assert 15.0 < max(delays) <= 21.0
@@ -153,10 +153,10 @@ def test_thousands_go_to_a_new_leader_once_no_session_is_in_danger_any_more() ->
 
 def test_thousands_who_lose_their_server_come_to_another_within_a_second_not_in_a_moment() -> None:
     delays: dict[float, list[float]] = {0.0: [], 1.0: []}
-    for leisure, found in delays.items():
+    for freshness, found in delays.items():
         for seed in range(50):
             addresses, peer = in_a_crowd(seed)
-            addresses.failed(peer, "reset", 20.0, leisure)
+            addresses.failed(peer, "reset", 20.0, freshness)
             found.append(addresses.next_at - 20.0)
     assert min(delays[0.0]) < 0.1
     assert 0.8 < max(delays[1.0]) < 1.0
@@ -166,13 +166,13 @@ def test_thousands_who_lose_their_server_come_to_another_within_a_second_not_in_
 def test_a_server_that_lets_clients_connect_and_is_slow_to_greet_them_is_given_more_time() -> None:
     """Reproduces clients that gave up every half second, and so kept the server from greeting."""
     addresses, peer = in_a_crowd(1)
-    assert addresses.patience_s == 1.0
+    assert addresses.step_timeout_s == 1.0
     addresses = Addresses(TWO, ClientConfig(), random.Random(1))
     found = []
     for _ in range(4):
         peer = addresses.next()
         peer.is_connected = True
-        found.append(addresses.patience_s)
+        found.append(addresses.step_timeout_s)
         addresses.failed(peer, "no answer", 10.0)
     assert found == [0.5, 1.0, 2.0, 2.0]
 
@@ -814,7 +814,7 @@ def test_once_a_cluster_has_moved_the_addresses_that_were_given_are_tried_in_tur
     moved = Peer(9, "x:1")
     addresses.welcomed(moved, 2.0, PROTOCOL_VERSION, b"cluster", 4, 4, "", told)
     addresses.ready(moved, 2.0)
-    addresses.unsettled(moved, 5.0, 0.0)
+    addresses.begin_search(moved, 5.0, 0.0)
     tried = [addresses.next().address for _ in range(40)]
     assert tried.count("x:1") == 20
     assert {*tried} == {"a:1", "b:1", "c:1", "x:1", "y:1"}
@@ -875,14 +875,14 @@ def searching() -> Driver:
     return client
 
 
-@pytest.mark.parametrize("is_greeted", [False, True])
-def test_the_most_advanced_trial_replaces_a_lost_connection(is_greeted):
+@pytest.mark.parametrize("is_welcomed", [False, True])
+def test_the_most_advanced_trial_replaces_a_lost_connection(is_welcomed):
     client = searching()
     connector = client.core.connector
     older, newer = connector.trials.values()
-    older.is_connected, newer.is_connected, older.node_id = True, is_greeted, int(is_greeted)
+    older.is_connected, newer.is_connected, older.node_id = True, is_welcomed, int(is_welcomed)
     client.lose()
-    assert connector.present is older
+    assert connector.current is older
     assert connector.doubt.due_at < client.now + MOST_S
 
 

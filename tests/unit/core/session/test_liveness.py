@@ -25,20 +25,20 @@ def signs_of_life() -> SignsOfLife:
 
 def test_without_a_session_no_sign_is_due_and_there_is_no_time_to_spare() -> None:
     signs = SignsOfLife(0.1, LIMITS)
-    assert (signs.due_at, signs.leisure(0.0)) == (NEVER, 0.0)
+    assert (signs.due_at, signs.freshness(0.0)) == (NEVER, 0.0)
     signs.forget()
     assert signs.due_at == NEVER
 
 
 def test_silence_makes_a_sign_due_then_overdue_then_doubtful_and_ends_before_the_timeout() -> None:
     signs = signs_of_life()
-    assert (signs.due_at, signs.doubtful_at, signs.local_deadline) == (110.0, 120.0, 127.0)
+    assert (signs.due_at, signs.at_risk_at, signs.local_deadline) == (110.0, 120.0, 127.0)
     assert (signs.is_overdue(114.9), signs.is_overdue(115.0)) == (False, True)
 
 
-@pytest.mark.parametrize(("now", "leisure"), [(99, 1), (100, 1), (105, 0.5), (110, 0), (120, 0)])
-def test_leisure_runs_out_until_the_next_sign_is_due(now: float, leisure: float) -> None:
-    assert signs_of_life().leisure(now) == leisure
+@pytest.mark.parametrize(("now", "freshness"), [(99, 1), (100, 1), (105, 0.5), (110, 0), (120, 0)])
+def test_leisure_runs_out_until_the_next_sign_is_due(now: float, freshness: float) -> None:
+    assert signs_of_life().freshness(now) == freshness
 
 
 def test_the_next_sign_is_due_a_third_of_the_timeout_after_a_keep_alive_or_a_command() -> None:
@@ -49,23 +49,23 @@ def test_the_next_sign_is_due_a_third_of_the_timeout_after_a_keep_alive_or_a_com
     assert signs.due_at == 122.0
 
 
-@pytest.mark.parametrize(("is_sign", "due_at"), [(False, 105.0), (True, 111.0)])
+@pytest.mark.parametrize(("is_heartbeat", "due_at"), [(False, 105.0), (True, 111.0)])
 def test_after_resuming_a_sign_is_due_soon_by_the_timeout_that_the_server_says(
-    is_sign: bool, due_at: float
+    is_heartbeat: bool, due_at: float
 ) -> None:
     signs = signs_of_life()
-    signs.resume(60.0, 105.0, is_sign=is_sign)
+    signs.resume(60.0, 105.0, is_heartbeat=is_heartbeat)
     assert (signs.due_at, signs.local_deadline) == (due_at, 154.0)
 
 
 def test_an_acknowledgement_of_resuming_counts_only_on_a_connection_that_resumed() -> None:
     signs = signs_of_life()
     signs.kept(RESUMED)
-    signs.asks_to_resume(105.0)
+    signs.resume_sent(105.0)
     signs.forget()
     signs.kept(RESUMED)
     assert signs.local_deadline == 127.0
-    signs.asks_to_resume(106.0)
+    signs.resume_sent(106.0)
     signs.kept(RESUMED)
     assert signs.local_deadline == 133.0
 
@@ -107,27 +107,27 @@ def test_what_came_on_a_lost_connection_makes_no_sign_due() -> None:
 def trusting() -> Doubt:
     """A server that has 8 s for an answer, and owes none."""
     doubt = Doubt()
-    doubt.trust(8.0)
+    doubt.set_limit(8.0)
     return doubt
 
 
 def test_a_silent_server_is_asked_at_half_time_and_has_the_other_half_from_then_on() -> None:
     doubt = trusting()
-    doubt.owe(100.0)
-    doubt.owe(103.0)
+    doubt.expect_response(100.0)
+    doubt.expect_response(103.0)
     assert doubt.due_at == 104.0
     assert doubt.ask(110.0)
-    assert (doubt.is_certain, doubt.due_at) == (False, 114.0)
+    assert (doubt.is_unresponsive, doubt.due_at) == (False, 114.0)
     assert not doubt.ask(114.0)
-    assert (doubt.is_certain, doubt.due_at) == (True, NEVER)
-    doubt.shown(120.0, owes=True)
-    assert (doubt.is_certain, doubt.due_at) == (False, 124.0)
+    assert (doubt.is_unresponsive, doubt.due_at) == (True, NEVER)
+    doubt.record_progress(120.0, is_pending=True)
+    assert (doubt.is_unresponsive, doubt.due_at) == (False, 124.0)
 
 
 def test_new_patience_counts_for_what_is_owed_already() -> None:
     doubt = trusting()
-    doubt.owe(100.0)
-    doubt.trust(2.0)
+    doubt.expect_response(100.0)
+    doubt.set_limit(2.0)
     assert doubt.due_at == 101.0
 
 
@@ -135,21 +135,21 @@ def test_what_is_long_puts_a_doubt_off_and_raises_none() -> None:
     doubt = trusting()
     doubt.postpone(99.0)
     assert doubt.due_at == NEVER
-    doubt.owe(100.0)
+    doubt.expect_response(100.0)
     doubt.postpone(103.0)
     assert doubt.due_at == 107.0
 
 
 def test_a_server_that_owes_nothing_else_still_owes_the_answer_to_the_question() -> None:
     doubt = trusting()
-    doubt.owe(100.0)
+    doubt.expect_response(100.0)
     doubt.settled()
     assert doubt.due_at == NEVER
-    doubt.ask_now(101.0)
+    doubt.test_now(101.0)
     assert doubt.due_at == 101.0
     doubt.ask(101.0)
     doubt.settled()
-    doubt.ask_now(102.0)
+    doubt.test_now(102.0)
     assert doubt.due_at == 105.0
 
 
@@ -160,7 +160,7 @@ def test_an_outage_is_said_soon_and_then_ever_more_rarely_down_to_every_ten_minu
     assert outage.due_at == 101.75
     for interval_s in (10, 20, 40, 80, 160, 320, 600, 600):
         now = outage.due_at
-        outage.said(now)
+        outage.warned(now)
         assert outage.due_at == now + interval_s
 
 
@@ -180,9 +180,9 @@ def test_holding_brings_the_keep_alive_forward_only_within_a_session():
 )
 def test_a_late_answer_extends_patience_in_steps_for_ten_limits(now, until, due_at):
     doubt = Doubt()
-    doubt.trust(2.0)
+    doubt.set_limit(2.0)
     doubt.ask(90.0)
     doubt.answered_late(100.0)
-    doubt.shown(100.0, owes=True)
+    doubt.record_progress(100.0, is_pending=True)
     doubt.ask(118.0)
     assert (doubt.due_at if doubt.extend(now, until) else None) == due_at

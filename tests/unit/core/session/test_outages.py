@@ -59,7 +59,7 @@ def test_attempts_overlap_and_the_first_server_to_serve_wins(is_closed):
     client.trial_welcomed()
     if not is_closed:
         client.trial_serves()
-    assert connector.present is winner
+    assert connector.current is winner
     assert len(client.disconnects) + is_closed == len(client.connecting) - 1
 
 
@@ -101,16 +101,16 @@ def begin_handshake(client, peer):
 
 
 @pytest.mark.parametrize(
-    ("dial_s", "sessions", "stagger_s", "patience_s"),
+    ("dial_s", "sessions", "stagger_s", "step_timeout_s"),
     [(0.01, 1, 0.25, 0.5), (0.2, 1, 0.8, 1.6), (0.4, 1, 1, 2), (0.01, 768, 0.75, 1.5)],
 )
-def test_a_handshake_gets_more_time_on_busy_hosts(dial_s, sessions, stagger_s, patience_s):
+def test_a_handshake_gets_more_time_on_busy_hosts(dial_s, sessions, stagger_s, step_timeout_s):
     client = searching(sessions=sessions)
     peer, trials = client.trial_peer, client.core.connector.trials
     client.wait(dial_s)
     begin_handshake(client, peer)
     assert next_attempt(client) == stagger_s
-    assert time_until(client, lambda: peer.number not in trials) == patience_s - stagger_s
+    assert time_until(client, lambda: peer.number not in trials) == step_timeout_s - stagger_s
 
 
 def test_a_handshake_ends_only_the_trials_that_are_still_dialing():
@@ -134,8 +134,8 @@ def test_a_handshake_outlives_the_lost_connection():
     next_attempt(client)
     client.lose()
     connector = client.core.connector
-    assert connector.present is peer
-    assert time_until(client, lambda: connector.doubt.is_certain) == 0.8
+    assert connector.current is peer
+    assert time_until(client, lambda: connector.doubt.is_unresponsive) == 0.8
 
 
 @pytest.mark.parametrize(("lag_s", "stagger_s"), [(0.01, 0.25), (0.1, 0.8), (0.2, 1)])

@@ -189,7 +189,7 @@ def test_only_a_given_address_leads_it_to_another_cluster() -> None:
     with pytest.raises(OtherCluster, match="mixes clusters"):
         cluster.welcomed("c", OTHER, (), is_check=False)
     cluster.welcomed("c", OTHER, [CLUSTER], is_check=False)
-    assert (cluster.met, cluster.id) == (OTHER, b""), "its successor is none other"
+    assert (cluster.seen_id, cluster.id) == (OTHER, b""), "its successor is none other"
 
 
 def test_what_was_silent_is_checked_again_for_the_next_cluster() -> None:
@@ -277,18 +277,18 @@ def test_a_client_does_not_settle_at_a_dead_members_address() -> None:
     cluster = met("a", "c")
     with pytest.raises(OtherCluster, match="c belongs to cluster 616e6f74686572"):
         cluster.welcomed("c", OTHER, (), is_check=False)
-    assert (cluster.id, cluster.why_to_end()) == (CLUSTER, None)
+    assert (cluster.id, cluster.fatal_error()) == (CLUSTER, None)
 
 
 def test_a_client_ends_only_while_another_cluster_is_at_every_address() -> None:
     cluster = met("ab", "b")
     for address in "ab":
-        assert cluster.why_to_end() is None
+        assert cluster.fatal_error() is None
         cluster.refused(address, is_check=False)
-    assert "a different cluster now answers" in str(cluster.why_to_end())
-    assert "folkmoot up --data DIR" in str(cluster.why_to_end())
+    assert "a different cluster now answers" in str(cluster.fatal_error())
+    assert "folkmoot up --data DIR" in str(cluster.fatal_error())
     cluster.welcomed("a", CLUSTER, (), is_check=False)
-    assert cluster.why_to_end() is None
+    assert cluster.fatal_error() is None
 
 
 def test_the_successor_of_a_cluster_is_the_clients_own_from_then_on() -> None:
@@ -297,7 +297,7 @@ def test_the_successor_of_a_cluster_is_the_clients_own_from_then_on() -> None:
     cluster.welcomed("b", OTHER, [CLUSTER], is_check=False)
     assert cluster.id == OTHER
     cluster.refused("b", is_check=False)
-    assert cluster.why_to_end() is None, "what refused the old one may well be of the new one"
+    assert cluster.fatal_error() is None, "what refused the old one may well be of the new one"
 
 
 @pytest.mark.parametrize(

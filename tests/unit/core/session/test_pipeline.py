@@ -69,7 +69,7 @@ def test_frames_are_filled_and_part_nothing_that_is_together_also_when_sent_agai
     pipeline = pipeline_of(**settings)
     assert send(pipeline, words) == frames
     pipeline.resume()
-    assert spelled(pipeline.repeat_frames(7, 0)) == frames
+    assert spelled(pipeline.resend_frames(7, 0)) == frames
 
 
 def test_a_command_of_many_parts_counts_by_them_and_any_other_by_its_bytes() -> None:
@@ -117,10 +117,10 @@ def test_each_command_that_is_taken_along_learns_the_id_of_its_resource() -> Non
 def test_each_group_that_waits_is_listed_once() -> None:
     pipeline, groups = pipeline_of(), [commands("ab"), commands("cde")]
     pipeline.issue_together(groups[0])
-    assert pipeline.waiting_together() == groups[:1]
+    assert pipeline.queued_transactions() == groups[:1]
     issue(pipeline, "x")
     pipeline.issue_together(groups[1])
-    assert (pipeline.waiting_together(), pipeline.issued) == (groups, 6)
+    assert (pipeline.queued_transactions(), pipeline.issued) == (groups, 6)
 
 
 def test_a_command_that_was_never_issued_withdraws_no_other() -> None:
@@ -133,12 +133,12 @@ def test_a_command_that_was_never_issued_withdraws_no_other() -> None:
 def test_what_is_sent_again_keeps_to_a_smaller_window_and_goes_before_anything_new() -> None:
     pipeline = pipeline_of()
     send(pipeline, "a b c")
-    pipeline.keep_to(LimitsConfig(session_window=2), MUCH)
+    pipeline.apply_limits(LimitsConfig(session_window=2), MUCH)
     pipeline.resume()
-    assert spelled(pipeline.repeat_frames(7, 0)) == ["ab"]
+    assert spelled(pipeline.resend_frames(7, 0)) == ["ab"]
     answer(pipeline, 2)
     assert send(pipeline, "d") == []
-    assert spelled(pipeline.repeat_frames(7, 0)) + send(pipeline) == ["c", "d"]
+    assert spelled(pipeline.resend_frames(7, 0)) + send(pipeline) == ["c", "d"]
 
 
 # answers
@@ -305,7 +305,7 @@ def test_a_refusal_does_not_pass_over_what_is_still_to_be_sent_again() -> None:
     send(pipeline, "a b")
     pipeline.resume()
     assert pipeline.refused(1) == ([], True)
-    assert spelled(pipeline.repeat_frames(7, 0)) == ["ab"]
+    assert spelled(pipeline.resend_frames(7, 0)) == ["ab"]
 
 
 def test_what_is_taken_back_leaves_again_unchanged_and_before_what_waits() -> None:

@@ -43,7 +43,7 @@ def test_one_request_may_be_answered_in_several_frames() -> None:
     assert str(done[2].error) == "no"
     reads.repeat()
     assert len(reads.queued) == 1, "only the last one is asked again on another connection"
-    assert reads.asked_bytes == 0
+    assert reads.flight_bytes == 0
 
 
 @pytest.mark.parametrize("count", [0, 6])
@@ -59,7 +59,7 @@ def test_a_client_asks_no_more_at_once_than_half_of_what_a_server_lets_wait() ->
     frames = reads.take_frames(0, 0, 0)
     assert 2048 < sum(READ_OVERHEAD_BYTES + len(frame) for frame in frames) <= 4096
     assert reads.take_frames(0, 0, 0) == []
-    asked = reads.asked[1].queries
+    asked = reads.in_flight[1].queries
     reads.answer(1, 10, [None] * len(asked), None, [])
     assert len(reads.take_frames(0, 0, 0)) == 1
 
@@ -73,7 +73,7 @@ def test_a_refusal_of_what_was_answered_meanwhile_needs_another_connection() -> 
     for _ in range(5):
         pipeline.issue(Command(Targets().directory, "find", ("x",)))
     pipeline.take_frames(7, 0, 0.0)
-    pipeline.repeat_frames(7, 0)
+    pipeline.resend_frames(7, 0)
     pipeline.answer(1, 12, [None] * 3, None, [])
     assert pipeline.refused(1) == ([], True)
     assert pipeline.last_sequence == 5, "the last two are sent again"
@@ -134,7 +134,7 @@ def test_a_frame_with_any_read_behind_a_refused_command_is_asked_again_in_its_pl
     for commands_issued, name in enumerate("abc"):
         reads.issue(query(name, Consistency.SEQUENTIAL), commands_issued)
     assert asked(reads, 1) == ["ab"]
-    reads.repeat_behind(1)
+    reads.requeue_after(1)
     assert asked(reads, 2) == ["abc"]
 
 

@@ -323,7 +323,7 @@ def test_the_next_session_reports_once_whether_the_client_stood_still_since_its_
 ) -> None:
     client = Driver().ready()
     if went_on_at is not None:
-        client.core.stood_still(went_on_at, 2.5)
+        client.core.record_stall(went_on_at, 2.5)
     stall(client, 104.0)
     cause = client.states[-1].cause
     client.receive(FrameType.SESSION_ENDED, 7, "closed", 50)

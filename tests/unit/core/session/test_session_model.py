@@ -212,7 +212,7 @@ class SessionMachine(RuleBasedStateMachine):
         self.commands: list[Command] = []
         self.withdrawn: set[int] = set()
         self.queries: list[Query] = []
-        self.heard: list[int] = []
+        self.on_trial_frame: list[int] = []
         """Events of the present session."""
         self.heard_before: list[tuple[int, list[int]]] = []
         """Of those before it."""
@@ -237,10 +237,10 @@ class SessionMachine(RuleBasedStateMachine):
         for notice in client.notices:
             if isinstance(notice, Event):
                 self.check_order(notice)
-                self.heard.append(notice.payload)
+                self.on_trial_frame.append(notice.payload)
             elif notice.state is ConnectionState.EXPIRED:
-                self.heard_before.append((notice.session_id, self.heard))
-                self.heard = []
+                self.heard_before.append((notice.session_id, self.on_trial_frame))
+                self.on_trial_frame = []
         client.notices.clear()
 
     def check_order(self, event: Event) -> None:
@@ -407,7 +407,10 @@ class SessionMachine(RuleBasedStateMachine):
 
     @invariant()
     def events_come_once_and_in_order(self) -> None:
-        for session_id, heard in [*self.heard_before, (self.client.core.session.id, self.heard)]:
+        for session_id, heard in [
+            *self.heard_before,
+            (self.client.core.session.id, self.on_trial_frame),
+        ]:
             published = [
                 number for session, number in self.server.published if session == session_id
             ]

@@ -38,7 +38,7 @@ def test_client_leaves_a_slow_server_after_twice_its_longest_silence(silence_s):
 
 def test_client_waits_no_longer_than_its_session_can_afford():
     client, _ = after_late_answer(12.0)
-    assert_leaves_after(client, client.core.doubtful_at - client.now)
+    assert_leaves_after(client, client.core.at_risk_at - client.now)
 
 
 def test_an_election_does_not_make_a_server_count_as_slow():
@@ -55,13 +55,14 @@ def test_an_election_does_not_make_a_server_count_as_slow():
 
 
 @pytest.mark.parametrize(
-    ("directory", "sessions", "patience_s"), [("", 1024, 1), ("certs", 1024, 2), ("certs", 64, 0.5)]
+    ("directory", "sessions", "step_timeout_s"),
+    [("", 1024, 1), ("certs", 1024, 2), ("certs", 64, 0.5)],
 )
-def test_tls_crowd_waits_longer_before_a_second_handshake(directory, sessions, patience_s):
+def test_tls_crowd_waits_longer_before_a_second_handshake(directory, sessions, step_timeout_s):
     addresses = Addresses(["a:1"], ClientConfig(tls=TlsConfig(directory=directory)), Random(1))
     peer = addresses.next()
     addresses.welcomed(peer, 0.0, PROTOCOL_VERSION, b"id", 1, 1, "a:1", {"sessions": sessions})
-    assert addresses.patience_s == patience_s
+    assert addresses.step_timeout_s == step_timeout_s
 
 
 def test_prompt_answers_restore_fast_failover():

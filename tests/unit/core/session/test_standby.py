@@ -146,7 +146,7 @@ def test_a_standby_attempt_waits_for_other_trials():
     client.receive(FrameType.LEADER, 2, "b:1")
     client.now += 100.0
     client.turn()
-    assert [one.leads for one in client.core.connector.trials.values()] == [2]
+    assert [one.expected_leader for one in client.core.connector.trials.values()] == [2]
 
 
 def test_the_standby_is_closed_when_the_session_moves_to_its_server():

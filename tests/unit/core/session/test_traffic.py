@@ -24,7 +24,7 @@ ROOM_BYTES = FRAME_BYTES - 64
 def told(traffic: Traffic, **limits: int) -> SessionEffects:
     """A server tells these limits."""
     effects = SessionEffects()
-    traffic.keep_to(with_told_limits(LimitsConfig(), limits), effects)
+    traffic.apply_limits(with_told_limits(LimitsConfig(), limits), effects)
     return effects
 
 
