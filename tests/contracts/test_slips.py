@@ -84,7 +84,7 @@ SLIPS = [
         "c.client.resource('m2', 'map', '1')",
         "type_version='1': expected a 64-bit integer of at least 1",
     ),
-    ("c.client.resource('m2', folkmoot.Map)", "a type is called by its name"),
+    ("c.client.resource('m2', folkmoot.Map)", "pass the type's name as a string"),
     ("await c.map('m').get_many('abc')", "give a list of keys"),
     (
         "await c.map('m').get('k', at_least='3')",

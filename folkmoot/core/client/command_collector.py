@@ -50,13 +50,15 @@ class CommandCollector:
             return
         count = len(self.calls)
         if not 1 <= count <= TOGETHER_MAX:
-            raise UsageError(f"{count} commands at once: 1 to {TOGETHER_MAX} are possible")
+            raise UsageError(f"a transaction needs 1 to {TOGETHER_MAX} commands, not {count}")
         marker = self._marker = Call(self._client.directory, "together", (count,), None)
         self._client.issue_together([marker, *self.calls])
 
     def _take(self, call: Call[Any]) -> None:
         if not call.is_plain:
-            raise UsageError(f"{call.target!r}: this cannot be done together with others")
+            raise UsageError(
+                f"{call.target!r}: this cannot be part of a transaction: call it separately"
+            )
         self.calls.append(call)
 
     def refused(self, timeout: Duration | None = None) -> Coroutine[Any, Any, int | None]:
@@ -64,5 +66,5 @@ class CommandCollector:
 
         Raises the errors of `Call.wait`, or TooLarge if the commands do not fit into one frame.
         """
-        assert self._marker is not None, "this was not left, or by an error"
+        assert self._marker is not None, "the block has not ended successfully"
         return self._marker.wait(timeout)

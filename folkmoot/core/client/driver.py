@@ -184,7 +184,7 @@ class SessionDriver(ABC, Generic[Handle]):
         """Returns the error that stopped the embedded server, or None."""
         self._running = False
         self._was_entered = False
-        self._why_closed = "it was left"
+        self._why_closed = "its block ended, or close() was called"
         self.implicit_close = ""
         """Why the client is being closed, if the application did not ask for that."""
         self._unserved_since: float | None = None
@@ -203,7 +203,7 @@ class SessionDriver(ABC, Generic[Handle]):
     async def __aenter__(self) -> Self:
         """Start to connect. Does not wait for the network."""
         if self._was_entered:
-            raise UsageError("a client is entered once: make another one")
+            raise UsageError("a client can be entered only once: create a new one")
         if self._transport is None or not self.core.connector.addresses.cluster.given:
             raise UsageError("a client needs a transport and at least one address")
         self._was_entered = True
@@ -443,7 +443,7 @@ class SessionDriver(ABC, Generic[Handle]):
         The application can cancel it too, unless it calls `shelter_task()`.
         """
         self._check()
-        assert self._tasks is not None, "runs, and was never entered"
+        assert self._tasks is not None, "running without having been entered"
         self._tasks.start_soon(self._run_task, function)
 
     async def _run_task(self, function: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -574,8 +574,8 @@ class SessionDriver(ABC, Generic[Handle]):
 
     def _overloaded(self, waiting: int) -> Overloaded:
         return Overloaded(
-            f"{waiting} operations of this client wait to be sent, as many as outbox_max "
-            f"allows; it is {self.state.value}"
+            f"{waiting} operations are waiting to be sent, which is the limit (outbox_max), and "
+            f"the client is {self.state.value}: retry later, or issue fewer at once"
         )
 
     # The loop
@@ -588,7 +588,7 @@ class SessionDriver(ABC, Generic[Handle]):
         """
         shelter_task()
         core, tasks, transport = self.core, self._tasks, self._transport
-        assert tasks is not None, "runs, and was never entered"
+        assert tasks is not None, "running without having been entered"
         assert transport is not None, "connecting without a transport"
         core.start()
         try:
@@ -610,7 +610,7 @@ class SessionDriver(ABC, Generic[Handle]):
             self._running = False
             if self._owner.is_fork:
                 self._connections.forget()
-            core.abandon("the client was left", self._now())
+            core.abandon("the client was closed", self._now())
             self._perform(core.effects(self._now()))
             if self.proofs is not None:
                 self.proofs.close()

@@ -28,7 +28,7 @@ class ObservedCall(Call[R]):
     async def wait(self, timeout: Duration | None = None) -> R:
         """Return the answer (see `Call.wait`)."""
         telemetry = self.resource.client.telemetry
-        assert telemetry is not None, f"{self.name!r} is observed, and nobody listens"
+        assert telemetry is not None, f"{self.name!r} is observed without telemetry"
         if not telemetry.is_active:
             return await super().wait(timeout)
         with telemetry.operation(self.resource, self.name):
@@ -44,7 +44,7 @@ class ObservedHandle(ResourceHandle):
     async def query(self, operation: Any, *args: Any, **options: Any) -> Any:  # type: ignore[override]
         """Read (see `ResourceHandle.query`)."""
         telemetry = self.client.telemetry
-        assert telemetry is not None, f"{self!r} is observed, and nobody listens"
+        assert telemetry is not None, f"{self!r} is observed without telemetry"
         if not telemetry.is_active:
             return await super().query(operation, *args, **options)
         with telemetry.operation(self, name_of(operation, "query")):

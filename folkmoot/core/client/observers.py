@@ -77,7 +77,7 @@ class StateChanges:
 
     async def __anext__(self) -> StateChange:
         if not self._was_entered:
-            raise UsageError("states() is observed inside `async with`")
+            raise UsageError("enter states() with `async with` before iterating over it")
         while not self._changes:
             if self._is_over() or self not in self._observers:
                 raise StopAsyncIteration

@@ -118,10 +118,10 @@ class LoopOwner:
             )
         if native.get_ident() != self._thread:
             return (
-                "this client was used from another thread than the one that it runs in: "
+                "this client was used from another thread than its event loop's: "
                 "use anyio.from_thread, or open a cluster in that thread"
             )
-        return "this client was used from another event loop than the one that it runs in"
+        return "this client was used from another event loop: open a cluster in each event loop"
 
 
 class _TaskSteps:

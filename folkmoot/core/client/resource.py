@@ -86,7 +86,7 @@ def name_of(operation: Any, kind: str, machine: type | None = None) -> str:
     if marked != kind:
         raise UsageError(f"{name!r} is a {marked}, not a {kind}: call {marked}() with it")
     if machine is not None and all(vars(one).get(name) is not operation for one in machine.__mro__):
-        raise UsageError(f"{operation!r} is no {kind} of {machine.__name__}")
+        raise UsageError(f"{operation!r} is not a {kind} of {machine.__name__}")
     return name
 
 

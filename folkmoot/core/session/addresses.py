@@ -380,7 +380,7 @@ class Addresses:
             )
         succeeds = limits.get("succeeds", ())
         if type(succeeds) not in (list, tuple):
-            raise RemoteProtocolError(f"{peer.address} tells earlier clusters that are no list")
+            raise RemoteProtocolError(f"{peer.address} sent an invalid list of earlier clusters")
         self.cluster.check_name(peer.address, limits.get("cluster"), is_check=peer.is_check)
         self.cluster.welcomed(peer.address, cluster_id, succeeds, is_check=peer.is_check)
         peer.node_id, peer.limits = node_id, limits
@@ -489,7 +489,7 @@ class Addresses:
     def update_members(self, peer: Peer, others: object) -> None:
         """Record the member addresses that a server advertises."""
         if type(others) is not list or not all(type(other) is str for other in others):
-            raise RemoteProtocolError(f"{peer.address} tells members that are no list of addresses")
+            raise RemoteProtocolError(f"{peer.address} sent an invalid list of member addresses")
         self.cluster.members = [peer.address, *others[:_ADVERTISED_MAX]]
         for member in (peer.address, *others):
             is_new = member not in self.cluster.given and member not in self._advertised

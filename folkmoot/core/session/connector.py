@@ -148,7 +148,7 @@ class Connector:
         """Handle the current server's WELCOME. Raises RemoteProtocolError if it is unacceptable."""
         assert self.current is not None, "WELCOME without a connection"
         if self.is_welcomed:
-            raise RemoteProtocolError("a second WELCOME")
+            raise RemoteProtocolError("the server sent a second WELCOME")
         self.addresses.welcomed(self.current, now, *fields)
         self._restart_detector(now)
         self._begin(now)
@@ -274,7 +274,7 @@ class Connector:
         text = self.addresses.describe()
         if self.is_waiting:
             others = ", ".join(self.addresses.cluster.to_check)
-            return f"{text}; {self.address} answers, and does not name {others}, which is checked"
+            return f"{text}; {self.address} responds; checking the cluster of {others}"
         is_ready = self.current is not None and self.current.ready_at is not None
         return f"{text}; connected to {self.address}" if is_ready else text
 

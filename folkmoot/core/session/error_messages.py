@@ -1,4 +1,4 @@
-"""Client-side wording of the errors that the built-in state machines raise.
+"""Client-side wording of the errors that `core/state` and the built-in state machines raise.
 
 Pure: no I/O, no clock, no randomness.
 
@@ -40,6 +40,54 @@ _MESSAGES: dict[type[errors.FolkmootError], dict[str, str]] = {
         r"(?s).* has no command 'folkmoot_touch_if'.*": (
             "a conditional touch() needs a newer release: upgrade all servers, or use replace()"
         ),
+        r"(\w+) (.+) is watched of what has no keys: watch the prefix '', which is everything": (
+            "cannot watch {0} {1}, because this resource has no keys; watch the prefix '' instead"
+        ),
+        r"a prefix of (\d+) characters is watched: (\d+) are allowed, so watch a shorter one, or "
+        r"a single key": (
+            "the watched prefix has {0} characters, and the limit is {1}; watch a shorter one, "
+            "or a single key"
+        ),
+        r"a quota of 0 sessions or operations: deny by a rule instead": (
+            "the sessions and rate quotas cannot be 0; to block a client, deny by a rule instead"
+        ),
+        r"a session owns some of these keys: set them one by one": (
+            "set_many() cannot overwrite keys that a session owns; set them one by one"
+        ),
+        r"a token is for one client, and (.+) is none": (
+            "a token needs the name of one client, not {0}"
+        ),
+        r"(.+) names nobody: write client/NAME or node/NAME, with a \* at the end for several": (
+            "{0} is not a valid identity; write client/NAME or node/NAME, with a trailing * to "
+            "match several"
+        ),
+        r"session (\d+) is the one that asks: close it instead": (
+            "session {0} cannot end itself; close its client instead"
+        ),
+        r"revision (\d+) is above the newest, (\d+)": (
+            "revision {0} is above the newest revision, {1}; acknowledge a message that you "
+            "received"
+        ),
+        r"the directory is known to fail (.+): not applied": (
+            "the command was not applied, because the resource directory has a recorded fault "
+            "({0}); see the servers' logs"
+        ),
+        r"(.+) of the directory is not done together with others": (
+            "the directory command {0} cannot be part of a transaction; call it separately"
+        ),
+        r"(.+) of (.+) is no command: it reads": (
+            "{0} is a query, not a command; call it with query()"
+        ),
+        r"(.+) of (.+) is no query: it writes": (
+            "{0} is a command, not a query; call it with command()"
+        ),
+        r"(.+) cannot do (.+) in one transaction: give it one of them": (
+            "cannot combine {1} in one transaction; use separate transactions"
+        ),
+        r"(.+): a bound has raised (.+)": (
+            "checking the arguments of {0} raised {1}; check the arguments, and the bounds that "
+            "the state machine declares"
+        ),
     },
     errors.BarrierBroken: {
         r"the barrier was aborted: `reset` mends it": "aborted; call reset() to use it again",
@@ -68,6 +116,11 @@ _MESSAGES: dict[type[errors.FolkmootError], dict[str, str]] = {
         r"(.+) has children: delete it with them": (
             "{0} has children; pass recursive=True to delete them too"
         ),
+        r"(.+) could not change the rules any more after this: keep `admin` on '\*' for it, or "
+        r"let another administrator do it": (
+            "this change would leave {0} unable to change the rules; keep `admin` on '*' for it,"
+            " or let another administrator make the change"
+        ),
     },
     errors.Deadlock: {
         r"this task would wait for ever: for (.+)": "deadlock: this task would wait for {0}",
@@ -90,7 +143,7 @@ _MESSAGES: dict[type[errors.FolkmootError], dict[str, str]] = {
             "full (size={0}); retry later, or raise the size with limit()"
         ),
         r"(\d+) items are worked on already: try again later": (
-            "the limit of {0} items in progress is reached; retry later"
+            "the limit of {0} jobs in progress is reached; retry later"
         ),
         r"(\d+) permits are wanted, and there are (\d+)": (
             "requested permits={0}, but the size is {1}; request fewer, or call resize()"
@@ -98,17 +151,87 @@ _MESSAGES: dict[type[errors.FolkmootError], dict[str, str]] = {
         r"(\d+) at once are more than the burst of (\d+)": (
             "requested {0} permits, but burst={1}; request fewer at a time"
         ),
+        r"as many wait as can pass in years": (
+            "the waiting requests would take years at this rate; raise the rate, or request "
+            "fewer permits"
+        ),
+        r"so many wait and hold something that no deadlock is looked for": (
+            "deadlock detection has reached its limit of tasks that wait while holding a grant; "
+            "give such waits a timeout"
+        ),
+        r"session (\d+) has too many resources open to take over": (
+            "taking over would exceed the limit on open resources for session {0}; take over "
+            "before opening other resources"
+        ),
+        r"the topic has (\d+) cursors: delete one": (
+            "the limit of {0} cursors is reached; delete one"
+        ),
+        r"there are (\d+) resources, as many as resources_max allows": (
+            "the cluster has reached its limit of {0} resources; delete some, or raise "
+            "resources_max"
+        ),
+        r"there may be (\d+) (.+): remove some": ("the limit of {0} {1} is reached; remove some"),
+        r"this transaction may be more than (\d+) events for those who watch or wait: do less at "
+        r"once": (
+            "this transaction could send more than {0} events to watchers and waiters; split it "
+            "into smaller ones"
+        ),
+        r"(.+) and what is below it are more than (\d+) events for those who watch them: delete "
+        r"some nodes first": (
+            "deleting {0} and its descendants would send more than {1} events to watchers; "
+            "delete some nodes first"
+        ),
+        r"(\d+) keys set at once are more than (\d+) events for those who watch them: set fewer "
+        r"at once": (
+            "setting {0} keys would send more than {1} events to watchers; set fewer at once"
+        ),
+        r"(\d+) claims hold already: try again later": (
+            "the limit of {0} holders is reached; retry later"
+        ),
+        r"(\d+) claims wait already; what waits here takes (\d+) bytes, values included, and "
+        r"(\d+) are allowed: try again later": (
+            "{0} waiting requests use {1} bytes, including their values, and the limit is {2}; "
+            "retry later"
+        ),
+        r"(\d+) wait for this already: try again later": (
+            "the limit of {0} waiters is reached; retry later"
+        ),
+        r"(\d+) keys were counted: count more without keys": (
+            "the limit of {0} distinct keys is reached; call count_down() without a key"
+        ),
+        r"(\d+) other ranges with two bounds are waited for already: wait for one bound, or for "
+        r"one value": (
+            "the limit of {0} awaited ranges is reached; wait for one bound, or for one value"
+        ),
+        r"(\d+) keys and prefixes of this resource are watched: watch common prefixes instead": (
+            "the limit of {0} watched keys and prefixes is reached; watch common prefixes instead"
+        ),
+        r"(.+) has reached its quota of (\d+) (\w+): give some up, or have an administrator raise"
+        r" it by `folkmoot access quota (.+) --(\w+) N`": (
+            "{0} has reached its quota of {1} {2}: use fewer, or ask an administrator to run "
+            "`folkmoot access quota {3} --{4} N`"
+        ),
     },
     errors.NotDone: {
         r"('\w+') of .+ has nothing to do: a condition does not hold, or it is so already": (
             "{0} has nothing to do (its condition failed, or it would change nothing), so the "
             "transaction was aborted"
         ),
+        r"not done, as the command at position (\d+) beside it was refused": (
+            "not applied, because the command at position {0} of the transaction was rejected"
+        ),
     },
     errors.NotHeld: {
         r"session (\d+) holds nothing under token (\d+)": _NOT_HELD,
         r"session (\d+) works on nothing under token (\d+)": _NOT_HELD,
         r"no such party of session \d+ is inside": "this party is not inside; call enter() first",
+        r"the holder of token (\d+) was asked to give it back": (
+            "the grant with token {0} cannot be extended, because its holder was asked to "
+            "release it"
+        ),
+        r"token (\d+) does not consume cursor (.+)": (
+            "the grant with token {0} does not hold cursor {1}; it was released or lost"
+        ),
     },
     errors.OutOfBounds: {
         r"(-?\d+) is not within (-?\d+) to (-?\d+): it stays (-?\d+)": (
@@ -123,13 +246,34 @@ _MESSAGES: dict[type[errors.FolkmootError], dict[str, str]] = {
         r"there is no position (-?\d+) in a list of (\d+)": (
             "index {0} is out of range for length {1}"
         ),
+        r"no value lies between (-?\d+) and (-?\d+) and within (-?\d+) to (-?\d+)": (
+            "no value from {0} to {1} is within the bounds ({2}, {3}); change the awaited range,"
+            " or widen the bounds with configure()"
+        ),
+        r"(.+) would be (-?\d+), which has more than 64 bits": (
+            "the value of {0} would be {1}, which does not fit in 64 bits; the value is unchanged"
+        ),
+    },
+    errors.PermissionDenied: {
+        r"this offer is another identity's: take it over as the same one": (
+            "another identity started this hand-over; take over with a certificate or token of "
+            "that identity"
+        ),
+    },
+    errors.ResourceDeleted: {
+        r"there is no resource (\d+): it was deleted, or never was; open it by name": (
+            "resource {0} was deleted, or never existed; get it from the cluster again by name"
+        ),
     },
 }
-"""For each error class: patterns of replicated messages, and what the user sees instead."""
+"""For each error class: patterns of replicated messages, and what the user sees instead.
+
+The first match applies. A new wording must keep any fragment that other code looks for.
+"""
 
 
 def with_rescue_advice(message: str) -> str:
-    """Add to the message about a broken resource how its state can be saved."""
+    """Append instructions for saving a broken resource's state to its error message."""
     if (index := index_in(message)) is None:
         return message
     advice = (

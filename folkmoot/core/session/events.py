@@ -70,7 +70,7 @@ class EventChain:
         count = size_bytes = 0
         for batch in batches:
             if type(batch) is not list or tuple(map(type, batch)) != (int, int, list):
-                raise RemoteProtocolError("EVENTS: a batch is [index, previous index, events]")
+                raise RemoteProtocolError("EVENTS: a batch must be [index, previous index, events]")
             index, previous, events = batch
             if index <= self.last:
                 continue
@@ -98,12 +98,12 @@ class EventChain:
 
     def _lease_ended(self, payload: object, index: int) -> Event:
         if type(payload) is not list or tuple(map(type, payload)) != (int, str):
-            raise RemoteProtocolError("the end of a lease is [lease number, cause]")
+            raise RemoteProtocolError("a lease-ended event must be [lease number, cause]")
         return Event(self._targets.directory, index, LEASE_ENDED, payload)
 
     def _codec_changed(self, payload: object, index: int) -> None:
         if type(payload) is not list or tuple(map(type, payload)) != (int, str):
-            raise RemoteProtocolError("a codec event is [resource id, record]")
+            raise RemoteProtocolError("a codec event must be [resource id, record]")
         if (target := self._targets.of(payload[0])) is not None:
             target.codec.learn(payload[1], index)
 
@@ -119,4 +119,4 @@ def _decode(data: object) -> list[Any]:
     event = unpack(data) if type(data) is bytes else None
     if type(event) is list and len(event) == 3 and type(event[0]) is int and type(event[1]) is str:
         return event
-    raise RemoteProtocolError("an event is [resource id, kind, payload]")
+    raise RemoteProtocolError("an event must be [resource id, kind, payload]")

@@ -661,7 +661,7 @@ def errors_by_offset(errors: list[object], count: int) -> dict[int, FolkmootErro
             or len(fields) != 4
             or tuple(map(type, fields[:3])) != (int, str, str)
         ):
-            raise RemoteProtocolError("an error is [offset, code, message, data]")
+            raise RemoteProtocolError("an error must be [offset, code, message, data]")
         if not 0 <= fields[0] < count:
             raise RemoteProtocolError(f"an error at offset {fields[0]} of {count} answers")
         found[fields[0]] = from_wire(*fields[1:])

@@ -252,7 +252,7 @@ class Targets:
     def new(self, name: str, type_name: str, version: int, config: Mapping[str, object]) -> Target:
         """Return a target that is not registered yet. Raises UsageError for a wrong argument."""
         if type(type_name) is not str:
-            raise UsageError(f"{name!r} is of type {type_name!r}: a type is called by its name")
+            raise UsageError(f"{name!r} has type {type_name!r}: pass the type's name as a string")
         if type(version) is not int or version != 1:
             integer(version, "type_version", 1)
         if type_name not in TYPES_WITH_CODEC:

@@ -393,7 +393,7 @@ class SessionClient:
         try:
             limits = with_told_limits(self.traffic.limits, reported)
         except ConfigError as error:
-            raise RemoteProtocolError(f"the server's limits make no sense: {error}") from error
+            raise RemoteProtocolError(f"the server sent invalid limits: {error}") from error
         self.traffic.targets.support_codecs(CODEC_KEY in reported)
         self._cancellations.is_supported = "cancel" in reported
         self.knows_leases = "leases" in reported
@@ -476,7 +476,7 @@ class SessionClient:
         session_id, timeout_ms, index, sequence = fields
         session, last = self.session, self.pipeline.last_sequence
         if self.bound or self.connector.is_waiting or session.id not in (0, session_id):
-            raise RemoteProtocolError(f"SESSION {session_id}, which was not asked for")
+            raise RemoteProtocolError(f"received SESSION {session_id} without requesting it")
         if self._is_rolled_back(index, sequence):
             return
         if session.doomed:

@@ -110,8 +110,8 @@ class Traffic:
                 size_bytes += len(one.body) + one.surplus + one.target.head_bytes_max
             if len(commands) > count_max or size_bytes > bytes_max:
                 error = TooLarge(
-                    f"{len(commands) - 1} commands of {size_bytes} bytes at once: a frame takes "
-                    f"{count_max - 1}, and {bytes_max} bytes"
+                    f"the transaction has {len(commands) - 1} commands and {size_bytes} bytes; the "
+                    f"limits are {count_max - 1} commands and {bytes_max} bytes: split it"
                 )
                 self.pipeline.withdraw(commands[0])
                 for command in commands:

@@ -684,7 +684,7 @@ async def _rest_of(turn: Turn, cursor: str) -> list[int]:
     try:
         return await _revisions(topic.cursor(cursor, since=0, auto_ack=False))
     except folkmoot.LimitExceeded as error:
-        if not (turn.plan.low_limits and "cursors: delete one" in str(error)):
+        if not (turn.plan.low_limits and "cursors is reached; delete one" in str(error)):
             raise
         return await _revisions(topic.subscribe(since=0))
 

@@ -25,7 +25,7 @@ async def use(cluster: Any, other: Any) -> None:
     assert await its.add("a", 5) == 6
     assert await its.add("b", -2, ttl=600) == -2
     assert await mine.items() == [("a", 6), ("b", -2)]
-    with pytest.raises(folkmoot.OutOfBounds, match="more than 64 bits"):
+    with pytest.raises(folkmoot.OutOfBounds, match="does not fit in 64 bits"):
         await mine.add("a", (1 << 63) - 1)
     with pytest.raises(folkmoot.UsageError, match="pass ttl= or expires_at="):
         await mine.add("a", ensure_expiry=True)

@@ -91,7 +91,11 @@ async def test_what_cannot_be_done_together_is_refused_with_a_reason() -> None:
         await sold.add(1)
 
         wrong: list[tuple[type[Exception], str, list[tuple[Any, ...]]]] = [
-            (folkmoot.CommandError, "give it one of them", [(stock.set, "a", 1), (stock.clear,)]),
+            (
+                folkmoot.CommandError,
+                "use separate transactions",
+                [(stock.set, "a", 1), (stock.clear,)],
+            ),
             (folkmoot.UsageError, "is not a write", [(sold.add, 1), (stock.watch,)]),
             (folkmoot.UsageError, "a read", [(sold.add, 1), (stock.get, "a")]),
             (folkmoot.UsageError, "give the method itself", [(3,)]),
@@ -363,7 +367,7 @@ async def test_what_is_refused_leaves_things_as_they_were() -> None:
 async def test_more_than_a_frame_takes() -> None:
     async with rig(1) as it:
         map_ = it.map()
-        with pytest.raises(folkmoot.TooLarge, match="at once"):
+        with pytest.raises(folkmoot.TooLarge, match=r"the transaction has .* split it"):
             async with Transaction(it.clients[0]) as t:
                 for number in range(3):
                     t.do(map_.set, str(number), b"x" * 500_000)

@@ -106,7 +106,7 @@ def test_a_told_address_is_forgotten_for_newer_ones_and_not_for_one_that_is_told
 
 
 def test_members_are_refused_if_any_is_no_text() -> None:
-    with pytest.raises(RemoteProtocolError, match="no list of addresses"):
+    with pytest.raises(RemoteProtocolError, match="invalid list of member addresses"):
         served(addresses_of(), members=["x", 1])
 
 
@@ -291,7 +291,7 @@ def test_a_check_that_fails_is_no_failed_round() -> None:
 
 @pytest.mark.parametrize("succeeds", [7, "ours", None])
 def test_earlier_clusters_are_refused_if_they_are_no_list(succeeds: object) -> None:
-    with pytest.raises(RemoteProtocolError, match="no list"):
+    with pytest.raises(RemoteProtocolError, match="invalid list of earlier clusters"):
         served(addresses_of(), succeeds=succeeds)
 
 

@@ -613,7 +613,7 @@ def test_a_cluster_that_has_not_begun_yet_is_none_to_go_on_in() -> None:
 def test_members_that_are_no_addresses_end_the_connection(members: object) -> None:
     client = Driver(addresses=("a:1",))
     client.accept(limits={"members": members})
-    assert "no list of addresses" in client.disconnects[0]
+    assert "invalid list of member addresses" in client.disconnects[0]
 
 
 def test_a_client_remembers_a_bounded_number_of_addresses() -> None:
@@ -735,13 +735,13 @@ def test_a_member_that_is_told_of_later_is_tried_as_well() -> None:
 def test_a_second_welcome_ends_the_connection() -> None:
     client = ready()
     client.receive(FrameType.WELCOME, PROTOCOL_VERSION, CLUSTER, 1, 1, "", {})
-    assert client.disconnects == ["a second WELCOME"]
+    assert client.disconnects == ["the server sent a second WELCOME"]
 
 
 def test_a_server_whose_limits_make_no_sense_is_left() -> None:
     client = Driver()
     client.accept(limits={"session_window": 0})
-    assert "limits make no sense" in client.disconnects[0]
+    assert "sent invalid limits" in client.disconnects[0]
 
 
 def test_a_welcome_may_come_in_pieces() -> None:

@@ -54,14 +54,14 @@ def test_a_machines_own_event_does_not_delete_its_resource_whatever_it_is_called
 
 @pytest.mark.parametrize("batch", [7, [10, 0], [10, "0", []]])
 def test_what_is_no_batch_is_refused(batch: object) -> None:
-    with pytest.raises(RemoteProtocolError, match="a batch is"):
+    with pytest.raises(RemoteProtocolError, match="a batch must be"):
         chain_with_target()[0].receive([batch], [])
 
 
 @pytest.mark.parametrize("event", ["text", pack(7), pack([5, "tick"]), pack([5, 6, None])])
 def test_a_batch_with_what_is_no_event_is_refused_as_a_whole(event: object) -> None:
     (chain, _), new = chain_with_target(), list[Event]()
-    with pytest.raises(RemoteProtocolError, match="an event is"):
+    with pytest.raises(RemoteProtocolError, match="an event must be"):
         chain.receive([[10, 0, [TICK, event]]], new)
     assert (new, chain.last) == ([], 0)
 

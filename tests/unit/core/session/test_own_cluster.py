@@ -80,7 +80,7 @@ def test_silent_addresses_delay_the_session_and_are_not_held_against_the_server(
     client.receive(FrameType.LEADER, 0, "")
     client.wait(1.49)
     assert sent(client) == []
-    assert "a answers, and does not name d, which is checked" in client.core.connector.describe()
+    assert "a responds; checking the cluster of d" in client.core.connector.describe()
     client.wait(0.02)
     assert (sent(client), client.connecting) == ([FrameType.OPEN_SESSION], list("abcd"))
     client.wait(1.25)
@@ -130,7 +130,7 @@ def test_a_check_that_took_the_place_of_a_lost_server_fails_like_any_attempt() -
 def test_a_server_cannot_cut_the_checks_short_by_giving_a_session() -> None:
     client = greeted()
     client.session()
-    assert client.disconnects == ["SESSION 7, which was not asked for"]
+    assert client.disconnects == ["received SESSION 7 without requesting it"]
 
 
 def test_a_server_whose_cluster_has_not_begun_is_asked_without_checks() -> None:

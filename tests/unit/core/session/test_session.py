@@ -398,7 +398,7 @@ def test_a_session_that_was_not_asked_for_ends_the_connection(
         client.wait_for_attempt()
         client.accept()
     client.session(session_id)
-    assert client.disconnects == [f"SESSION {session_id}, which was not asked for"]
+    assert client.disconnects == [f"received SESSION {session_id} without requesting it"]
 
 
 def test_a_refusal_before_the_session_is_resumed_ends_no_command() -> None:

@@ -45,7 +45,7 @@ async def test_another_total_or_a_reset_refuses_all() -> None:
         await latch.reset(5)
         for second, text in (
             (cluster.latch("l", count=7).count_down, "initialized with count=5"),
-            (latch.reset, "give it one of them"),
+            (latch.reset, "use separate transactions"),
         ):
             with pytest.raises(folkmoot.CommandError, match=text):  # noqa: PT012 - as it ends
                 async with cluster.transaction() as t:
