@@ -30,7 +30,7 @@ _ABSENT = object()
 
 
 class Deferred:
-    """Stands for a member that attrs has yet to generate."""
+    """A placeholder for a class member that attrs has not generated yet."""
 
     __slots__ = ("_completion", "_name", "decorators")
 
@@ -54,7 +54,7 @@ class Deferred:
 
 
 class _DeferredProperties(Deferred):
-    """`attrs.inspect()` reads the class's dict, which does not call `__get__`."""
+    """Also forwards attribute access, because `attrs.inspect()` bypasses `__get__`."""
 
     __slots__ = ()
 
@@ -65,7 +65,7 @@ class _DeferredProperties(Deferred):
 
 
 class _Completion:
-    """Lets attrs build a twin of a class, and takes the generated members from that."""
+    """Completes a class: attrs builds a second copy, whose generated members are copied over."""
 
     __slots__ = ("_build", "_twin", "kind")
     kind: type
@@ -90,7 +90,7 @@ class _Completion:
             if (member := deferred.member()) is not _ABSENT:
                 setattr(kind, name, member)
             else:
-                with suppress(AttributeError):  # another thread was first
+                with suppress(AttributeError):  # another thread has already deleted it
                     delattr(kind, name)
         return kind
 

@@ -1,6 +1,6 @@
-"""The version of this release: the one place where it stands.
+"""The single definition of this release's version.
 
-Not asked of the installed package's metadata, as that takes a tenth of a server's start.
+Reading it from the installed package's metadata would take a tenth of a server's startup time.
 """
 
 __version__ = "0.8.0.dev0"

@@ -12,15 +12,16 @@ from folkmoot.core.config import StorageConfig
 
 
 def covered_log_bytes(config: StorageConfig) -> int:
-    """Return the uncompacted log whose copy fits into the configured reserve.
+    """Return how many bytes of log a compaction can copy within the configured reserve.
 
-    It is negative for the smallest reserves, which do not even cover the fixed costs.
+    The result is negative for the smallest reserves, which do not even cover the fixed costs.
     """
     usual_bytes = config.compaction_log_bytes + config.segment_bytes
     if not config.reserve_bytes:
         return usual_bytes
-    # A quarter is for records (`reserve_beside`), an eighth may be written between measurements,
-    # and sealing the active segment allocates another.
+    # A quarter of the reserve is for the snapshot's records (see `reserve_beside`), and an eighth
+    # may be written between two measurements. Sealing the active segment also allocates a new
+    # segment.
     covered_bytes = config.reserve_bytes * 5 // 8 - config.log_room_bytes - config.segment_bytes
     return min(usual_bytes, covered_bytes)
 
@@ -31,10 +32,10 @@ def effective_reserve(config: StorageConfig, record_bytes: int, log_bytes: int) 
 
 
 def snapshot_space(config: StorageConfig, snapshot_bytes: int) -> int:
-    """Return the space that a full member keeps for receiving a snapshot once data is deleted.
+    """Return the space that a full member keeps free, to receive a snapshot after data is deleted.
 
-    It includes a segment for the install, and leaves the other half of the reserve's unassigned
-    part to the log.
+    This is one segment for the install, plus the snapshot's size. The snapshot gets at most half of
+    the reserve's unassigned part, which leaves the other half for the log.
     """
     assigned_bytes = config.log_room_bytes + covered_log_bytes(config) + config.segment_bytes
     unassigned_bytes = config.reserve_bytes * 3 // 4 - assigned_bytes

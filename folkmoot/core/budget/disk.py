@@ -1,15 +1,15 @@
-"""The disk budget: who may use how much of a server's free disk space.
+"""The disk budget: divides a server's free space among the log, compaction and snapshots.
 
 Pure: no I/O, no clock, no randomness.
 
-    state   condition                                consequence
-    low     less is free than the reserve            the member does not count towards the
-                                                     majority that writes need (`majority.py`)
-    full    more log could no longer be compacted    the member stores no more entries
+    state   condition                               consequence
+    low     less is free than the reserve           the member does not count towards the
+                                                    majority that writes need (`majority.py`)
+    full    more log could no longer be compacted   the member stores no more entries
 
 The reserve is `storage.reserve_bytes`, and grows when the next compaction needs more. A full member
-is also low. If the cluster cannot do without it, it stores the few entries that a short cluster
-accepts, until the disk itself has no space for them.
+is also low. If the cluster cannot commit without a full member, that member still stores the few
+entries that are accepted during a shortage, such as deletes, until its disk has no space at all.
 """
 
 from __future__ import annotations
@@ -38,13 +38,17 @@ stops growing when it has taken half of that space."""
 _RETAINED_PART = 4
 """A low disk retains log for followers up to its free space divided by this."""
 _THROTTLE_S = 8
-"""Throttled commands would use their space in this long. The rate falls as the space shrinks."""
+"""During a shortage, commands are throttled to a rate that would use up their share of the free
+space in this many seconds. The rate therefore falls as the space shrinks.
+"""
 _SEGMENT_S = 1024
-"""At the lowest rate, commands fill a segment in this long. Only deletes can end a shortage."""
+"""At the minimum rate, commands fill a segment in this many seconds. The rate never reaches zero,
+because clients must be able to delete data to end the shortage.
+"""
 
 
 def has_default_retention(config: StorageConfig) -> bool:
-    """Return whether a server may retain less than `log_keep_bytes` where that helps nobody."""
+    """Return whether `log_keep_bytes` is the default, so that a sole member may ignore it."""
     return config.log_keep_bytes == StorageConfig().log_keep_bytes
 
 
@@ -59,22 +63,22 @@ class DiskUsage:
 
     free_bytes: int
     log_capacity_bytes: int
-    """The log that can be written before a write would fail."""
+    """How many bytes of log can be written before a write would fail."""
     can_seal: bool = True
     """Whether there is space to start a new segment."""
     allocated_bytes: int = 0
     """The unused part of the active segment, which no other program can take."""
     uncompacted_bytes: int = 0
-    """Log after the snapshot."""
+    """The size of the log after the snapshot."""
     state_bytes: int = 0
-    """The file that every compaction writes anew."""
+    """The size of the snapshot's state file, which every compaction rewrites."""
     snapshot_bytes: int = 0
     retained_bytes: int = 0
-    """Log and earlier snapshots that the snapshot has replaced."""
+    """The size of the old log and old snapshots that are kept although they have been replaced."""
     dead_bytes: int = 0
     """Superseded entries in the snapshot."""
     temporary_bytes: int = 0
-    """Files that exist twice because of the running compaction."""
+    """Space that the running compaction occupies only until it finishes."""
 
 
 @lazy_attrs.frozen
@@ -96,7 +100,7 @@ class DiskFull(TraceEvent):
 
 @lazy_attrs.frozen
 class NoRoomToCompact(TraceEvent):
-    """The disk is so low that deleting does not help any more."""
+    """The disk has no space for a compaction, so deleting data no longer frees any."""
 
     severity: ClassVar[str] = "warning"
     free_bytes: int
@@ -118,12 +122,12 @@ class RewriteAllowance:
     total_bytes: int
     """The limit for several files. It is lower, because others write to the disk meanwhile."""
     deficit_bytes: float
-    """What must be reclaimed for writes to resume; zero or less if the disk is not low."""
+    """Bytes to reclaim before writes can resume; zero or less if the disk is not low."""
 
 
 @lazy_attrs.frozen
 class DiskSpace:
-    """What one measurement of the free space allows. Safe in any thread."""
+    """Decides which writes fit, given one measurement of the free space. Safe in any thread."""
 
     _config: StorageConfig
     _free_bytes: int
@@ -135,7 +139,7 @@ class DiskSpace:
 
     @property
     def has_log_room(self) -> bool:
-        """Whether anything but the log may write."""
+        """Whether the space reserved for the log is free, so that other files may be written."""
         return self.spare_bytes >= 0
 
     @property
@@ -162,7 +166,7 @@ class DiskSpace:
         return max(config.segment_bytes, whole_bytes) - _manifest_bytes(config)
 
     def check_compaction(self, size_bytes: int = 0) -> None:
-        """Raise StorageFull if a compaction that writes `size_bytes` must give way to the log."""
+        """Raise StorageFull if writing `size_bytes` would use space reserved for the log."""
         if size_bytes > self.spare_bytes:
             needed = self._config.log_room_bytes
             write = f" after a write of {size_bytes}" if size_bytes else ""
@@ -201,18 +205,24 @@ class DiskBudget(Reserve):
         super().__init__(Supply.DISK, node_id, config.reserve_bytes)
         self._config = config
         self.allowance_bytes = self.capacity_bytes = 0
-        """How much more log may be stored before this member is full, and before it must stop."""
+        """Bytes of log that this member can still store before it counts as full (the allowance),
+        and before the disk has no space for them (the capacity).
+        """
         self.unmeasured_bytes = 0
-        """How much log may follow without a new measurement. One precedes every new segment."""
+        """Bytes of log that may be written before the disk must be measured again. This never
+        extends past the active segment, so the disk is measured before each new one.
+        """
         self.is_full = False
         self.can_lead = self.can_trim = self.can_seal = self.can_compact = True
-        """Whether there is space for a term's first entries, a manifest, one segment, and two."""
+        """Whether there is space for, respectively: a new leader's first entries, a new manifest,
+        one new segment, and the two segments that a compaction must leave for the log.
+        """
         self.data_bytes = self.data_capacity_bytes = 0
         """The live data, and how much of it this disk can hold before it is low."""
         self.state_bytes = self.item_bytes = self.uncompacted_bytes = 0
         """The size of the snapshot's records, of its live entries, and of the log after it."""
         self._headroom_bytes = self._slack_bytes = 0
-        """The free space beyond the reserve, and beyond what the next compaction needs."""
+        """Free space beyond the reserve (headroom), and beyond a compaction's needs (slack)."""
         self._has_warned = False
 
     def observe(
@@ -223,11 +233,12 @@ class DiskBudget(Reserve):
         unacked_bytes: int = 0,
         refused_bytes: int = 0,
     ) -> list[TraceEvent]:
-        """Take a measurement, and return the events to log.
+        """Update the budget from a measurement, and return the events to log.
 
-        `unwritten_bytes` of log are on their way to the disk. `unacked_bytes` are answers and
-        events that clients have not acknowledged, which the next snapshot holds. `refused_bytes`
-        is the size of an append that did not fit: the member is full until it does.
+        `unwritten_bytes` is the size of the log writes that are still queued. `unacked_bytes` is
+        the size of the responses and events that clients have not acknowledged, which the next
+        snapshot must hold. `refused_bytes` is the size of an append that did not fit: the member
+        stays full until it does.
         """
         config = self._config
         free_bytes = max(usage.free_bytes + usage.temporary_bytes - unwritten_bytes, 0)
@@ -271,7 +282,7 @@ class DiskBudget(Reserve):
 
     @property
     def has_spare_space(self) -> bool:
-        """Whether the disk is far enough from a shortage to compact early and to keep the past."""
+        """Whether there is enough space for optional uses: early compaction and past states."""
         spare_bytes = min(self._headroom_bytes, self._slack_bytes) - self._config.log_room_bytes
         return self.shortage is None and spare_bytes >= self._margin_bytes
 
@@ -294,14 +305,15 @@ class DiskBudget(Reserve):
 
     @property
     def early_threshold_bytes(self) -> int:
-        """The log after which an early compaction is due. It starts when that segment ends."""
+        """Bytes of log that make an early compaction due. It starts at the next segment end."""
         return max(covered_log_bytes(self._config) - self._config.segment_bytes, 1)
 
     def log_retention(self, *, for_snapshot: bool, is_alone: bool = False) -> tuple[int, int]:
-        """Return the bytes of log to retain: always, and at most for a follower that needs it.
+        """Return how many bytes of compacted log to retain, as (minimum, maximum).
 
-        `for_snapshot`: a follower is catching up from a snapshot, and would have to start again
-        without the log. `is_alone`: the cluster has no other member.
+        More than the minimum is retained only for a follower that needs it. `for_snapshot` means
+        that a follower is catching up from a snapshot, and would have to start again without the
+        log. `is_alone` means that the cluster has no other member.
         """
         config = self._config
         if is_alone and has_default_retention(config):
@@ -312,7 +324,8 @@ class DiskBudget(Reserve):
         spare_bytes = self._headroom_bytes - config.log_room_bytes
         if for_snapshot:
             most = max(most, TRANSFER_LOG_RATIO * spare_bytes)
-        # A low disk still retains some: a member that restarts may have no space for a snapshot.
+        # Even a low disk retains some log, because a follower that restarts may have no space to
+        # receive a snapshot instead.
         most = min(most, max(spare_bytes, self.free_bytes // _RETAINED_PART))
         is_spent = self._headroom_bytes < -self._margin_bytes
         return (

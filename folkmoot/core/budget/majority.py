@@ -1,9 +1,9 @@
-"""The disk space of a cluster: that of its leader and of the roomiest majority around it.
+"""Finds the disk that limits a cluster, among the leader and the majority with the most space.
 
 Pure: no I/O, no clock, no randomness.
 
 Writes need a majority, so one small or full disk does not stop them. They stop once every majority
-that the leader can reach includes a member that is low.
+that the leader can reach includes a member whose disk is low.
 """
 
 from __future__ import annotations
@@ -42,17 +42,17 @@ def limiting_report(
 
 
 def refusal(report: SpaceReport, excess_bytes: int) -> Shortage:
-    """Return the shortage that a batch would cause which exceeds a member's allowance."""
+    """Return the shortage to report for a batch that exceeds a member's allowance."""
     return Shortage(report.node_id, report.free_bytes, report.free_bytes + 2 * excess_bytes)
 
 
 def better_leaders(
     leader: SpaceReport, others: Mapping[NodeId, SpaceReport], quorums: Quorums, margin_bytes: int
 ) -> set[NodeId]:
-    """Return the members that should lead instead of one with this report.
+    """Return the members to which a leader with a low disk should transfer leadership.
 
-    A leader stores every entry, so a low one limits the cluster. It gives way to a majority with
-    clearly more space. The margin keeps members with equal disks from passing the role around.
+    A leader stores every entry, so its disk limits the cluster. A transfer helps only if a majority
+    has clearly more space. The margin keeps members with equal disks from passing the role around.
     """
     if leader.shortage is None:
         return set()

@@ -14,7 +14,7 @@ from folkmoot.core.protocol.space_shortage import Supply
 from folkmoot.core.types import NodeId
 
 ENTRY_BYTES = 4 << 10
-"""Memory that applying an entry of any size may take: as much as a new lock."""
+"""The memory assumed for applying one entry, whatever its size: the cost of a new lock."""
 _OUTPUT_PART = 8
 """While memory is low, unsent output is limited to the reserve divided by this."""
 _INPUT_PART = 4
@@ -27,18 +27,18 @@ class MemoryBudget(Reserve):
     def __init__(self, node_id: NodeId, reserve_bytes: int) -> None:
         super().__init__(Supply.MEMORY, node_id, reserve_bytes)
         self.entry_bytes = ENTRY_BYTES if reserve_bytes else 0
-        """What each written entry counts towards the next measurement, in addition to its size."""
+        """Added to each entry's size when counting the bytes until the next measurement."""
         self.plenty_bytes = 2 * reserve_bytes
         """With this much free, a cheap underestimate is a good enough measurement."""
         self.restore_floor_bytes = 0
         """The latest snapshot restore is abandoned below this much free memory; 0: never."""
         self._failed_floor_bytes = 0
-        """The floor of the first restore that was abandoned since one succeeded."""
+        """The floor of the first abandoned restore since the last successful one, or 0."""
 
     def observe(self, free_bytes: int | None, unapplied: int = 0) -> list[TraceEvent]:
-        """Take a measurement (None: unknown), and return the events to log.
+        """Update the budget from a measurement (None if unknown), and return the events to log.
 
-        `unapplied` entries are in the log, and have yet to take their memory.
+        `unapplied` is the number of log entries that will need memory when they are applied.
         """
         if free_bytes is None:
             return []
@@ -57,13 +57,15 @@ class MemoryBudget(Reserve):
         return min(bytes_max, self.free_bytes // _INPUT_PART)
 
     def begin_restore(self, free_bytes: int | None) -> None:
-        """Set the floor for restoring a received snapshot next to the current state."""
+        """Set the free memory below which the restore of a received snapshot is abandoned."""
         free_bytes = free_bytes or 0
         if failed := self._failed_floor_bytes:
-            # Python keeps what the last attempt took. This one may reuse that, and little more.
+            # Python has not returned the failed attempt's memory to the system. This attempt may
+            # reuse that memory, and allocate little more.
             self.restore_floor_bytes = max(failed // 2, min(failed, free_bytes))
         else:
-            # A server that is already low may use half of the rest: a small snapshot cures it.
+            # A server that is already low may use half of its remaining memory, because a smaller
+            # state would end the shortage.
             self.restore_floor_bytes = min(self.reserve_bytes, free_bytes) // 2
 
     def allows_restore(self, free_bytes: int) -> bool:

@@ -20,7 +20,7 @@ MEASURE_BYTES_MAX = 4 << 20
 
 @lazy_attrs.frozen
 class ReserveChanged(TraceEvent):
-    """The disk or the memory of this server is low now, or is not any more."""
+    """This server's disk or memory has become low, or has recovered."""
 
     severity: ClassVar[str] = "warning"
     low: bool
@@ -38,7 +38,10 @@ class ReserveChanged(TraceEvent):
 
 
 def margin(configured_bytes: int) -> float:
-    """Return the distance between thresholds. It does not grow with the effective reserve."""
+    """Return how far the free space must rise above the reserve to end a shortage.
+
+    The margin depends on the configured reserve, and does not grow with the effective one.
+    """
     return (CLEAR_FACTOR - 1) * configured_bytes
 
 
@@ -51,7 +54,7 @@ class Reserve:
     def __init__(self, supply: Supply, node_id: NodeId, reserve_bytes: int) -> None:
         self.reserve_bytes = reserve_bytes
         self.free_bytes: int | None = None
-        """Free at the last measurement, less what is already committed; None if unknown."""
+        """Free bytes at the last measurement, less those for pending work; None if unknown."""
         self.shortage: Shortage | None = None
         self.measure_bytes = min(reserve_bytes // 8, MEASURE_BYTES_MAX) or MEASURE_BYTES_MAX
         """The most that may be written between two measurements."""

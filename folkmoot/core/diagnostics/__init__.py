@@ -1,8 +1,17 @@
 """Building blocks for logs, audit records and error messages.
 
-Pure code cannot log, so it emits `TraceEvent` and `Audited` records that the server writes.
-`loggers.py` defines the library's loggers. Pass external text through `printable.py` before
-displaying it.
+Pure code cannot log, so it emits records that the server writes: a `TraceEvent` (`trace.py`) goes
+to the server's log, and an `Audited` (`audit.py`) to the audit trail. Read those two first. The
+other modules are independent helpers:
 
-Any package may import this one. It may import only `core.errors`, `core.types` and `core.version`.
+    loggers           the library's loggers
+    reminder          backoff for a warning that repeats
+    printable         escapes external text, which must pass through it before being displayed
+    usage_hints       errors that show the correct way to call the API
+    unapplied         warnings about ignored arguments and truncated results
+    internal_members  hides library-only members of public classes
+    lease_names       display names of leases
+    rescue_advice     the command to recommend for a broken resource
+
+Any package may import this one. It may import only the foundation modules, such as `core.errors`.
 """

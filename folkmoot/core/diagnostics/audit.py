@@ -1,7 +1,9 @@
-"""A record of the audit trail: who did what, or was refused.
+"""Audit records: which identity performed an operation, or was denied it.
 
-Pure: no I/O, no clock, no randomness. `core/server/audit_trail.py` writes them down. They have
-names of identities, resources and operations, and never a key, a value or a secret.
+Pure: no I/O, no clock, no randomness.
+
+`core/server/audit_trail.py` writes the records. They contain the names of identities, resources and
+operations, and never a key, a value or a secret.
 """
 
 from __future__ import annotations
@@ -16,17 +18,17 @@ _CHANGES = ("rule", "authorization", "quota", "token issued", "token revoked", "
 
 @lazy_attrs.frozen
 class Audited:
-    """One thing that has happened."""
+    """One event for the audit trail."""
 
     event: str
     identity: str
     details: Mapping[str, object]
     index: int = 0
-    """The entry that did it, on all servers; 0: it happened on this one."""
+    """The index of the log entry that caused the event, or 0 if the event is local to a server."""
 
     @property
     def is_change(self) -> bool:
-        """Whether it is about the whole cluster, which only its administrators can bring about."""
+        """Whether this is a cluster-wide change, which only an administrator can make."""
         if self.event == "admin":
             return "name" not in self.details and self.details["operation"] != "join"
         return self.event in _CHANGES

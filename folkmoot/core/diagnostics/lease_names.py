@@ -1,4 +1,4 @@
-"""The name that a lease has in place of a client's, as in lists of holders.
+"""Names for leases, shown wherever a client's name would be, such as in a list of holders.
 
 Pure: no I/O, no clock, no randomness. The name is replicated state.
 """

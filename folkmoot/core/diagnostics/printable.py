@@ -1,4 +1,4 @@
-"""Text from elsewhere, as it may be shown to people: no name moves a cursor, or makes lines.
+"""Escapes untrusted text for display, so that it cannot move the cursor or forge log lines.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -9,8 +9,7 @@ _SHORT = {"\\": "\\\\", "\t": "\\t", "\n": "\\n", "\r": "\\r"}
 
 
 def printable(text: str, *, keep: str = "") -> str:
-    """Show control characters (and a backslash, which shows them) instead of sending them; those in
-    `keep` stay."""
+    """Escape unprintable characters and backslashes, except for the characters in `keep`."""
     if text.isprintable() and "\\" not in text:
         return text
     return "".join(

@@ -1,4 +1,4 @@
-"""When to say again what goes on: ever more seldom, as it may go on for weeks.
+"""Exponential backoff for repeated warnings about a condition that may last for weeks.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -13,18 +13,18 @@ LONGEST_S = 600.0
 
 @lazy_attrs.define
 class Reminder:
-    """Due at `at` for the first time, then at intervals that double."""
+    """A timer that is first due at `at`, and then at intervals that double up to LONGEST_S."""
 
     at: float
     _interval_s: float = FIRST_S
 
     @classmethod
     def after_a_while(cls, now: float) -> Reminder:
-        """Return one for what is not worth a word if it is over soon."""
+        """Return a reminder with an initial delay, so that a brief problem is never logged."""
         return cls(now + FIRST_S, 2 * FIRST_S)
 
     def is_due(self, now: float) -> bool:
-        """Whether to say it now. If so, the next time is later."""
+        """Return whether to warn now. If so, also schedule the next warning."""
         if now < self.at:
             return False
         self.at = now + self._interval_s

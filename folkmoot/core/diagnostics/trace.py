@@ -1,6 +1,6 @@
-"""The base of what a server tells its log: what happened, as data.
+"""The base class of the events that pure code emits for the server to log.
 
-Pure: no I/O, no clock, no randomness. Each room has its own events beside what they are about.
+Pure: no I/O, no clock, no randomness. Each package defines its own events.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from folkmoot.core import lazy_attrs
 
 @lazy_attrs.frozen
 class TraceEvent:
-    """Base of every event. As text: the class's name, then field=value."""
+    """An event to log. Its default text is the class name, followed by field=value pairs."""
 
     severity: ClassVar[str] = "debug"
-    """How a server logs it."""
+    """The log level, as the name of a `logging.Logger` method."""
 
     def __str__(self) -> str:
         values = [f"{f.name}={getattr(self, f.name)}" for f in attrs.fields(type(self))]

@@ -37,7 +37,9 @@ RULES = {
     "within": "{}(within={:g}) is cut to {:g} s: use a lease to keep a lock for longer",
 }
 TEXTS_MAX = 20
-"""Different warnings per rule and process, so that a resource per user cannot flood the log."""
+"""The most distinct warnings that a process logs per rule. Without a limit, an application with one
+resource per user would flood the log.
+"""
 _logged: dict[str, set[str]] = {}
 
 

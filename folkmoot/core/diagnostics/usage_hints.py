@@ -1,16 +1,16 @@
-"""Hints for mistakes in the use of the package: what to write instead.
+"""Errors for common mistakes in using the API, which show what to write instead.
 
-Ground layer: imports only the modules at the bottom of `core`, and may be imported by every layer.
-
-For `with lock:` Python says that something is not supported, and for a wrong argument what the
-function does not take. A class tells the rest as data, slip by slip:
+For `with lock:` on an async lock, Python reports only that the protocol is unsupported. A class can
+declare the correct form for each likely mistake:
 
     @instead({"with": "async with lock:", "locked": "(await lock.describe()).holder"})
     class Lock: ...
 
-Type checkers see nothing of it: for them a class has what it defines. Nothing here costs a call
-that is right, but for the methods that take options by keyword and are no coroutines (they make
-watches, holds and the like), and for those that a slip names, as in "release()".
+The hints are added at run time, so type checkers still report the mistakes. Only two kinds of
+method are wrapped, and so become slower: those that a hint names, such as "release()", and
+non-async methods with keyword-only options, such as those that create watches and holds.
+
+Any layer may import this module, which imports only the foundation modules of `core`.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ READER = {
     "await": "item = await anext(items)",
     "get": "item = await anext(items)",
 }
-"""For what is entered, and then read."""
+"""Hints for streams that are entered with `async with` and then iterated."""
 _OPTIONS = {
     "ex": "ttl",
     "px": "ttl",
@@ -77,7 +77,7 @@ _OPTIONS = {
     "maxsize": "size",
     "max_size": "size",
 }
-"""Options as others call them."""
+"""Maps option names from other libraries to Folkmoot's names."""
 _VALUES = {
     "px": "in seconds",
     "ttl_ms": "in seconds",
@@ -90,10 +90,11 @@ _VALUES = {
 
 
 def instead(forms: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
-    """Make a class answer each of these slips with what to write instead.
+    """Return a class decorator that makes each mistake raise an error with the correct form.
 
-    A slip is a statement (see `_STATEMENTS`), the name of an attribute that others have, an option
-    that others take, as in "lock(timeout=)", or a call that lacks what must be given: "release()".
+    `forms` maps mistakes to correct code. A mistake is a statement (see `_STATEMENTS`), the name of
+    a missing attribute, an unsupported option such as "lock(timeout=)", or a call without a
+    required argument, such as "release()".
     """
 
     def teach(kind: type[T]) -> type[T]:
@@ -102,7 +103,7 @@ def instead(forms: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
                 for method in methods:
                     assert method not in vars(kind), f"{kind.__name__} does have {method}"
                     setattr(kind, method, _refuse(statement, forms[statement]))
-        if "len" in forms:  # else `if thing:` asked for its length
+        if "len" in forms:  # otherwise a truth test would call `__len__`, which now raises
             setattr(kind, "__bool__", lambda _: True)  # noqa: B010 - mypy must not see it
         for name, member in list(vars(kind).items()):
             if isinstance(member, FunctionType) and (name == "__init__" or name[0] != "_"):
@@ -111,7 +112,7 @@ def instead(forms: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
                 member.decorators += (functools.partial(explained, forms=forms),)
             elif isinstance(member, staticmethod):
                 setattr(kind, name, staticmethod(explained(member.__func__, forms)))
-        # Only where it has something to say: it makes every other attribute slower to find.
+        # Define `__getattr__` only if a hint needs it, because it slows every attribute lookup.
         if any(form.isidentifier() and form not in _STATEMENTS for form in forms):
             inherited = getattr(getattr(kind, "__getattr__", None), "forms", {})
             missing = _no_attribute({**inherited, **forms})
@@ -124,7 +125,11 @@ def instead(forms: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
 def explained(
     function: Callable[..., object], forms: Mapping[str, str], raises: type[Exception] = UsageError
 ) -> Callable[..., object]:
-    """Make a function say what it takes when it is called with something else."""
+    """Add hints to a function's errors about wrong arguments.
+
+    The function is wrapped only if `forms` names it, or it is not async and has keyword-only
+    options.
+    """
     is_named = any(form.startswith(f"{function.__name__}(") for form in forms)
     is_async = inspect.iscoroutinefunction(function)
     has_options = function.__code__.co_kwonlyargcount and not is_async
@@ -137,7 +142,7 @@ def explained(
             return function(*args, **options)
         except TypeError as error:
             if not is_async and (error.__traceback__ is None or error.__traceback__.tb_next):
-                raise  # from within the function
+                raise  # the function's body raised it, so the arguments were accepted
             names = inspect.signature(function).parameters
             wrong = next((name for name in options if name not in names), "")
             form = forms.get(
@@ -172,7 +177,7 @@ def mark_as_async(function: Callable[..., T]) -> Callable[..., T]:
 
 
 def warn(text: str, category: type[Warning] = UserWarning) -> None:
-    """Warn of a line of the program that uses the package, however deep in here it is noticed."""
+    """Issue a warning that points to the nearest calling line outside Folkmoot."""
     frame, level = inspect.currentframe(), 1
     while frame is not None and frame.f_code.co_filename.startswith(_PACKAGE):
         frame, level = frame.f_back, level + 1
@@ -180,7 +185,7 @@ def warn(text: str, category: type[Warning] = UserWarning) -> None:
 
 
 def warn_here() -> Callable[[str], None]:
-    """Return a `warn` for the program's current line, to be called from any task or thread."""
+    """Return a function that warns about the user's current line, from any task or thread."""
     frame: Any = inspect.currentframe()
     while frame.f_back is not None and frame.f_code.co_filename.startswith(_PACKAGE):
         frame = frame.f_back
@@ -205,7 +210,7 @@ def left_elsewhere(title: str) -> UsageError:
 def unknown_option(
     where: str, options: Iterable[str], known: Iterable[str], methods: Collection[str] = ()
 ) -> UsageError:
-    """Return the error for options that an operation does not take. `methods` are its class's."""
+    """Return the error for an unsupported option. `methods` lists the receiver's method names."""
     wrong = next(iter(options))
     if wrong == "nx" and "create" in methods:
         return UsageError(f"{where} takes no nx=: call create(), which never overwrites")

@@ -1,7 +1,14 @@
 """Clocks, threads and wakeups that work on asyncio and trio, with gevent, and with frozen time.
 
-`Wakeup` and `Waiter` suspend a task until a callback, task or thread resumes it. Pure code must not
-import this package.
+The client and the server each have one task that owns their state. Callbacks and threads queue
+input for that task and set its `Wakeup`. The caller of an operation waits for the result in a
+`Waiter`. In reading order:
 
-May import only `transport` and the foundation modules.
+    wakeup      `Wakeup` and `Waiter`
+    loop_clock  the clock for deadlines, which includes the time that the host was suspended
+    real_time   timers that keep running while a test freezes time
+    native      operating system threads and locks under gevent
+    reloader    detects the parent process of a development server's reloader
+
+Pure code must not import this package. It may import only `transport` and the foundation modules.
 """

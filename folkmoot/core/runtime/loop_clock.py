@@ -1,12 +1,11 @@
-"""The clock of a client's deadlines: the event loop's, and the time in which the machine slept.
+"""The clock for a client's deadlines: event loop time, plus the time that the host was suspended.
 
-`anyio.current_time` answers only inside the event loop. What is returned here goes by the same
-clock, a mocked one too, and may be called from any thread: guarded code in threads asks it whether
-its time is up.
+`anyio.current_time` works only inside the event loop. This clock follows the same time source, even
+a mocked one, but any thread may read it. Threads that hold a lock use it to check their deadline.
 
-The event loop's clock stands still while the machine is suspended, and the cluster's does not: a
-laptop that slept for an hour would believe in its locks when it wakes (bugs C8). So the time in
-suspension is added, where the system tells it (CLOCK_BOOTTIME).
+The event loop's clock stops while the host is suspended, but the cluster's clock does not. A laptop
+that slept for an hour would wake up believing that it still holds its locks (bug C8). The suspended
+time is therefore added on systems that report it (CLOCK_BOOTTIME).
 """
 
 from __future__ import annotations
@@ -20,18 +19,20 @@ from folkmoot.system import clocks
 from folkmoot.transport.backend import running_backend
 
 _NOTICEABLE_S = 0.05
-"""The two clocks are read one after the other; a smaller change is taken for that."""
+"""Smaller increases are ignored as noise: suspension is the difference between two clocks, which
+cannot be read at the same instant.
+"""
 
 
 class Suspension:
-    """The time in seconds for which the machine has been suspended since its start. Never falls."""
+    """The seconds that the host has spent suspended since it booted. The value never decreases."""
 
     def __init__(self, read: Callable[[], float]) -> None:
         self._read = read
         self._known_s = 0.0
 
     def __call__(self) -> float:
-        """Return the time in suspension until now."""
+        """Return the total suspended time so far."""
         found_s = self._read()
         if found_s > self._known_s + _NOTICEABLE_S:
             self._known_s = found_s
@@ -46,10 +47,10 @@ def _is_uvloop(loop: object) -> bool:
 
 
 def loop_clock(suspended: Callable[[], float] = SUSPENDED) -> Callable[[], float]:
-    """Return the clock of the running event loop. Raises UsageError where none runs.
+    """Return a clock for the running event loop. Raises UsageError outside an event loop.
 
-    A frozen clock is bypassed: the servers would expire the session regardless.
-    Its values compare with one another only, not with `anyio.current_time`.
+    The clock keeps running if a test freezes time, because the servers would expire the session
+    regardless. Compare its readings only with each other, not with `anyio.current_time`.
     """
     is_real = real_time.has_default_clock()
     clock: Callable[[], float]
@@ -60,5 +61,5 @@ def loop_clock(suspended: Callable[[], float] = SUSPENDED) -> Callable[[], float
     else:
         clock = sys.modules["trio"].lowlevel.current_clock().current_time
     if suspended is SUSPENDED and is_real:
-        return clocks.boot_clock  # the same, in one call
+        return clocks.boot_clock  # already includes suspended time, and needs only one call
     return lambda: clock() + suspended()

@@ -15,7 +15,9 @@ import traceback
 from types import FrameType
 
 POLL_S = 0.5
-"""How often a candidate checks, because `app.run(debug=True)` follows the import."""
+"""How often an election candidate checks for a reloader. One check is not enough, because
+`app.run(debug=True)` starts the reloader after the application has been imported.
+"""
 
 _WERKZEUG, _DJANGO = "werkzeug._reloader", "django.utils.autoreload"
 _CHILD_VARIABLES = {_WERKZEUG: "WERKZEUG_RUN_MAIN", _DJANGO: "RUN_MAIN"}
@@ -37,7 +39,7 @@ def main_stack() -> list[FrameType]:
 
 
 def _running_reloader() -> str:
-    """Each reloader installs a SIGTERM handler, which any thread or greenlet can see."""
+    """Identify a running reloader by its SIGTERM handler, which any thread or greenlet can see."""
     module = getattr(signal.getsignal(signal.SIGTERM), "__module__", "")
     return module if module in _CHILD_VARIABLES else ""
 

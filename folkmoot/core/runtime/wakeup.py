@@ -1,23 +1,22 @@
 """Waiting for callbacks, other tasks and threads, on asyncio and trio: `Wakeup` and `Waiter`.
 
-This is the narrow waist of every loop in the package. It goes around anyio, because the cost of
-waiting is paid once per operation on the client and once per turn on the server: a bare future
-set and awaited costs 1.4 us, an `anyio.Event` 8 to 14 us, an `anyio.fail_after` 9 to 16 us.
+A client waits once per operation and a server once per turn, so these classes bypass anyio for
+speed. Setting and awaiting a bare future costs 1.4 us, against 8 to 14 us for an `anyio.Event` and
+9 to 16 us for `anyio.fail_after`.
 
-- `Wakeup` is level-triggered and has ONE waiter: the loop that owns the state. A producer that has
-  put something into its inbox calls `set`; the loop drains all its inboxes after each `wait`. Many
-  sets before the loop runs are one wake-up, which is what makes batches.
-- `Waiter` is a one-shot slot for one result: the caller of an operation waits in it, the loop
-  completes it.
+- `Wakeup` is level-triggered and has a single waiter: the loop that owns the state. A producer adds
+  input to an inbox and calls `set`. The loop drains all its inboxes after each `wait`. Several
+  calls of `set` before the loop runs cause one wakeup, which is how batches form.
+- `Waiter` holds one result. The caller of an operation waits for it, and the loop completes it.
 
-The lost wake-up, which both must not have:
+Neither may lose a wakeup in a race like this one:
 
-    1. the loop drains its inbox and finds it empty
-    2. a thread appends to the inbox and calls set_from_thread
-    3. the loop waits
+1. The loop finds its inbox empty.
+2. A thread appends to the inbox and calls `set_from_thread`.
+3. The loop waits.
 
-The set of step 2 is kept, as a flag (here) or as a callback of the event loop, so step 3 returns
-at once. For the same reason a cancelled `wait` never takes the flag with it.
+Step 2 leaves either the flag set or a callback scheduled that will set it, so step 3 returns at
+once. For the same reason, a cancelled `wait` never clears the flag.
 """
 
 from __future__ import annotations
@@ -37,30 +36,30 @@ from folkmoot.transport.backend import running_backend
 T = TypeVar("T")
 
 _CLOCK_GRAIN_S = 0.001
-"""uvloop's clock counts milliseconds: a timer that fires this early has fired."""
+"""A timer that fires up to this early counts as due, because uvloop's clock counts milliseconds."""
 
 
 class Wakeup:
-    """Something arrived: a flag that one task waits for.
+    """A flag that tells one waiting task that input has arrived.
 
     - Only the task inside `wait` clears the flag, and only when it returns True.
-    - `wait` always lets the event loop turn at least once, so a loop that is never out of work
-      starves no other task, and what arrives meanwhile is taken in the same turn.
+    - `wait` always yields to the event loop at least once. A busy waiter therefore starves no other
+      task, and handles input that arrives during the yield in the same turn.
 
-    Make it inside the event loop that will wait. Raises UsageError where no event loop runs.
+    Create it in the event loop that will wait for it. Raises UsageError outside an event loop.
     """
 
     __slots__ = ("_is_set", "_parked", "_posted")
 
     def __new__(cls) -> Wakeup:
-        """Make the one for the running event loop."""
+        """Choose the implementation for the running event loop."""
         return object.__new__(_TrioWakeup if running_backend() == "trio" else _AsyncioWakeup)
 
     def __init__(self) -> None:
         self._is_set = False
         self._posted = False
         self._parked: asyncio.Future[None] | _TrioSlot | None = None
-        """What the waiter waits in."""
+        """The future that the waiting task is suspended on, if a task is waiting."""
 
     def set(self) -> None:
         """Wake the waiter, now or at its next `wait`. Idempotent. Only from the loop's thread."""
@@ -70,19 +69,19 @@ class Wakeup:
                 self._parked.set_result(None)
 
     def set_from_thread(self) -> None:
-        """Do the same from any thread. After the loop has ended it does nothing.
+        """Wake the waiter from any thread. Does nothing after the event loop has closed.
 
-        Calls are joined until the loop has seen one: `_posted` falls BEFORE the flag is raised,
-        so a producer that finds it up has put its input where the coming wake-up will find it.
+        Calls are coalesced while a callback is pending. The callback clears `_posted` before it
+        sets the flag, so a producer that sees `_posted` knows that a wakeup will follow its input.
         """
         if not self._posted:
             self._posted = True
             self._post()
 
     async def wait(self, timeout_s: float | None = None) -> bool:
-        """Wait until set, or for `timeout_s` seconds; tell which, and clear the flag.
+        """Wait for the flag, clear it and return True, or return False after `timeout_s`.
 
-        Cancelled, it leaves the flag as it is. Raises UsageError for a second waiter.
+        Cancellation leaves the flag unchanged. Raises UsageError if another task is waiting.
         """
         raise NotImplementedError
 
@@ -100,9 +99,9 @@ class Wakeup:
 
 
 def soon_caller(wakeup: Wakeup) -> Callable[[Callable[[], None]], object]:
-    """Return what calls a function in the next turn of the event loop, where it has such a thing.
+    """Return asyncio's `call_soon`, or a substitute on trio.
 
-    Elsewhere it wakes the waiter, who is to do the same.
+    The substitute only sets `wakeup`, so the waiting task must then do the callback's work itself.
     """
     if running_backend() == "asyncio":
         return asyncio.get_running_loop().call_soon
@@ -127,23 +126,23 @@ def _copy_to_raise(error: BaseException) -> BaseException:
 class Waiter(Generic[T]):
     """One result that one task waits for.
 
-    - The first `set_result` or `set_exception` decides; later ones are ignored, and so is one that
-      comes after the waiting task was cancelled.
-    - A result that is there before `wait` is returned without a turn of the event loop.
+    - The first `set_result` or `set_exception` wins, and later calls are ignored. Completing it
+      after the waiting task was cancelled is harmless.
+    - If the result is already set, `wait` returns it without yielding to the event loop.
 
-    May be made, and completed, anywhere in the thread of the event loop; only `wait` needs a task.
+    Any code on the event loop's thread may create and complete it. Only `wait` needs a task.
     """
 
     __slots__ = ("_error", "_parked", "_value", "done")
 
     done: bool
-    """It has its result (or exception). Read it only."""
+    """Whether a result or exception has been set. Read-only for callers."""
 
     def __init__(self) -> None:
         self.done = False
         self._value: T | None = None
         self._error: BaseException | None = None
-        self._parked: Any = None  # an asyncio.Future, or what looks like one
+        self._parked: Any = None  # an asyncio.Future or a _TrioSlot, while a task waits
 
     def set_result(self, value: T) -> None:
         """Complete with `value`. Only from the loop's thread."""
@@ -162,10 +161,10 @@ class Waiter(Generic[T]):
                 self._parked.set_result(None)
 
     async def wait(self) -> T:
-        """Return the result or raise the exception.
+        """Wait for completion, and return the result or raise the exception.
 
-        Cancelled, it raises the cancellation even when the result came in the same turn; `done`
-        tells. Raises UsageError for a second waiter.
+        Cancellation can win over a result that arrives in the same event loop iteration; check
+        `done` to detect that. Raises UsageError if another task is waiting.
         """
         if not self.done:
             if self._parked is not None:
@@ -188,11 +187,11 @@ class Waiter(Generic[T]):
 
 
 class _AsyncioWakeup(Wakeup):
-    """Park in a bare future.
+    """The asyncio implementation, which waits on a bare future.
 
-    ONE timer serves all waits. A loop that waits thousands of times a second with a timeout of a
-    tenth of a second would otherwise make and cancel as many timers; here a later deadline leaves
-    the timer alone, and a timer that finds the deadline moved goes to sleep again until then.
+    All waits share one timer, because a busy loop would otherwise create and cancel thousands of
+    timers a second. A later deadline leaves the timer unchanged. When the timer fires before the
+    current deadline, it reschedules itself.
     """
 
     __slots__ = ("_armed_by", "_deadline", "_loop", "_now", "_timer", "_timer_at")
@@ -204,7 +203,9 @@ class _AsyncioWakeup(Wakeup):
         self._deadline = self._timer_at = math.inf
         self._timer: asyncio.TimerHandle | real_time.ThreadTimer | None = None
         self._armed_by = time.monotonic
-        """A timer that was set before this function was replaced may never fire."""
+        """The `time.monotonic` function when the timer was set. If a test has replaced it since,
+        the timer may never fire and must be set again.
+        """
 
     async def wait(self, timeout_s: float | None = None) -> bool:
         if self._is_set or (timeout_s is not None and timeout_s <= 0):
@@ -254,7 +255,7 @@ class _AsyncioWakeup(Wakeup):
 
 
 class _TrioSlot:
-    """Park the running trio task, with as much of a future's face as Waiter uses."""
+    """Suspends a trio task. It has the `done` and `set_result` methods of an asyncio future."""
 
     __slots__ = ("_done", "_task", "_trio")
 
@@ -283,7 +284,7 @@ class _TrioSlot:
 
 
 class _TrioWakeup(Wakeup):
-    """Park through trio's own API; deadlines are cancel scopes, so a mocked clock counts."""
+    """The trio implementation. Timeouts are cancel scopes, so they follow a mocked clock."""
 
     __slots__ = ("_token", "_trio")
 

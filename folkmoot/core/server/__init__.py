@@ -1,7 +1,23 @@
 """The server's I/O: event loop, listeners, peer links, disk threads and startup.
 
-`Server` feeds input to the pure `Replica` and carries out its effects through `DiskDriver` and
-`Peers`. One task owns all server state; connections, timers and threads queue input for it.
+`Server` feeds input to the pure `Replica` and carries out its effects. One task owns all server
+state. Connections, timers and threads queue input and wake that task, which handles everything
+pending in one iteration of its loop, called a turn.
+
+Frames arrive through `IncomingLinks`, and `MemberLoop` runs the turn. The replica sends messages to
+other members through `Peers`, and log writes to `DiskDriver`, which reports when they are durable.
+Slower disk work, such as compaction, runs on the `Housekeeping` thread.
+
+In reading order:
+
+    the loop      server, member_loop
+    the disk      disk_driver, housekeeper, housekeeping, disk_watchdog, unsynced_tail
+    the network   incoming_links, peer, link_monitor
+    startup       startup, applied_log, missing_machines, joining, migration, downtime
+    offline use   replay, trial
+    memory        memory_upkeep, garbage_collector
+    reporting     audit_trail, progress_report, self_report
+
 The simulator runs the same `build_replica`, `MemberLoop` and `Housekeeper`, with its own timing.
 
 May import `transport` and any core package except `client` and `session`.

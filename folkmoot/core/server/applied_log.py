@@ -1,12 +1,13 @@
-"""Keeps a start with changed code from discarding what a member has already applied.
+"""Prevents a restart with faulty machine code from discarding results that were already applied.
 
-A member records how far it has applied its log, and where machines failed. The next start applies
-that far before it writes or speaks, so before it announces its machine versions. Any other failure
-in that range raises MachineFault, unless an operator has quarantined it.
+A member records how far it has applied its log, and at which entries machines failed. At the next
+start, it replays that range before it writes or sends anything, and so before it announces its
+machine versions. A new failure in the range raises MachineFault, unless an operator has quarantined
+it.
 
 A clean stop writes the record. A sole voter with custom machines also writes it, without a sync,
-before each reply: no majority could correct it after a kill. The record never includes an unsynced
-tail, which may be lost and changes no custom machine.
+before each reply, because no majority could correct that server after it is killed. The record
+never includes unsynced entries, which may be lost and which change no custom machine.
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ from folkmoot.core.storage.log_store import LogStore
 
 def expect_success(state: Multiplexer, store: LogStore, reports: Reports, *, is_sole: bool) -> None:
     """Tell a restored state which entries have succeeded before, and so must not fail now."""
-    settled = reports.settled if is_sole else 0  # otherwise old entries may be uncommitted
+    settled = reports.settled if is_sole else 0  # in a cluster, old entries may be uncommitted
     earlier = [*store.applied.faults, *(reports.reported() if is_sole else ())]
     state.expect(max(settled, _recorded_index(store)), earlier)
 
 
 class AppliedLog:
-    """Repeats what the previous server has applied, and writes the record for the next one."""
+    """Replays the entries that the previous run applied, and records progress for the next run."""
 
     def __init__(self, replica: Replica, store: LogStore) -> None:
         self._replica, self._store = replica, store
@@ -41,8 +42,9 @@ class AppliedLog:
     def replay(self) -> Generator[tuple[int, int], None, None]:
         """Apply the entries that are known to be committed, yielding the progress.
 
-        Call this before the first turn. A cluster's member without custom machines has no version
-        to announce, so it leaves the entries to its turns, and can vote meanwhile.
+        Call this before the first turn. A member of a larger cluster skips the replay if it has no
+        custom machines, and thus no version to announce. It applies the entries during normal turns
+        instead, and can vote meanwhile.
         """
         replica, first = self._replica, self._store.compaction.index
         if not all(map(is_built_in, replica.multiplexer.directory.types.machines.values())):

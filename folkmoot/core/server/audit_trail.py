@@ -1,11 +1,12 @@
-"""The audit trail of one server: a file of JSON lines.
+"""Writes one server's audit trail, as files of JSON lines.
 
-The server's loop only puts records into a bounded queue, and a thread writes them: a slow or full
-disk costs records, and never time. What was left out is counted, and said in a line of its own.
+The server's loop adds records to a bounded queue, and a thread writes them. A slow or full disk
+therefore loses records instead of delaying the server. A "left out" line reports how many were
+lost.
 
-Clients cause denials and ends of sessions at will, and acts on their own resources. So each kind
-has a file of its own, where a flood cannot push out the others; and an identity that causes many
-gets little of the queue.
+Any client can cause a flood of denials, session ends, or operations on its own resources. Each
+category has a separate file, so that a flood cannot rotate the other categories away. An identity
+that exceeds a rate limit may also use less of the queue.
 """
 
 from __future__ import annotations
@@ -28,29 +29,29 @@ from folkmoot.system.ownership import open_inheriting
 log = loggers.server
 
 CHANGES, RESOURCES, CLIENTS = "changes.jsonl", "resources.jsonl", "clients.jsonl"
-"""The files: what was done to the cluster, to single resources, and what became of clients."""
+"""The files for cluster-wide changes, operations on single resources, and client events."""
 _PARTS = {CHANGES: 4, RESOURCES: 8, CLIENTS: 8}
-"""A file takes that part of `bytes_max`, and so does the one before it."""
+"""Each file, and its one rotated copy, is limited to `bytes_max` divided by this number."""
 WAITING_MAX = 10_000
-"""Records that wait for the disk, of 2 KB at most."""
+"""The capacity of the queue, in records of at most 2 KB."""
 _ROOM = {RESOURCES: (WAITING_MAX * 3 // 4, WAITING_MAX // 4), CLIENTS: (WAITING_MAX // 2, 0)}
-"""A record is taken while fewer wait: within its identity's rate, and beyond it."""
+"""The queue lengths at which a record is dropped: (identity within its rate limit, over it)."""
 PER_SECOND_MAX = 100
-"""The rate of one identity, for each of those two files."""
+"""The rate limit for one identity's records, counted separately for RESOURCES and CLIENTS."""
 _LOOK_S = 1.0
-"""So soon it is said that records were left out; so long `close` waits for the thread."""
+"""How often an idle thread checks for lost records, and how long `close` waits for the thread."""
 
 
 class AuditTrail:
-    """Takes records in the loop, and writes them in a thread.
+    """Accepts records on the server's loop, and writes them in a thread.
 
-    - `_dropped` is changed by the loop alone, `_lost` and `_said` by the thread.
+    - Only the loop changes `_dropped`. Only the thread changes `_lost` and `_said`.
     """
 
     def __init__(self, config: AuditConfig, node_id: int, clock: Callable[[], float]) -> None:
-        """`clock` is the time of day. Raises ConfigError where the files cannot be written."""
+        """`clock` returns Unix time. Raises ConfigError if the files cannot be written."""
         self.replayed_to = 0
-        """The log had this entry at the start: what comes of it may have been written before."""
+        """The last log index at startup. Records up to it may repeat those of an earlier run."""
         self._directory = Path(config.directory)
         self._bytes_max = config.bytes_max
         self._node_id = node_id
@@ -71,7 +72,7 @@ class AuditTrail:
         self._thread.start()
 
     def add(self, record: Audited) -> None:
-        """Have a record written, or count it as left out. Never blocks."""
+        """Queue a record, or count it as dropped if the queue is too long. Never blocks."""
         now, file, room = self._clock(), _file_of(record), WAITING_MAX
         if file != CHANGES:
             if int(now) != self._second:
@@ -85,7 +86,7 @@ class AuditTrail:
             self._dropped += 1
 
     def close(self) -> None:
-        """Write what waits, for a bounded time."""
+        """Stop the thread, waiting a limited time for it to write the queued records."""
         self._waiting.put(None)
         self._thread.join(_LOOK_S)
 
@@ -102,7 +103,7 @@ class AuditTrail:
                 self._said += count
 
     def _write(self, at: float, record: Audited) -> bool:
-        """Write one line; say whether that went well."""
+        """Write one line, and return whether that succeeded."""
         time = datetime.fromtimestamp(at, UTC).isoformat(timespec="milliseconds")
         fields = {"time": time, "server": self._node_id, "event": record.event}
         fields |= {"identity": record.identity, **record.details}
@@ -122,8 +123,9 @@ class AuditTrail:
         return not self._is_failing
 
     def _append(self, name: str, line: bytes) -> None:
-        """Append to a file; a full one takes the place of the one before. It is opened each time,
-        so a collector may move it away.
+        """Append a line, rotating the file first if it is full.
+
+        The file is reopened for each line, so a log collector may move it away.
         """
         path = self._directory / name
         with suppress(FileNotFoundError):

@@ -1,9 +1,8 @@
-"""The writer of the log: the loop itself while the disk is quick and idle, else a worker thread.
+"""Chooses whether the server's loop or a worker thread writes the log.
 
-Handing a write to another thread and being woken by it costs as much as a quick sync itself, so
-while syncs have lately been quick and nothing else waits, the loop does them in its own turn
-(core/server/server.py says when). Under load, or on a slow disk, the worker does them and the loop
-goes on.
+A round trip to another thread costs as much as a fast sync. While recent syncs have been fast and
+the worker is idle, the loop therefore writes inline, at the end of its turn (see `Server._loop`).
+Under load or on a slow disk, the worker writes while the loop continues.
 """
 
 from __future__ import annotations
@@ -25,10 +24,9 @@ from folkmoot.core.storage.writer_thread import InstantWriter, StorageWriter
 
 
 class DiskDriver:
-    """The way of the replica's writes to the disk: inline while the disk is quick and idle, else to
-    the worker thread.
+    """The replica's access to the disk: log writes, reads and background jobs.
 
-    - Writes keep their order: nothing is done inline while the worker has any.
+    - Writes keep their order: nothing is written inline while the worker has writes pending.
     """
 
     def __init__(
@@ -39,7 +37,7 @@ class DiskDriver:
         self.tail: UnsyncedTail | None = None
         """Set by a background server. Without it, every write is synced."""
         self._needs_sync = True
-        """Whether the writes in `inline` do."""
+        """Whether the writes in `inline` must be synced."""
         self.failure: BaseException | None = None
         self.done: deque[tuple[int, float]] = deque()
         self._inline_max_s = math.inf if in_memory else config.inline_sync_max_s
@@ -71,11 +69,11 @@ class DiskDriver:
 
     @property
     def stalled_s(self) -> float:
-        """How long the present disk operation has taken, or 0."""
+        """How long the current disk operation has taken, or 0 if there is none."""
         return self._writer.stalled_s
 
     def submit(self, writes: Sequence[Write]) -> bool:
-        """Take the next writes; say whether `sync_inline` is to do them, and not the worker."""
+        """Queue writes. Return True if the caller must perform them with `sync_inline`."""
         if self.tail is not None:
             writes, needs_sync = self.tail.take(writes)
             if not writes:
@@ -90,7 +88,7 @@ class DiskDriver:
         return False
 
     def sync_inline(self) -> int:
-        """Do the inline writes, and return the highest number that may be acknowledged."""
+        """Perform the inline writes, and return the last write number that may be acknowledged."""
         writes, self.inline = self.inline, []
         if self.tail is None or self._needs_sync:
             return self._writer.write_inline(writes)
@@ -104,11 +102,11 @@ class DiskDriver:
             self.store.sync()
 
     def read(self, first_index: int, bytes_max: int) -> list[Batch]:
-        """Batches from the one that holds `first_index`, about `bytes_max` bytes of them."""
+        """Read about `bytes_max` of batches, starting with the one that contains `first_index`."""
         return self.store.read(first_index, bytes_max)
 
     def status(self) -> dict[str, object]:
-        """What an operator wants to know of the disk."""
+        """Return the storage's part of the status report."""
         return {
             **self.store.status(),
             "compacting": self.housekeeping.compaction is not None,
@@ -116,8 +114,9 @@ class DiskDriver:
         }
 
     def take_done(self) -> tuple[int, float]:
-        """The highest number that the worker has made durable since the last call, and how many
-        seconds it has worked for that.
+        """Collect the worker's completed writes since the last call.
+
+        Returns the highest durable write number (0 if none), and the seconds that the writes took.
         """
         number, took_s = 0, 0.0
         while self.done:
@@ -126,7 +125,7 @@ class DiskDriver:
         return number, took_s
 
     def close(self) -> None:
-        """Finish what was submitted, and close the log. A compaction is left unfinished."""
+        """Finish the submitted writes, abandon any compaction, and close the log."""
         self.housekeeping.close()
         self._writer.close()
         if self._watchdog is not None:
@@ -138,6 +137,6 @@ class DiskDriver:
         self._wakeup.set_from_thread()
 
     def _on_error(self, error: BaseException) -> None:
-        if self.failure is None:  # what comes after it follows from it
+        if self.failure is None:  # later errors are consequences of the first
             self.failure = error
         self._wakeup.set_from_thread()

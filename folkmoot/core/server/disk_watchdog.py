@@ -40,7 +40,7 @@ class RunningClock:
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self._clock = clock
         self._state = math.inf, 0.0
-        """When it stops unless it is ticked, and the total length of the earlier pauses."""
+        """The time at which this clock stops without another tick, and the total paused time."""
 
     def now(self) -> float:
         """Return the time in seconds."""
@@ -59,7 +59,7 @@ class DiskWatchdog:
     def __init__(
         self, writer: StorageWriter, clock: RunningClock, directory: str, *, probes: bool
     ) -> None:
-        """`clock` is the writer's. Each check ticks it."""
+        """`clock` must be the clock that times the writer's operations. Each check ticks it."""
         self._writer = writer
         self._clock = clock
         self._directory = directory

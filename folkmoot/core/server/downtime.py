@@ -1,13 +1,14 @@
-"""Downtime of a sole member: the time between its last entry and its next term.
+"""Measures a sole member's downtime: the time between its last entry and its next term.
 
-Log time normally pauses for that long. With `count_downtime`, the next term instead begins at the
-log time that the last one would have reached, so every duration ages. Sessions do not, because
-their timeouts restart with each term. Leases do not age twice, because their clock adds only the
-time that log time has missed.
+Log time normally pauses while the server is down. With `count_downtime`, the next term instead
+begins at the log time that the previous term would have reached, so TTLs and other durations keep
+running. Sessions are unaffected, because their timeouts restart with each term. Leases do not age
+twice, because their clock adds only the time that log time has missed.
 
-In each term, the server records the origin of log time on the boot clock. That record proves
-downtime only in the same boot and directory, and only while the log ends in the same term. A later
-term, such as one of a release that keeps no record, may have started durations after a pause.
+In each term, the server records the origin: the reading of the boot clock that corresponds to log
+time zero. The record is valid only for the same boot and directory, and only if the log still ends
+in the same term. A later term, such as one of a release that keeps no record, may have started
+durations after a pause.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Downtime:
         """Sessions with a higher ID were opened after the downtime."""
         self._is_counted = False
         self._from_ms = self._until_ms = replica.raft.log_time
-        """The downtime, as the log times that it spans if it is counted."""
+        """The log times at which the downtime starts and, if it is counted, ends."""
         if self._can_measure:
             self._is_counted = COUNT_DOWNTIME in files.list()
             if (origin := self._read_origin()) is not None:
@@ -76,7 +77,10 @@ class Downtime:
         self.recorded_term = raft.term
 
     async def catch_up(self) -> None:
-        """Wait for the deadlines of the downtime to fire. One batch fires only some hundreds."""
+        """Wait until the deadlines that passed during the downtime have fired.
+
+        This can take several batches, because each fires only a few hundred.
+        """
         with real_time.move_on_after(CATCH_UP_MAX_S):
             while self._is_counted and self._is_behind():
                 await real_time.sleep(_POLL_S)
@@ -122,7 +126,7 @@ class Downtime:
         return origin if data.startswith(self._encode(origin)) else None
 
     def _write(self, name: str, data: bytes) -> None:
-        """Write without a sync: the page cache lasts as long as the boot clock."""
+        """Write without a sync. Only a reboot loses the data, and that resets the boot clock."""
         files = self._files
         try:
             if name not in files.list():

@@ -1,15 +1,16 @@
-"""Python's cycle collector in a server's process: no pauses that grow with the state.
+"""Tunes Python's cycle collector, so that its pauses do not grow with a server's state.
 
-A full collection visits every object that is reachable from a container, a million keys of a map
-among them: a tenth of a second and more in which the loop stands still. The server makes next to no
-cycles (a closed connection is tested for it), so it looks for them rarely; and what was restored at
-the start is set aside and never looked at again. So is later state, whenever visiting it has become
-slow. Reference counting still frees what was set aside, unless it is part of a cycle.
+A full collection visits every tracked object. With a map of a million keys, that blocks the loop
+for 100 ms or more. The server creates almost no cycles (a test checks this for closed connections),
+so it collects rarely. It also excludes the restored state from collection with `gc.freeze`, and
+does the same for later state whenever a collection becomes slow. Reference counting still frees
+frozen objects, unless they are part of a cycle.
 
-The C library keeps what a burst has freed, scattered between what is in use, and so a server under
-an even load would seem to grow for an hour. It is told to give that back.
+The C allocator keeps freed pages that lie between pages in use, so a server under steady load would
+appear to grow for an hour. The heap is therefore trimmed periodically.
 
-Only for a process that is all ours. An embedded node leaves the collector to the application.
+These settings are only for dedicated server processes. An embedded node leaves the collector to the
+application.
 """
 
 from __future__ import annotations
@@ -21,37 +22,37 @@ import time
 from folkmoot.system.host import trim_heap
 
 FULL_EVERY = 1000
-"""Full collections come after so many of the middle generation: some millions of objects made and
-not freed."""
+"""Middle-generation collections per full collection, or several million net allocations."""
 COLLECT_EVERY_S = 1.0
 SLOW_COLLECTION_S = 0.015
-"""Both are CPU time, so an idle server does not collect."""
+"""This limit and COLLECT_EVERY_S are in CPU time, so an idle server does not collect."""
 GIVE_BACK_S = 30.0
 GIVE_BACK_BYTES_MAX = 512 << 20
-"""A process that has been larger gives nothing back, as all its threads wait meanwhile: 2 ms as a
-rule, and 60 ms at this size if every other block is free."""
+"""The heap is not trimmed once the process has exceeded this size. Trimming blocks all threads,
+usually for 2 ms, but for 60 ms at this size if every other block is free.
+"""
 
 
 class _Process:
     collect_at = math.inf
-    """The CPU time of the next collection. Infinite unless the process is ours."""
+    """The CPU time of the next collection. Infinite unless this is a dedicated server process."""
 
 
 def collect_rarely() -> None:
-    """Call it before the state is restored."""
+    """Make automatic full collections rare. Call this before the state is restored."""
     young, middle, _ = gc.get_threshold()
     gc.set_threshold(young, middle, FULL_EVERY)
 
 
 def set_aside() -> None:
-    """Set everything aside that is there now. Call it when the state has been restored."""
+    """Exclude all live objects from future collections. Call this after the state is restored."""
     gc.collect()
     gc.freeze()
     _Process.collect_at = time.process_time() + COLLECT_EVERY_S
 
 
 def keep_collections_short() -> None:
-    """Collect if that is due, and set the survivors aside if they are many."""
+    """Run a collection if one is due, and freeze the survivors if it was slow."""
     if time.process_time() >= _Process.collect_at:
         began = time.thread_time()
         gc.collect()
@@ -61,14 +62,14 @@ def keep_collections_short() -> None:
 
 
 def free_replaced_state() -> None:
-    """Visit everything once, because the state that a snapshot has replaced is a cycle."""
+    """Collect frozen objects too, because the state that a snapshot replaced contains cycles."""
     if _Process.collect_at < math.inf:
         gc.unfreeze()
         set_aside()
 
 
 async def keep_giving_back() -> None:
-    """Call `give_back` from time to time, until cancelled."""
+    """Trim the heap periodically, until cancelled."""
     import anyio
 
     while True:
@@ -77,5 +78,5 @@ async def keep_giving_back() -> None:
 
 
 def give_back() -> bool:
-    """Return free pages to the system, where the C library is glibc; say whether there were any."""
+    """Release free heap pages to the system (glibc only), and return whether there were any."""
     return trim_heap(GIVE_BACK_BYTES_MAX)

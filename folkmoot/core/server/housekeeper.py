@@ -1,4 +1,4 @@
-"""The order of compaction steps and storage jobs, shared by the server and the simulator."""
+"""Sequences compaction steps and storage jobs, for both the server and the simulator."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ class Housekeeper(ABC):
         self.frozen, self.phase = [], "finish"
 
     def _extend_past(self, index: int) -> None:
-        """A failure costs only the earlier states, so it is logged once and not raised."""
+        """Preserve past states up to `index`. They are optional, so a failure is only logged."""
         try:
             self.store.extend_past(index)
         except StorageError as error:

@@ -39,7 +39,7 @@ class Pace:
         self._written = 0
 
     def pause_s(self, worked_s: float, written: int) -> float:
-        """Return how long to sleep after so much work, with `written` bytes in all so far."""
+        """Return the pause after `worked_s` of CPU time. `written` is the total bytes so far."""
         fresh, self._written = written - self._written, written
         return max(worked_s * (1.0 / self.duty - 1.0), fresh / self.bytes_per_s)
 
@@ -119,7 +119,7 @@ class Housekeeping(Housekeeper):
             self.step()
 
     def install(self, compaction: Compaction) -> None:
-        """Also warn about machines that misuse retained items."""
+        """Install the snapshot, and warn about machines that misuse retained items."""
         super().install(compaction)
         self._has_lacked_room = False
         if compaction.already_dead:
@@ -130,7 +130,7 @@ class Housekeeping(Housekeeper):
             )
 
     def abandon(self, cause: StorageFull | None = None, /) -> None:
-        """Also warn about a full disk, once until a compaction succeeds."""
+        """Abandon the compaction. Warn about a full disk only once until a compaction succeeds."""
         if cause is not None and not self._has_lacked_room:
             self._has_lacked_room = True
             log.warning(

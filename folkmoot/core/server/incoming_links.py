@@ -1,14 +1,17 @@
-"""Links that others make to this server: who may come in, and who has to leave for them.
+"""Accepts connections from clients and other members, and limits the resources that they use.
 
-It belongs to the server's loop (core/server/server.py): links are accepted between its turns,
-`take_members` and `look` are called within them. What frames mean is not known here, but for the
-first one of a member.
+Links are accepted between the server's turns, and `take_members` and `look` run within turns. Apart
+from a member's HELLO and PING, frames are passed to the replica uninterpreted.
 
-A server is FULL when it has `connections_max` clients, or as many as there are file descriptors
-for. Then a connection without a session gives way to a newcomer, the oldest first: who only
-connects, and says nothing, keeps no other client out. Where all have a session, one gives way whose
-origin (the address that it comes from) has most, if that is more than the newcomer's will have: its
-session lives on, and may be resumed on another server. Else the newcomer is refused.
+A server is full when it has `connections_max` clients, or has reached its file descriptor limit. A
+new connection is then handled as follows:
+
+1. The oldest connection without a session is evicted, so silent connections cannot lock clients
+   out.
+2. Otherwise, a client from the origin (source address) with the most connections is evicted, if
+   that origin has more than the new client's origin would. Its session survives, and can be resumed
+   on another server.
+3. Otherwise, the new connection is refused.
 """
 
 from __future__ import annotations
@@ -45,28 +48,32 @@ from folkmoot.transport.link import Link, Receiver
 from folkmoot.transport.refusal_log import RefusalLog
 
 STRANGERS_MAX = 32
-"""Connections to the members' address that have not said who they are; the oldest gives way."""
+"""The most connections to the peer address that have not sent HELLO. The oldest is evicted."""
 ANONYMOUS_MAX = 64
-"""So many clients without a certificate are read at a time, until their first frame. Hundreds that
-sent all they may at one moment would hold the loop up for longer than an election timeout. The
-others take turns, and are not closed: after a failover as many honest ones come at once.
+"""The most clients without a certificate whose first frames are read at the same time.
+
+Hundreds of maximum-size frames at once would block the loop for longer than an election timeout.
+Further clients are paused rather than closed, because that many legitimate clients can arrive
+together after a failover.
 """
 LOOKS_MAX = 64
-"""So many connections are looked at for one that may give way."""
+"""The most connections that are examined when choosing one to evict."""
 UNFINISHED_BYTES_MAX = 256 << 20
-"""Bytes that all clients together may have sent of frames that are not complete; or a quarter of
-the memory that is left, if that is less.
+"""The limit for the partly received frames of all clients together. A quarter of the free memory
+applies instead if that is less.
 """
 REFUSALS_MAX = 64
 LOOK_S = 0.1
-"""How often they are added up, and that it is looked who has left something unfinished."""
+"""The interval between checks for overdue handshakes and for too much partly received input."""
 WEIGHED_MAX = 1024
-"""More clients are added up more seldom: else that would be a tenth of what ten thousand cost."""
+"""With more clients than this, their partial frames are totalled proportionally less often. With
+10,000 clients, the check would otherwise account for a tenth of their cost.
+"""
 
 
 @lazy_attrs.define(eq=False)
 class _ClientLink:
-    """A client's link, as the loop hears of it."""
+    """Receives the callbacks of one client's link."""
 
     owner: IncomingLinks
     link: Link
@@ -75,7 +82,7 @@ class _ClientLink:
 
     @property
     def is_greeted(self) -> bool:
-        """Whether it has said who it is."""
+        """Whether the client has identified itself with HELLO."""
         return self.connection.greeted
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
@@ -97,13 +104,13 @@ class _ClientLink:
         else:
             clients.table.closed(
                 self.connection
-            )  # nobody waits for what its frames would give to do
+            )  # without a handshake, its pending frames can be discarded
         self.owner.wake()
 
 
 @lazy_attrs.define(eq=False)
 class _MemberLink:
-    """A member's link, as the loop hears of it. `node_id` is 0 until the two may speak."""
+    """Receives the callbacks of a member's link. `node_id` is 0 until the handshake completes."""
 
     owner: IncomingLinks
     link: Link
@@ -111,15 +118,19 @@ class _MemberLink:
     node_id: NodeId = NodeId(0)
     met: Met | None = None
     receipt_at: float = math.inf
-    """From when arriving bytes are confirmed again. Never, unless its HELLO asked for that."""
+    """The earliest time for the next RECEIPT. Infinite unless the member asked for receipts."""
 
     @property
     def is_greeted(self) -> bool:
-        """Whether it has said who it is."""
+        """Whether the member has identified itself with HELLO."""
         return self.met is not None
 
     def replaces(self, older: _MemberLink) -> bool:
-        """Whether this link takes the place of another one: also before they may speak."""
+        """Return whether this link supersedes an older link from the same member.
+
+        A link whose handshake is complete replaces only another such link. An incomplete one
+        replaces only an incomplete link from the same data directory.
+        """
         if self.met is None or older.met is None or self.met.node_id != older.met.node_id:
             return False
         if self.met.is_up:
@@ -147,18 +158,18 @@ class _MemberLink:
 
     def on_closed(self, link: Link, reason: str) -> None:
         self.owner.strangers.pop(self, None)
-        if self in self.owner.members:  # else a newer one has taken its place
+        if self in self.owner.members:  # otherwise a newer link has replaced this one
             self.owner.members.discard(self)
             if self.met is not None:
                 self.owner.replica.peer_handshake.silent(self.met)
 
 
 class IncomingLinks:
-    """All links that others have made to this server.
+    """All links that clients and other members have opened to this server.
 
-    - `client_links` has the link of every client that was let in and is connected.
-    - `strangers` are links to the members' address that have not said who they are, oldest first.
-    - Each member has one link at most, so their unfinished frames and descriptors are bounded, too.
+    - `client_links` holds the link of every admitted client that is still connected.
+    - `strangers` holds the links to the peer address that have not sent HELLO, oldest first.
+    - Each member has at most one link, which also bounds members' partial frames and descriptors.
     """
 
     def __init__(
@@ -169,33 +180,33 @@ class IncomingLinks:
         wake: Callable[[], None],
         on_member: Callable[[Met], None],
     ) -> None:
-        """`on_member` is told of each member that has said hello, and may say it again."""
+        """`on_member` is called for each HELLO from a member. A member may send several."""
         self.replica = replica
         self.wake = wake
         self.on_member = on_member
         self.client_links: OrderedDict[_ClientLink, None] = OrderedDict()
         self.strangers: OrderedDict[_MemberLink, None] = OrderedDict()
         self.anonymous: OrderedDict[_ClientLink, None] = OrderedDict()
-        """Clients without a certificate that have sent no frame yet. The first ones are read."""
+        """Clients with no certificate and no frame yet. Only the first ANONYMOUS_MAX are read."""
         self.members: set[_MemberLink] = set()
         self.inbox: list[tuple[_MemberLink, list[Frame]]] = []
         self.is_closing = False
-        """The server is stopping: no link is accepted any more."""
+        """Whether the server is stopping, and therefore refuses new clients."""
         self._newcomers: deque[_ClientLink | _MemberLink] = deque()
-        """Who has not said hello, and some who have, in the order in which they came."""
+        """Links to check for the HELLO timeout, oldest first. Some may have sent HELLO by now."""
         self._limits = limits
         self.clock = clock
         self.look_at = 0.0
         """When to call `look` next."""
         self._weigh_at = 0.0
         self._left: dict[NodeId, float] = {}
-        """Members that have left, and are still connected -> since when."""
+        """When each removed member was first found to be still connected."""
         self._refusals: dict[str, Reminder] = {}
-        """Why members were refused -> when it is logged again, and the interval after that."""
+        """For each reason that a member was refused, when it may be logged again."""
         self._log = RefusalLog(loggers.server)
 
     def accept_client(self, link: Link) -> Receiver:
-        """Let a client in, or refuse it with the reason."""
+        """Admit a client's connection, or send it the reason for refusing it."""
         link.immediate, link.farewell = True, refusal
         clients, most = self.replica.clients, self.replica.table.limit
         connection = ClientConnection(link, clients.answers.unflushed, origin_of(link.remote))
@@ -219,14 +230,14 @@ class IncomingLinks:
         return client
 
     def end_turn(self, client: _ClientLink) -> None:
-        """A client has sent a frame, or is gone: the next anonymous one is read in its place."""
+        """Pass the read slot of an anonymous client on, after its first frame or its close."""
         if client in self.anonymous:
             del self.anonymous[client]
             for one in client, *islice(self.anonymous, ANONYMOUS_MAX - 1, ANONYMOUS_MAX):
                 one.link.resume_reading()
 
     def _rotate_anonymous(self) -> None:
-        """Put those who are silent behind those who wait."""
+        """Pause the anonymous clients that have sent no frame, and read the next ones instead."""
         for one in list(islice(self.anonymous, ANONYMOUS_MAX)):
             one.link.pause_reading()
             self.anonymous.move_to_end(one)
@@ -234,7 +245,7 @@ class IncomingLinks:
             one.link.resume_reading()
 
     def accept_member(self, link: Link) -> Receiver:
-        """Listen to who may be a member."""
+        """Accept a connection to the peer address, and wait for its HELLO."""
         link.immediate, link.farewell = True, refusal
         member = _MemberLink(self, link, self.clock())
         link.on_partial = member.on_bytes
@@ -252,7 +263,7 @@ class IncomingLinks:
         return member
 
     def look(self, now: float) -> None:
-        """See to those who leave things unfinished."""
+        """Run the periodic checks: timeouts, input limits, removed members and certificates."""
         self.look_at = now + LOOK_S
         if self._newcomers:
             self._look_at_newcomers(now)
@@ -272,15 +283,17 @@ class IncomingLinks:
             member.link.close(reason)
 
     def _make_room(self, newcomer: ClientConnection) -> bool:
-        """Send a client away for a newcomer; say whether there was one that gives way. Who has
-        proved nothing yet takes no place from who has.
+        """Try to evict a client to admit a new one, and return whether that succeeded.
+
+        An unauthenticated client never evicts an authenticated one. A connection that is saving a
+        backup is never evicted.
         """
         clients = self.replica.clients
         greatest, most = None, clients.table.origins[newcomer.origin] + 1
         for client in list(islice(self.client_links, LOOKS_MAX)):
             connection = client.connection
             if connection not in clients.table.connections:
-                continue  # it is leaving already
+                continue  # already closing
             is_above = newcomer.needs_token and connection.identity
             if is_above or self.replica.snapshots.backups.is_saving(connection):
                 self.client_links.move_to_end(client)
@@ -307,7 +320,7 @@ class IncomingLinks:
         return greatest is not None
 
     def take_members(self, now: float) -> None:
-        """Take what members have sent."""
+        """Process the frames that members have sent since the last turn."""
         inbox, self.inbox = self.inbox, []
         for member, frames in inbox:
             try:
@@ -328,7 +341,7 @@ class IncomingLinks:
         member.link.close(str(error))
 
     def _check_certificates(self, now: float) -> None:
-        """Close links that were let in before it was known whose certificate a member has."""
+        """Recheck members' certificates, whose expected names may be learned after a handshake."""
         for member in [one for one in self.members if one.node_id and one.link.identity]:
             try:
                 self.replica.peer_handshake.check_certificate(member.node_id, member.link.identity)
@@ -336,7 +349,7 @@ class IncomingLinks:
                 self._refuse_member(member, error, now)
 
     def _is_news(self, text: str, now: float) -> bool:
-        """Whether to log a refusal: who is refused comes again every second."""
+        """Return whether to log this refusal. A refused member retries every second."""
         said = self._refusals
         reminder = said.pop(text, None) or Reminder(now)
         if len(said) >= REFUSALS_MAX:
@@ -366,7 +379,7 @@ class IncomingLinks:
             self._refuse_member(member, met.refusal, now)
 
     def _look_at_newcomers(self, now: float) -> None:
-        """Close connections that have not said who they are in time."""
+        """Close the connections that have not sent HELLO in time."""
         timeout_s = self._limits.hello_timeout_s
         while self._newcomers:
             oldest = self._newcomers[0]
@@ -377,8 +390,9 @@ class IncomingLinks:
                 oldest.link.close(f"no HELLO within {timeout_s} s")
 
     def _part(self, now: float) -> None:
-        """Close the links of members that have left, once they have had time to hear so: when they
-        connect again they are told.
+        """Close the links of removed members, after giving them time to learn of their removal.
+
+        A member that has missed it finds out from the handshake when it reconnects.
         """
         raft, left = self.replica.raft, self._left
         present = raft.configuration
@@ -391,7 +405,7 @@ class IncomingLinks:
                 member.link.close("it has left the cluster")
 
     def _weigh(self) -> None:
-        """Close the clients with the largest unfinished frames while all have too many bytes."""
+        """Disconnect the clients with the largest partial frames until the total is in bounds."""
         bytes_max = self.replica.space.memory.input_limit(UNFINISHED_BYTES_MAX)
         if len(self.client_links) * self._limits.frame_bytes_max <= bytes_max:
             return
@@ -411,5 +425,5 @@ class IncomingLinks:
 
 
 def refusal(error: FolkmootError) -> bytes:
-    """The last frame on a link that is closed because of its bytes."""
+    """Encode the REFUSED frame that tells the other side why its link is being closed."""
     return encode(FrameType.REFUSED, error.code, Exception.__str__(error))

@@ -1,9 +1,11 @@
-"""The way of a new server into a cluster that exists: it asks at a client address to be taken in.
+"""Joins a new server to an existing cluster, by sending a request to a member's client address.
 
-The leader gives it an id, and tells it what its data directory has to begin with
-(core/replica/membership/changes.py); all else comes with the log. Asking again does no harm: the
-cluster knows the newcomer by the id of its directory. So it is asked until the answer is there, of
-whichever server answers, and of the leader that one names.
+The leader assigns a node ID and returns the identity for the new data directory (see
+core/replica/membership/changes.py). Everything else arrives through replication.
+
+The request is idempotent, because the cluster recognizes the server by its directory ID. It is
+therefore retried until it is answered, rotating through the addresses and following redirects to
+the leader.
 """
 
 from __future__ import annotations
@@ -46,27 +48,27 @@ from folkmoot.transport.tls_hint import with_tls_hint
 log = loggers.server
 
 ANSWER_S = 2.0
-"""For so long one server is waited for."""
+"""The timeout for connecting to one server and receiving its response."""
 ANSWER_BYTES_MAX = 256 << 10
 PAUSE_S = 0.05
-"""Between two questions, while the leader has not committed the entry that names the newcomer."""
+"""The delay between two join requests."""
 
 
 class Standing(enum.Enum):
-    """What has become of a server that was admitted to a cluster."""
+    """The membership status of a server that a cluster once admitted."""
 
     MEMBER = enum.auto()
-    """No server that was asked knows that it has left."""
+    """None of the queried servers reports that it has left."""
     ABANDONED = enum.auto()
     """The leader abandoned its join, so it never voted, and may join again."""
     REMOVED = enum.auto()
     """An operator removed it."""
     LEFT = enum.auto()
-    """One of the two, in a cluster whose feature level does not record which."""
+    """It was abandoned or removed, but the cluster's feature level does not record which."""
 
 
 class Elsewhere(Exception):
-    """The leader is another server."""
+    """A redirect: the queried server is not the leader, but knows the leader's address."""
 
     def __init__(self, address: str, cluster_id: bytes) -> None:
         super().__init__(address)
@@ -74,15 +76,15 @@ class Elsewhere(Exception):
 
 
 class _NoAnswer(Exception):
-    """`join` has given up."""
+    """`join` stopped retrying, because no join address responds and `gives_up` returned True."""
 
 
 @lazy_attrs.define(eq=False)
 class _Answers:
-    """What one server says."""
+    """Collects one server's response to an admin request."""
 
     leader_address: str = ""
-    """Of the leader, if it is another server."""
+    """The leader's address, or empty if it is unknown or the responding server leads."""
     cluster_id: bytes = b""
     has_reply: bool = False
     result: Any = None
@@ -91,7 +93,7 @@ class _Answers:
 
     @classmethod
     def too_early(cls, link: Link) -> _Answers:
-        """Somebody connects to a server that is no member yet."""
+        """Close an incoming connection, because this server is not a member yet."""
         link.close("it is about to join")
         return cls()
 
@@ -119,7 +121,7 @@ class _Answers:
 
 
 class _Callers:
-    """Who connects to a newcomer while it asks. Only a member that calls it by its id counts."""
+    """Listens during a repeated join, to detect a member that greets this server by its ID."""
 
     def __init__(self, own: Identity) -> None:
         self.greeted = anyio.Event()
@@ -162,10 +164,10 @@ async def join(
     *,
     before: Identity | None = None,
 ) -> Identity:
-    """Have a cluster take this server in, and return what its data directory begins with.
+    """Join a cluster, and return the identity for this server's data directory.
 
-    Asks until it is answered. Raises NotAMember where the cluster refuses it, or has removed
-    the member that this server was `before`.
+    Retries until the leader answers. Raises NotAMember if the cluster rejects the request, or has
+    removed `before`, this server's previous identity.
     """
     own, wanted = config.member(), config.join
     given = [one.strip() for one in wanted.addresses.split(",")]
@@ -189,7 +191,7 @@ async def join(
             if before and await _standing_at(transport, address, before) is Standing.REMOVED:
                 raise removed(before)
             answers = await ask_server(transport, address, question, cluster_id)
-        except Elsewhere as error:  # from here, that address may lead to another cluster
+        except Elsewhere as error:  # check the ID: the address may reach another cluster from here
             address, cluster_id = error.leader
         except (Unavailable, OtherCluster) as error:
             text = f"{address}: {error}; --join needs the client address of a running member"
@@ -212,9 +214,10 @@ async def join(
 async def join_again(
     transport: Transport, config: NodeConfig, own: Identity, levels: Levels, calls: Calls
 ) -> Identity | None:
-    """Ask as `join` does, for a newcomer that was restarted and may have been given up meanwhile.
+    """Repeat the join after a restart, because the leader may have abandoned it meanwhile.
 
-    None: nobody answers at the given addresses, but a member calls, which still counts on it.
+    Returns None if no join address responds but a member has connected to this server, which shows
+    that the member still lists it.
     """
     callers = _Callers(own)
     address = config.peer_listen or config.member().peer_address
@@ -232,7 +235,7 @@ async def join_again(
 
 
 async def check_free(transport: Transport, config: NodeConfig) -> None:
-    """Raise ConfigError where this server could not listen: then it should not become a member."""
+    """Raise ConfigError if this server cannot listen on its addresses, and so should not join."""
     own = config.member()
     for address in (
         config.client_listen or own.client_address,
@@ -243,8 +246,9 @@ async def check_free(transport: Transport, config: NodeConfig) -> None:
 
 
 async def check_alone(transport: Transport, config: NodeConfig, cluster_id: bytes) -> None:
-    """Raise NotAMember where a server that is a cluster by itself was to join another one: it was
-    started without --join once.
+    """Raise NotAMember if a single-member cluster's join addresses belong to another cluster.
+
+    This happens when a server that was meant to join was first started without --join.
     """
     for address in config.join.addresses.split(","):
         try:
@@ -256,7 +260,7 @@ async def check_alone(transport: Transport, config: NodeConfig, cluster_id: byte
                 "omit --join"
             ) from None
         except (Elsewhere, FolkmootError):
-            continue  # it may have left long ago
+            continue  # the address may be outdated
 
 
 async def ask_standing(transport: Transport, config: NodeConfig, own: Identity) -> Standing:
@@ -273,7 +277,7 @@ async def ask_standing(transport: Transport, config: NodeConfig, own: Identity) 
 
 
 async def _standing_at(transport: Transport, address: str, own: Identity) -> Standing:
-    """Ask one server. Raises Unavailable if it may know more later."""
+    """Query one server about this server's membership. Raises Unavailable if a retry may help."""
     try:
         status = (await ask_server(transport, address, ("status",), own.cluster_id)).result
     except Unavailable:
@@ -302,7 +306,7 @@ def removed(own: Identity) -> NotAMember:
 async def ask_server(
     transport: Transport, address: str, question: Sequence[object], cluster_id: bytes = b""
 ) -> _Answers:
-    """Ask one server, once. Raises Unavailable where another one should be asked."""
+    """Send one admin request to one server. Raises Unavailable if another should be tried."""
     operation, *arguments = question
     answers = _Answers()
     try:
@@ -324,7 +328,7 @@ async def ask_server(
 
 
 def identity_of(answer: dict[str, Any], directory_id: bytes) -> Identity:
-    """Return what the data directory begins with: no members, as the log tells who they are."""
+    """Build an identity from a join response. It lists no members, as the log supplies them."""
     first = Configuration(levels=answer["levels"])
     bootstrap = Bootstrap(first, answer["limits"], answer["cluster"], answer["succeeds"])
     owner = directory_id, NodeId(answer["node_id"]), bootstrap.encode()

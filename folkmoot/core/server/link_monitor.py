@@ -35,7 +35,7 @@ STEP_PROBES = 4
 """The time limit for a dial, and again for the greeting, in probe intervals."""
 DIAL_MIN_S, DIAL_MAX_S = 0.2, 1.0
 DIAL_SHARE = 0.04
-"""Dials start this share of the outage's duration apart, within the bounds above."""
+"""The interval between dials, as a fraction of the outage so far, within the bounds above."""
 RETRY_MIN_S = 0.02
 """The first delay after a connection fails or closes. It doubles up to DIAL_MAX_S."""
 
@@ -88,7 +88,7 @@ class LinkMonitor:
         if self.state is LinkState.GREETING:
             return Action.ABORT
         if self.state is LinkState.WORKING:
-            if not self._is_probing:  # timed from now, so a stall of this process condemns no link
+            if not self._is_probing:  # timed from now, so that a local stall cannot fail the link
                 self._is_probing, self.due_at = True, now + self._probe_s
                 return Action.PROBE
             self.state = LinkState.SILENT

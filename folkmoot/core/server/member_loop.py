@@ -1,4 +1,4 @@
-"""The order of a replica's inputs and its stop rule, shared by the server and the simulator."""
+"""Orders a replica's inputs and decides when it may stop, for the server and the simulator."""
 
 from __future__ import annotations
 
@@ -57,9 +57,9 @@ class MemberLoop:
         self.replica.settle(now)
 
     def begin_overdue_upkeep(self) -> None:
-        """Catch up if earlier servers were killed before they could compact.
+        """Start a compaction if earlier runs were killed before they could compact.
 
-        Call this after the replay, and report the start once `awaits_upkeep` is false.
+        Call this after the replay. The server has started once `awaits_upkeep` returns False.
         """
         if self._finishes_upkeep and self.replica.compacting.is_overdue:
             self._begin_upkeep()
@@ -72,7 +72,11 @@ class MemberLoop:
 
     @property
     def _finishes_upkeep(self) -> bool:
-        """Only a single server lives briefly, and can commit its whole log without waiting."""
+        """Whether starts and stops wait for compaction.
+
+        Only a sole member does so: it may be short-lived, and can commit its whole log without
+        waiting for others.
+        """
         return self.replica.local.is_persistent and self.replica.local.is_alone
 
     def _begin_upkeep(self) -> None:

@@ -22,7 +22,7 @@ class MemoryUpkeep:
         """Whether work is left, so that the server should not sleep."""
         self._state = ref(state)
         self._may_freeze = not state.has_custom_types
-        """A custom machine's data may have cycles, which would never be freed once set aside."""
+        """A custom machine's data may have cycles, which would leak after `gc.freeze`."""
 
     def run(self, state: Multiplexer, now: float) -> None:
         """Do one slice of work."""

@@ -1,12 +1,13 @@
-"""Machines that a server lacks for the resources that its log makes: told before it begins.
+"""Detects at startup that the log creates resources whose machine types are not registered.
 
-Pure: no I/O, no clock, no randomness. A server that lacks a machine stops where the log makes a
-resource of that type. It can know so when it reads its log at the start, and then it serves no
-client in between, and the operator sees the reason at once.
+Pure: no I/O, no clock, no randomness.
 
-A resource is made by the first command that names it. Whether that one will make it only applying
-tells for certain: where its name was used before it is passed over here, and applying it stops the
-server if need be.
+A server must stop when it applies such an entry. Scanning the log at startup shows the operator the
+reason at once, before any client is served.
+
+A resource is created by the first command that names it. If the name was used earlier, only
+applying the log can show whether a command creates it again. The scan skips that case, and the
+server stops at that entry if necessary.
 """
 
 from __future__ import annotations
@@ -22,25 +23,25 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.state.resources.resource_types import UnknownType
 
 _BY_NAME = (b"\x93\x94", b"\x94\x94")
-"""How a command begins that names its resource: a list of 3 or 4, with a list of 4 in it, which
-begins with a text.
+"""The MessagePack prefixes of a command that refers to its resource by name: an array of 3 or 4
+items whose first item is an array of 4. The name follows, as a string.
 """
 _TEXT = frozenset([*range(0xA0, 0xC0), 0xD9, 0xDA, 0xDB])
 _OPEN = b"\x93\x00\xa4open\x94"
 
 
 class MissingMachines:
-    """The resources that the log makes behind a restored state, and that no machine is here for."""
+    """Finds resources of unregistered types that the log creates after the restored snapshot."""
 
     def __init__(self, state: Multiplexer) -> None:
         self._directory = state.directory
         self._index = state.index
         self._seen: set[str] = set()
-        """Names that the log uses."""
+        """The resource names seen in the log so far."""
         self._found: list[Unserved] = []
 
     def reading(self, batches: Iterable[Batch]) -> Iterator[Batch]:
-        """Pass batches on, and look at what they name."""
+        """Yield the batches unchanged, scanning each for resources of unregistered types."""
         for batch in batches:
             if batch.first_index > self._index and _may_name(batch.data):
                 index = batch.first_index
@@ -52,7 +53,7 @@ class MissingMachines:
             yield batch
 
     def check(self, known: Iterable[Fault]) -> None:
-        """Raise MachineMissing, unless what was found is known to be broken anyway."""
+        """Raise MachineMissing for the resources found, except those with a `known` fault."""
         broken = {(one.index, one.resource_id) for one in known}
         missing = [
             one for one in self._found if (one.fault.index, one.fault.resource_id) not in broken
@@ -64,7 +65,7 @@ class MissingMachines:
         try:
             operations = decode_operations(group.payload)
         except RemoteProtocolError:
-            return  # none of them will be applied
+            return  # a malformed group is never applied
         for at, (reference, name, args, *_) in enumerate(operations, index):
             if type(reference) is list:
                 self._look_at_name(reference[:3], Fault.unserved(at, at))
@@ -83,13 +84,13 @@ class MissingMachines:
         except UnknownType as error:
             self._found.append(Unserved(name, kind, error.here, fault))
         except BadCommand:
-            return  # it is refused everywhere
+            return  # every server rejects this command, so it creates nothing
 
 
 def _may_name(data: bytes) -> bool:
-    """Whether a command in these bytes may name its resource.
+    """Return whether these bytes may contain a command that refers to its resource by name.
 
-    Most do not, and to decode them all would take as long as to apply them.
+    Most commands use an ID, and decoding them all would take as long as applying them.
     """
     for head in _BY_NAME:
         at = data.find(head)

@@ -43,31 +43,31 @@ if TYPE_CHECKING:
 log = loggers.server
 
 PEER_FRAME_BYTES_MAX = 64 << 20
-"""A member's frame: an append may carry one batch as large as a turn makes it."""
+"""The size limit for a member's frame. An append must be able to carry a whole turn's batch."""
 WELCOME_BYTES_MAX = 1 << 20
-"""A member's greeting, which names its resource types and their commands: some thousands."""
+"""The size limit for a WELCOME, which may list thousands of resource types and commands."""
 PLACES_MAX = 4
 LEAVE_TIMEOUTS = 4
-"""For so many election timeouts members that have left are spoken to: they are to hear of it."""
+"""Election timeouts for which a removed member's link stays open, so it learns of the removal."""
 
 OnChange = Callable[[NodeId, Mapping[str, Any] | None], None]
-"""Told when a link comes up: to which member, and what that one says of itself (see WELCOME); and
-when the two do not speak any more, with None for that.
+"""Called with a member's ID and WELCOME details when its link comes up, or with None in place of
+the details when the link goes down.
 """
 
 
 @lazy_attrs.define
 class Absence:
-    """The time for which somebody is not reached, told seldom: it may be away on purpose."""
+    """Logs that a server is unreachable, with backoff, because it may be down on purpose."""
 
     who: str
     _since: float = 0.0
     _is_told: bool = False
     _reminder: Reminder | None = None
-    """None: it is there."""
+    """None while the server is reachable."""
 
     def goes_on(self, why: str, now: float) -> None:
-        """It was not reached, again."""
+        """Record a failed attempt to reach the server, and warn if a warning is due."""
         if self._reminder is None:
             self._since, self._reminder = now, Reminder.after_a_while(now)
         if self._reminder.is_due(now):
@@ -78,7 +78,7 @@ class Absence:
             )
 
     def ends(self, now: float) -> None:
-        """It is there."""
+        """Record that the server is reachable, and log that if its outage was logged."""
         if self._is_told:
             log.info("%s is reachable again after %.0f s", self.who, now - self._since)
         self._is_told, self._reminder = False, None
@@ -126,14 +126,16 @@ class PeerLink:
         self.owner = owner
         self.node_id = node_id
         self.places = places
-        """Its possible addresses, newest first. A member announces a move before it is logged."""
+        """The member's possible addresses, newest first. It announces a new address in its HELLO
+        before the log records it.
+        """
         self.address = places[0]
         """The address of the current or latest link."""
         self.link: Link | None = None
         self.up = False
         """Whether both sides have accepted the handshake on `link`."""
         self.sends_receipts = False
-        """Whether its latest WELCOME promised receipts. Releases up to 0.5.0 send none."""
+        """Whether the member's latest WELCOME promised receipts. Releases up to 0.5.0 do not."""
         self.refused = ""
         """Why one side refuses the other, if it does."""
         self.cause = ""
@@ -153,7 +155,10 @@ class PeerLink:
     # the link
 
     def check_certificate(self, link: Link, address: str) -> None:
-        """Raise RemoteProtocolError unless the member itself answers. Even a refusal needs that."""
+        """Raise RemoteProtocolError unless the link has this member's certificate.
+
+        No frame is trusted without this check, not even a refusal.
+        """
         try:
             self.owner.peer_handshake.check_certificate(self.node_id, link.identity)
         except RemoteProtocolError as error:
@@ -201,7 +206,7 @@ class PeerLink:
         self.monitor.heard(now, can_probe=self.sends_receipts)
 
     def greet(self) -> None:
-        """Send HELLO, unless the handshake is complete. During founding, it takes several."""
+        """Send HELLO, unless the handshake is complete. Bootstrapping a cluster takes several."""
         if self.link is not None and not self.up:
             self.link.send(self.owner.peer_handshake.hello(self.node_id))
 
@@ -219,9 +224,9 @@ class PeerLink:
         self._failed(self.address, why)
 
     def _failed(self, address: str, why: str) -> None:
-        if address in self.places or not self.cause:  # another member's address explains nothing
+        if address in self.places or not self.cause:  # prefer errors from its own addresses
             self.cause = why
-        if self.owner.lifecycle.founding is None:  # founding reports missing members itself
+        if self.owner.lifecycle.founding is None:  # bootstrap reports missing members itself
             self._absence.goes_on(self.cause, self.owner.now())
         self._wakeup.set()
 
@@ -242,7 +247,7 @@ class PeerLink:
         self._wakeup.set()
 
     def _next_address(self) -> str:
-        """Rotate through its addresses, and those of all members if two may have swapped."""
+        """Rotate through the member's addresses, or all members' if two may have swapped."""
         places = self.places
         if self._is_misled:
             places = tuple(dict.fromkeys([*places, *self.owner.everywhere]))
@@ -314,7 +319,7 @@ class PeerLink:
 
 
 class Peers:
-    """All links on which this server speaks to the other members.
+    """This server's outgoing links to the other members.
 
     - There is at most one for each member.
     """
@@ -328,9 +333,9 @@ class Peers:
         wake: Callable[[], None],
         listed: Mapping[NodeId, str],
     ) -> None:
-        """`listed` are the members that this server is configured with: they may be there, too.
+        """`listed` has the peer addresses from the settings, which are tried as alternatives.
 
-        `wake` is called when a turn is due: a full link has room again, or a member has news.
+        `wake` requests a turn when a full link has drained, or a member has answered a HELLO.
         """
         self.links: dict[NodeId, PeerLink] = {}
         self.on_change = on_change
@@ -343,23 +348,23 @@ class Peers:
         self.now = loop_clock()
         self._listed = listed
         self.everywhere: Sequence[str] = ()
-        """Where members are, by the configuration in force."""
+        """The peer addresses of all members in the current configuration."""
         self._tasks: anyio.abc.TaskGroup | None = None
 
     def begin(
         self, tasks: anyio.abc.TaskGroup, peer_handshake: PeerHandshake, lifecycle: MemberLifecycle
     ) -> None:
-        """Make links from now on, in tasks of this group."""
+        """Provide the task group and the handshake state. Call this before any link is opened."""
         self._tasks, self.peer_handshake, self.lifecycle = tasks, peer_handshake, lifecycle
 
     def send(self, node_id: NodeId, data: bytes) -> None:
-        """Send to a member if its link is up; else drop."""
+        """Send data to a member, or drop the data if its link is down."""
         peer = self.links.get(node_id)
         if peer is not None and peer.up and peer.link is not None:
             peer.link.send(data)
 
     def is_full(self, node_id: NodeId) -> bool:
-        """Whether a member's link has so much unsent that what can wait should."""
+        """Return whether a member's send buffer is full, so that non-urgent frames should wait."""
         peer = self.links.get(node_id)
         return peer is not None and peer.link is not None and peer.link.is_full
 
@@ -377,7 +382,7 @@ class Peers:
         ]
 
     def follow(self, configuration: Configuration) -> None:
-        """Keep a link to each member of it from now on; those that have left are left soon."""
+        """Open links to the current members, and schedule removed members' links to close."""
         self.everywhere = [info.peer_address for info in configuration.members.values()]
         for node_id, info in configuration.members.items():
             if node_id != self.lifecycle.identity.node_id:
@@ -391,13 +396,13 @@ class Peers:
                 peer.scope.deadline = min(peer.scope.deadline, leave_at)
 
     def met(self, other: Met) -> None:
-        """A member has said hello: speak to it, too."""
+        """Handle a member's HELLO by opening or refreshing the outgoing link to that member."""
         peer = self.links.get(other.node_id)
         if peer is not None:
             if other.is_up or other.refusal:
                 peer.may_be_at(other.info.peer_address)
                 peer.greet()
-            if other.is_up and not peer.refused:  # or two that refuse each other would never pause
+            if other.is_up and not peer.refused:  # mutual refusals must not bypass the backoff
                 peer.dial_now(other.info.peer_address)
         elif other.is_up:
             self._reach(other.node_id, other.info.peer_address)
@@ -414,11 +419,11 @@ class Peers:
         self._tasks.start_soon(new.keep)
 
     def greet(self) -> None:
-        """Say hello again to those who could not come to speak with this server yet."""
+        """Send HELLO again on every link whose handshake is incomplete."""
         for peer in self.links.values():
             peer.greet()
 
     def ended(self, peer: PeerLink) -> None:
-        """A link has ended for good."""
+        """Forget a link whose task has finished."""
         if self.links.get(peer.node_id) is peer:
             del self.links[peer.node_id]

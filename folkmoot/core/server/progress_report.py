@@ -1,9 +1,7 @@
-"""Progress of a server's long work: restoring the state, receiving another server's snapshot.
+"""Reports the progress of long tasks, such as restoring the state or receiving a snapshot.
 
-What it is: the one place that says it, in the log now and then, and to a program that draws a bar
-(`Reporter.present`; he may disable the logger). What it is not: exact; it is for people.
-
-Who drives it: `core/server/server.py`.
+The server passes approximate figures to a `Reporter`, which logs them periodically. A program that
+draws a progress bar can read `Reporter.present` instead, and disable the logger.
 """
 
 from __future__ import annotations
@@ -18,7 +16,7 @@ from folkmoot.core.diagnostics import loggers
 log = loggers.progress
 
 SAY_S = 2.0
-"""What takes long says so this often in the log."""
+"""The interval between log lines about a long task."""
 
 
 @lazy_attrs.frozen
@@ -28,7 +26,7 @@ class Progress:
     what: str
     done: int
     total: int | None
-    """None: not known yet."""
+    """None if the total is not known yet."""
     unit: str
     """"bytes" or "entries"."""
 
@@ -38,7 +36,7 @@ class Progress:
 
 
 def of_snapshot(receiving: Mapping[str, Any] | None) -> Progress | None:
-    """Say how far a snapshot is, of which `Snapshots.status` tells this."""
+    """Convert the "receiving" field of `Snapshots.status` to a `Progress`."""
     if receiving is None:
         return None
     what = f"the snapshot up to {receiving['index']}"
@@ -50,16 +48,16 @@ def of_snapshot(receiving: Mapping[str, Any] | None) -> Progress | None:
 
 
 class Reporter:
-    """Takes what is done, as often as one likes, and says it seldom."""
+    """Accepts progress updates at any rate, and logs at most one every SAY_S seconds."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self.present: Progress | None = None
-        """What takes long now."""
+        """The progress of the running task, if there is one."""
         self._clock = clock
         self._say_at = 0.0
 
     def report(self, progress: Progress | None) -> None:
-        """This far it is; None: nothing takes long any more."""
+        """Record the current progress, or None when the task has ended."""
         if progress is None or self.present is None:
             self._say_at = self._clock() + SAY_S
         self.present = progress

@@ -1,11 +1,11 @@
-"""The whole log of one member, replayed without a cluster: for what is done offline.
+"""Replays one member's whole log offline, without a cluster.
 
-What it is: what a server does when it starts, and then as a leader tells it what is committed, in
-one go and up to the log's end. What it is not: consensus. Which of the last entries were committed
-no member knows by itself: so there may be some in the state that were never acknowledged.
+A replay restores the snapshot as a starting server does, and then applies every later entry. A
+member cannot tell by itself which of its last entries were committed, so the resulting state may
+include writes that were never acknowledged.
 
-Who drives it: the commands that work on the directory of a stopped member, and a server that is
-about to migrate its directory, step by step.
+It is used by commands that work on a stopped member's directory, and by a server that is about to
+migrate its directory.
 """
 
 from __future__ import annotations
@@ -43,31 +43,31 @@ from folkmoot.transport.codec import unpack
 
 
 class EntryFault(Exception):
-    """An entry that a server cannot apply, so that it stops there. `__cause__` says why."""
+    """An entry could not be applied, and would stop a server. `__cause__` is the reason."""
 
     def __init__(self, batch: Batch, index: int) -> None:
         super().__init__(f"entry {index} cannot be applied")
         self.batch = batch
-        """The one that holds it."""
+        """The batch that contains the entry."""
         self.index = index
 
 
 class Replay:
-    """One replay. `restore`, `apply` and `compact` follow one another, each taken to its end."""
+    """One replay. Exhaust the generators `restore`, `apply` and `compact` in that order."""
 
     def __init__(self, store: LogStore, config: NodeConfig, registry: Registry) -> None:
         self.state: Multiplexer
-        """As far as it has come."""
+        """The state after the entries applied so far. Set by `restore`."""
         self._store = store
         self._config = config
         self._registry = registry
         self.members: Configuration
 
     def restore(self) -> Generator[int, None, None]:
-        """Make the state as of the compaction index; yields how many entries are restored.
+        """Restore the state from the snapshot, yielding the number of entries restored so far.
 
-        Raises StorageCorrupt, MachineFault, or MachineMissing where the type of a resource is not
-        registered, be it restored or made in the log.
+        Raises StorageCorrupt or MachineFault. Raises MachineMissing if a resource in the snapshot
+        or the log has an unregistered type.
         """
         steps = restored(self._store, self._config, self._registry, Multiplexer)
         while True:
@@ -80,7 +80,7 @@ class Replay:
                 return
 
     def _look_ahead(self, base: Configuration) -> None:
-        """Read in the log who the members are, and which machines they found to have failed."""
+        """Scan the log for the latest configuration, and for reported machine faults."""
         reports = Reports()
         missing = MissingMachines(self.state)
         log = missing.reading(self._store.batches(self._store.start.index + 1))
@@ -93,15 +93,15 @@ class Replay:
         self._expect(reports)
 
     def _expect(self, reports: Reports) -> None:
-        """Say which entries must not fail, as a starting server does."""
+        """Tell the state which entries must not fail, as a starting server does."""
         is_sole = len(self.members.voters | self.members.outgoing) == 1
         expect_success(self.state, self._store, reports, is_sole=is_sole)
 
     def apply(self, singly_from: int | None = None) -> Generator[Batch, None, None]:
-        """Apply the log behind that; yields each batch before it is applied.
+        """Apply the log after the snapshot, yielding each batch before it is applied.
 
-        From the batch that holds the entry `singly_from` on, the entries come one by one. Raises
-        EntryFault.
+        Starting with the batch that contains index `singly_from`, batches are split with
+        `single_entries`. Raises EntryFault.
         """
         for whole in self._store.batches(self.state.index + 1):
             is_split = singly_from is not None and whole.last_index >= singly_from
@@ -114,12 +114,13 @@ class Replay:
                 batch.release()
 
     def compact(self) -> Generator[int, None, None]:
-        """Make the snapshot speak for the state; yields how many bytes are written."""
+        """Save the current state as the snapshot, yielding the number of bytes written so far."""
         if self.state.index == self._store.compaction.index:
             return
         freeze = yield from self._freeze()
         if freeze.failed:
-            # As a server does: one more entry tries those machines, and breaks those that fail.
+            # Some machines could not be saved. As a server would, append an entry that retries them
+            # and marks the resources that fail again as broken.
             self.state.abort_freeze()
             store, unsaved = self._store, [one.resource_id for one in freeze.failed]
             entry = encode_findings(store.identity.node_id, [], unsaved)
@@ -127,7 +128,7 @@ class Replay:
             store.write([Write(store.sync() + 1, batches=[batch])])
             self.state.apply(batch)
             freeze = yield from self._freeze()
-        frozen = freeze.result()  # raises MachineFault where a machine has failed once more
+        frozen = freeze.result()  # raises MachineFault if a machine has failed again
         frozen.records[RecordKind.CONFIGURATION, 0] = encode_members(self.members)
         compaction = self._store.compact([frozen])
         yield from compaction.steps()
@@ -163,9 +164,10 @@ def predates_work_limits(store: LogStore) -> bool:
 
 
 def restart_after(store: LogStore, index: int) -> int | None:
-    """Return the start of the term in which a failure at `index` was first reported, if later.
+    """Return the first index of the term in which the fault at `index` was first reported.
 
-    The entries in between may have succeeded under the code that ran before that term.
+    Returns None unless that term began after `index`. If it did, the entries in between may have
+    succeeded under the code that ran before the restart.
     """
     restart = None
     for batch in store.batches(index):
@@ -180,9 +182,9 @@ def restart_after(store: LogStore, index: int) -> int | None:
 
 
 def cut_before(store: LogStore, index: int) -> None:
-    """Let a log end before the entry `index`, which is behind the snapshot.
+    """Remove entry `index`, which must be after the snapshot, and all later entries.
 
-    For a scratch copy of it: what is cut off may have been committed.
+    Use this only on a scratch copy, because the removed entries may be committed.
     """
     (whole, *_) = store.read(index, 1)
     kept = [one for one in single_entries(whole) if one.last_index < index]
@@ -190,10 +192,10 @@ def cut_before(store: LogStore, index: int) -> None:
 
 
 def single_entries(batch: Batch) -> Iterator[Batch]:
-    """Yield the entries of a batch as batches of one entry each, which do the same.
+    """Split a batch into equivalent batches of one entry each.
 
-    Commands that are all done, or none, stay together; and those that do not decode, or do not add
-    up, as they are refused together.
+    The commands of a transaction stay together. So does a group that is malformed or has the wrong
+    count, because it is rejected as a whole.
     """
     index = batch.first_index
     for group in batch.groups:

@@ -1,7 +1,7 @@
-"""What a server tells of its machine, settings and recent past, for `folkmoot doctor` and `debug`.
+"""A server's report of its host, settings and recent events, for `folkmoot doctor` and `debug`.
 
-It is made to be sent to strangers: no value, key or secret may get into it. So it is no copy of the
-log, which has whatever the errors of users' machines say.
+Users share this report with others, so it must contain no value, key or secret. It therefore does
+not copy the server's log output, where errors from custom machines can include any data.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ _PACKAGES = "anyio", "attrs", "cryptography", "msgpack", "trio", "uvloop"
 
 
 class RecentEvents:
-    """The last things that have happened to a server, with their Unix times."""
+    """A server's most recent events, with their Unix times."""
 
     def __init__(self, unix_clock: Callable[[], float]) -> None:
         self.events: deque[tuple[float, str]] = deque(maxlen=EVENTS_MAX)
         self._unix_clock = unix_clock
 
     def add(self, text: str) -> None:
-        """Remember a sentence of the server's own."""
+        """Record a message from the server itself, which must not contain user data."""
         self.events.append((self._unix_clock(), _encodable(text[:EVENT_CHARACTERS_MAX])))
 
     def trace(self, event: TraceEvent) -> None:
-        """Remember an event; of a machine's error only its type, and where it was raised."""
+        """Record an event. If an exception caused it, keep only the types and the call stack."""
         cause = getattr(event, "cause", None)
         if isinstance(cause, BaseException):
             places = [
@@ -62,7 +62,7 @@ def settings_of(config: NodeConfig) -> dict[str, Any]:
 
 
 def host_facts() -> dict[str, Any]:
-    """Return what this process runs on. What the system does not tell is None."""
+    """Describe the host and the Python environment. Unavailable values are None."""
     return {
         "system": f"{platform.system()} {platform.release()} {platform.machine()}",
         "python": f"{sys.implementation.name} {platform.python_version()}",
@@ -88,5 +88,5 @@ def package_versions() -> dict[str, str]:
 
 
 def _encodable(text: str) -> str:
-    """A path may have bytes that are no UTF-8."""
+    """Escape characters that UTF-8 cannot encode, such as those from undecodable file names."""
     return text.encode(errors="backslashreplace").decode()

@@ -122,7 +122,9 @@ class Server:
     ) -> None:
         self.config = config
         self._lists_others = len(config.members) > 1
-        """Recorded now, because `config` loses the list if this server joined later."""
+        """Whether the settings list other members. Computed now, because the list is removed from
+        `config` if this server turns out to have joined an existing cluster.
+        """
         self.transport = transport
         self.clock = clock
         self.unix_clock = unix_clock or clock
@@ -134,7 +136,7 @@ class Server:
         self._registry = registry
         self._files = files
         self._tracebacks: deque[float] = deque(maxlen=TRACEBACKS_MAX)
-        """When the last ones were logged."""
+        """The times at which the most recent tracebacks were logged."""
         self._stopped = anyio.Event()
 
     async def run(self, *, task_status: TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
@@ -144,7 +146,7 @@ class Server:
         """
         try:
             await self._serve(task_status)
-        finally:  # also where closing the log fails: `stop` waits for this, shielded
+        finally:  # even if closing the log fails, because `stop` may be waiting in a shielded scope
             self._stopped.set()
 
     async def _open(self) -> None:
@@ -183,7 +185,7 @@ class Server:
         return store
 
     async def _was_abandoned(self) -> bool:
-        """Ask the cluster, unless the log shows that this server has finished joining."""
+        """Return whether the leader abandoned this server's join. Asks only if it is unfinished."""
         own = self.replica.raft.configuration.members.get(self.config.node_id)
         if not self.config.join.addresses or (own is not None and not own.is_new):
             return False
@@ -260,8 +262,9 @@ class Server:
     def _joins_as(self, new_id: bytes) -> bytes | None:
         """Return the directory ID to join with, or None if this server is already a member.
 
-        A newcomer that has none of the log yet may have been given up while it was down. If not,
-        the cluster knows its id, and it goes on with what it has received.
+        A joining server that has no log yet asks again, because the leader may have abandoned the
+        join while it was down. Otherwise the cluster recognizes the ID, and the server keeps what
+        it has received.
         """
         if is_unused(self._files):
             return new_id
@@ -382,7 +385,7 @@ class Server:
                 "cut a torn tail of %d bytes at offset %d of %s: %s",
                 *(torn.size_bytes, torn.offset, torn.file, torn.why),
             )
-        for repaired in store.recovered.repaired:  # that loses nothing, and follows most stops
+        for repaired in store.recovered.repaired:  # harmless, and usual after a stop
             log.info("%s", repaired)
         known = {
             node_id: (info.peer_address, info.client_address)
@@ -404,7 +407,7 @@ class Server:
             )
 
     def _log_risk(self, config: NodeConfig) -> None:
-        """Warn of a server that began alone, and has not been told of the others since."""
+        """Warn if the cluster has grown, but this server's settings still name no other member."""
         members = self.replica.raft.configuration.members
         others = [one.client_address for i, one in members.items() if i != config.node_id]
         if others and not (self._lists_others or config.join.addresses or config.is_embedded):
@@ -431,7 +434,7 @@ class Server:
         if type(event) is not Committed:
             self._recent.trace(event)
         cause = getattr(event, "cause", None)
-        is_news = not isinstance(cause, KnownFault)  # else its traceback would tell nothing
+        is_news = not isinstance(cause, KnownFault)  # a known fault has no useful traceback
         if is_news and cause is not None:
             now, told = self.clock(), self._tracebacks
             is_news = len(told) < TRACEBACKS_MAX or now - told[0] > TRACEBACKS_S
@@ -439,7 +442,7 @@ class Server:
                 told.append(now)
         getattr(log, event.severity)("%s", event, exc_info=cause if is_news else None)
         if cause is not None:
-            cause.__traceback__ = None  # a machine may keep it, and raise it again: see by_machine
+            cause.__traceback__ = None  # a machine may keep the error and raise it again
 
     async def _listen(self) -> list[Listener]:
         config, limits = self.config, self.config.limits
@@ -463,7 +466,7 @@ class Server:
         return [clients, peers]
 
     def _limit_connections(self) -> None:
-        """Take no more clients than there are file descriptors for."""
+        """Lower the client limit if there are too few file descriptors for it."""
         wanted, room = self.replica.table.limit, self.transport.room()
         if room < wanted:
             self.replica.table.limit = room
@@ -517,7 +520,8 @@ class Server:
                     replica.timings.delayed(Delay.DISK, begun - took_s, begun)
                 loop.turn(begun)
                 while disk.inline or (disk.tail and disk.tail.waiting and disk.submit(())):
-                    # What this turn sent leaves before the own disk is asked (§10.2.1).
+                    # Send this turn's messages before the local sync, so that followers write in
+                    # parallel with the leader (§10.2.1).
                     if not writes_at_once and self.peers.links:
                         await anyio.lowlevel.checkpoint()
                     before, number, now = clock(), disk.sync_inline(), clock()
@@ -536,9 +540,10 @@ class Server:
 
     @contextmanager
     def _unmarking(self) -> Iterator[None]:
-        """Remove an operator's quarantine that a majority of the members contradicts.
+        """Remove an operator's quarantine if the block raises Outvoted: a majority disagrees.
 
-        No snapshot includes it (`Findings.is_open`), so the next start reaches their state.
+        No snapshot includes the quarantine (`Findings.is_open`), so the next start reaches the same
+        state as the majority.
         """
         try:
             yield
@@ -563,9 +568,9 @@ class Server:
     # stopping
 
     async def stop(self) -> None:
-        """Stop gracefully: hand leadership over, finish what is under way, flush, close.
+        """Stop gracefully: transfer leadership, finish pending writes, and close.
 
-        Bounded by STOP_TIMEOUT_S; repeating it is allowed.
+        The wait for a transfer or a compaction is limited to STOP_TIMEOUT_S. Idempotent.
         """
         if self.loop.stop_by is None:
             self.incoming.is_closing = True
@@ -574,5 +579,5 @@ class Server:
         await self._stopped.wait()
 
     def status(self) -> dict[str, object]:
-        """This server's status, as the admin operation of that name gives it."""
+        """Return the same report as the `status` admin operation."""
         return self.replica.report.status(self.clock())

@@ -40,14 +40,14 @@ class Environment:
     peers: PeerPort
     clock: Callable[[], float]
     new_raft: Callable[..., Raft]
-    """Takes the arguments of `Raft`, and adds `rng`."""
+    """Creates the `Raft` instance from all its arguments except `rng`, which it supplies."""
     trace: Callable[[Any], None]
     state_type: type[Multiplexer] = Multiplexer
     new_reports: Callable[[], Reports] = Reports
     unix_ms: Callable[[], int] = lambda: 0
     boot_id: bytes = b""
     memory_gauge: Callable[[int], Callable[[], int | None]] | None = None
-    """Creates `Replica.free_memory`, given the number of bytes that count as plenty."""
+    """Creates `Replica.free_memory`, given `MemoryBudget.plenty_bytes`."""
     running_processes: Callable[[Iterable[bytes]], set[bytes] | None] | None = None
     begins_call_list: bool = False
     is_persistent: bool = False
@@ -90,15 +90,15 @@ def build_replica(
 def restored(
     store: LogStore, config: NodeConfig, registry: Registry, kind: type[M]
 ) -> Generator[tuple[int, int | None], None, tuple[M, Configuration]]:
-    """Restore the state and members as of the compaction index, under the cluster's own limits.
+    """Restore the state and members from the snapshot, using the cluster's stored limits.
 
-    Yields how many entries are restored, and of how many, once that is known. Raises
-    StorageCorrupt, or MachineMissing where a resource's type is not registered.
+    Yields (entries restored, total entries or None if not known yet). Raises StorageCorrupt, or
+    MachineMissing if a resource's type is not registered.
     """
     bootstrap = Bootstrap.decode(store.identity.bootstrap)
     limits = with_replicated_limits(config.limits, bootstrap.limits)
     configuration = bootstrap.configuration
-    if not store.identity.is_founded:  # nobody votes yet (core/replica/membership/founding.py)
+    if not store.identity.is_founded:  # no voters until the members agree to form the cluster
         configuration = Configuration(members=configuration.members, levels=configuration.levels)
     if not store.compaction.index:
         fresh = kind(registry, limits)

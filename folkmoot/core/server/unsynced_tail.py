@@ -1,5 +1,10 @@
 """Decides which log entries are acknowledged without a sync, and recovers from their loss.
 
+A background server and its clients share one host, so a power failure that loses a lock's grant
+also ends its holder. Lock commands may therefore stay in an unsynced tail of the log. Each client
+holds a receipt, a file lock that shows a later server how far the log must reach while that client
+is alive.
+
 docs/internals/unsynced.md has the safety argument, and the reason for each condition here. The
 server and the simulator share this module.
 """
@@ -33,7 +38,8 @@ _LOCK_COMMANDS = frozenset({"acquire", "release", "withdraw", "extend"})
 def recover_tail(store: LogStore, where: str, has_later_receipt: bool | None) -> None:
     """Make a store that was just opened safe to serve, or raise StorageError.
 
-    `has_later_receipt` is whether a receipt reaches beyond its log, or None if that is unknown.
+    `has_later_receipt` is whether a running client's receipt covers entries that the log lacks, or
+    None if that is unknown.
     """
     if has_later_receipt:
         raise StorageError(
@@ -68,15 +74,16 @@ class UnsyncedTail:
         """Sessions whose clients have a receipt from this server."""
         self._began_ms = 0
         self.waiting: list[Write] = []
-        """Lock commands that cannot be judged until earlier entries are applied. Syncing them
-        instead would keep busy clients syncing forever, each because of the one before it.
+        """Writes of lock commands that cannot be classified until earlier entries are applied. If
+        they were synced instead, each sync would force the next one while clients are busy.
         """
         replica.applier.on_loss = self._on_loss
 
     def take(self, writes: Sequence[Write]) -> tuple[list[Write], bool]:
-        """Return what to write now, and whether it needs a sync. If not, call `written` afterwards.
+        """Return the writes to perform now, and whether they need a sync.
 
-        While any writes are `waiting`, also call this with none after each turn.
+        After writing without a sync, call `written`. While `waiting` is not empty, also call this
+        method with no writes after each turn.
         """
         waiting, has_waited = self.waiting, bool(self.waiting)
         waiting += writes
@@ -90,7 +97,7 @@ class UnsyncedTail:
         return waiting, True
 
     def written(self) -> None:
-        """Allow the write without a sync to be acknowledged."""
+        """Extend the clients' receipts over an unsynced write, or sync it if that fails."""
         try:
             self._raise_receipts(self._store.last_index)
         except OSError:
@@ -103,7 +110,7 @@ class UnsyncedTail:
             self._sync()
 
     def _fits(self, batch: Batch) -> bool:
-        """Whether the tail can take the batch that is applied next."""
+        """Return whether the next batch to be applied may join the unsynced tail."""
         state, durable_index = self._local.multiplexer, self._store.durable_index
         if durable_index == state.index:
             self._began_ms = batch.log_time
@@ -152,7 +159,7 @@ class UnsyncedTail:
         if name in ("close", "confirm_grant"):
             ids = args[0] if name == "close" else args[:1]
             return all(map(self._is_covered_lock, map(directory.resources.get, ids)))
-        return bool(name == TOGETHER)  # its parts follow as commands
+        return bool(name == TOGETHER)  # a transaction's commands follow, and are checked too
 
     def _is_covered_lock(self, resource: Resource | None) -> bool:
         return (

@@ -1,11 +1,10 @@
-"""Reads of open archives, answered in turn and at one rate: for followers and for backups.
+"""Schedules snapshot reads for followers and backups, round-robin and under one rate limit.
 
-Pure: no I/O, no clock, no randomness. `core/snapshot/snapshots.py` drives it; files are read beside
-the loop.
+Pure: no I/O, no clock, no randomness. `Snapshots` drives it, and storage jobs read the files.
 
-An ARCHIVE is a snapshot that was pinned so that it can be read while compactions go on. Each READER
-is one destination of it: a follower, or a client that saves a backup. An archive is closed when its
-last reader is removed, and the files that only it kept are then swept away.
+An archive is a snapshot whose files are pinned, so that it stays readable during later compactions.
+Each reader represents one destination: a follower, or a client that saves a backup. Removing the
+last reader closes the archive, and deletes the files that nothing else needs.
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ from folkmoot.core.snapshot.compaction_policy import CompactionPort
 from folkmoot.core.snapshot.jobs import ArchivePort, CloseArchive, OpenArchive, ReadArchive, Sweep
 
 BURST_S = 0.05
-"""What the rate allows may be saved up for so long."""
+"""The burst size of the rate limit, in seconds of unused allowance."""
 
 Place = tuple[int, int]
 """(file number, offset)"""
@@ -30,7 +29,7 @@ Place = tuple[int, int]
 
 @lazy_attrs.frozen
 class _AskedBytes:
-    """Bytes that a reader has asked for."""
+    """A queued read, and the callback for its data."""
 
     place: Place
     size_bytes: int
@@ -39,26 +38,26 @@ class _AskedBytes:
 
 @lazy_attrs.define(eq=False)
 class ArchiveReader:
-    """One destination of an archive."""
+    """The read queue of one follower or backup client."""
 
     archive: ArchivePort
     waiting: deque[_AskedBytes] = attrs.field(factory=deque)
-    """What is to be read for it, in order."""
+    """Pending reads, oldest first."""
     is_urgent: bool = False
-    """The rate limit does not apply to it: see `sender.py`."""
+    """Whether this reader is exempt from the rate limit. `sender.py` explains when."""
 
     @property
     def size_bytes(self) -> int:
-        """Of all files of the archive."""
+        """The total size of the archive's files."""
         return self.archive.table.size_bytes
 
     @property
     def index(self) -> int:
-        """The log index that the archive speaks for."""
+        """The last log index that the archive includes."""
         return self.archive.table.point.index
 
     def end_of(self, file_number: int) -> int:
-        """Return the size of a file of the archive; 0 where there is none of that number."""
+        """Return the size of one of the archive's files, or 0 if there is no such file."""
         files = self.archive.table.files
         return files[file_number].entry.end if file_number < len(files) else 0
 
@@ -66,9 +65,8 @@ class ArchiveReader:
 class ArchiveReads:
     """All readers of this server's archives.
 
-    - Who was answered last stands last.
-    - The allowance may be overdrawn by one read, and is then in debt: so a read may be larger than
-      a burst.
+    - The rate-limited reader that was served most recently moves to the end of `_readers`.
+    - One read may make the allowance negative, so a read can be larger than a burst.
     """
 
     def __init__(self, storage: CompactionPort, bytes_per_s: int) -> None:
@@ -80,7 +78,7 @@ class ArchiveReads:
         self._refilled_at = 0.0
 
     def open(self, then: Callable[[ArchiveReader], None]) -> None:
-        """Pin the present snapshot, and hand its first reader to `then`. There must be one."""
+        """Pin the current snapshot, which must exist, and pass its first reader to `then`."""
 
         def opened(archive: ArchivePort | None) -> None:
             assert archive is not None, "an archive is opened, and there is no snapshot"
@@ -95,7 +93,7 @@ class ArchiveReads:
         return reader
 
     def remove(self, reader: ArchiveReader) -> None:
-        """Answer a reader nothing more; its archive is closed where it has no other."""
+        """Cancel a reader's pending reads, and close its archive if no other reader uses it."""
         del self._readers[reader]
         reader.waiting.clear()
         archive = reader.archive
@@ -106,11 +104,11 @@ class ArchiveReads:
     def ask(
         self, reader: ArchiveReader, place: Place, size_bytes: int, reply: Callable[[bytes], None]
     ) -> None:
-        """Read bytes for a reader when it is its turn. No reply comes once it is removed."""
+        """Queue a read. `reply` receives the data, unless the reader is removed first."""
         reader.waiting.append(_AskedBytes(place, size_bytes, reply))
 
     def tick(self, now: float) -> None:
-        """Read as much as the rate allows, one piece for each reader in turn."""
+        """Start all urgent reads, and then as many others as the rate allows, round-robin."""
         passed_s = min(max(now - self._refilled_at, 0.0), BURST_S)
         burst_bytes = max(self._bytes_per_s * BURST_S, 1.0)
         self._allowance = min(self._allowance + passed_s * self._bytes_per_s, burst_bytes)
@@ -126,7 +124,7 @@ class ArchiveReads:
             self._read(reader, reader.waiting.popleft())
 
     def deadline(self, now: float) -> float:
-        """When `tick` must be called even if nothing arrives."""
+        """Return when `tick` is next due."""
         return now + BURST_S / 4 if any(one.waiting for one in self._readers) else math.inf
 
     def _read(self, reader: ArchiveReader, read: _AskedBytes) -> None:

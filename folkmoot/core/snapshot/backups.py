@@ -1,25 +1,26 @@
-"""A server's side of saving a backup: a snapshot is made that speaks for enough, pinned, and read.
+"""The server's side of a backup: takes a recent enough snapshot, pins it, and serves its files.
 
-Pure: no I/O, no clock, no randomness. `core/replica/serving/clients.py` hands in what clients ask,
-`core/snapshot/snapshots.py` its turns; files are read beside the loop. What a backup looks like in
-a file is `storage/backups/backup_file.py`'s, and writing it the command line's.
+Pure: no I/O, no clock, no randomness.
 
-    snapshot_begin index      again and again, until it says "ready" and brings the table
-    snapshot_read  n, at, k   k bytes of file n from `at`; answered when they have been read
-    snapshot_end              the files may go
+`core/replica/serving/clients.py` passes in the requests, and `Snapshots` drives the timers. The
+client writes the backup file, whose format is defined in `storage/backup_file.py`.
 
-EVERYTHING THAT WAS ACKNOWLEDGED BEFORE IS IN IT: the client asks for an index that a linearizable
-read told it, and `snapshot_begin` waits for a snapshot that speaks for that index or a later one.
+    snapshot_begin  index               polled until it returns "ready" and the table of files
+    snapshot_read   file, offset, size  returns those bytes once a storage job has read them
+    snapshot_end                        unpins the files
 
-A backup belongs to the connection that began it, and ends with it. There are few at once, each may
-ask for little at once, all are sent at the rate that they share with the snapshots for followers
-(core/snapshot/archive_reads.py), and one that its client does not read is given up, as its files
-take room: a compaction that replaces them cannot remove them before.
+A backup contains every write that was acknowledged before it began. The client obtains `index` from
+a linearizable read, and `snapshot_begin` waits for a snapshot that includes that index.
 
-A PLACE IS HELD BY WHO COMES FURTHER. It is taken once the index is committed here, and not for one
-that may never come. A question is no progress where the files are there, nor is reading the same
-again. When all places are taken, one that has stood still gives way to a newcomer, else one of the
-origin (the address of its client) that has most, if that is more than the newcomer's will have.
+A backup ends with its connection. The numbers of backups and of pending reads are limited, and
+backups share a rate limit with transfers to followers (`archive_reads.py`). A backup that makes no
+progress is closed, because compaction cannot delete its pinned files. Rereading data is not
+progress, and neither is polling once the files are ready.
+
+A backup takes a slot only when its index is committed on this server, since an arbitrary index may
+never be. If all slots are taken, a new backup evicts a stalled one. Failing that, it evicts one
+from the origin (client address) with the most backups, if that origin has more than the new
+client's origin would.
 """
 
 from __future__ import annotations
@@ -36,18 +37,18 @@ from folkmoot.core.snapshot.archive_reads import ArchiveReader, ArchiveReads
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 
 BACKUPS_MAX = 4
-"""At once on one server; a further one is refused with Overloaded."""
+"""The most concurrent backups on one server. Another evicts one, or fails with Overloaded."""
 SILENCE_S = 60.0
-"""One that has not come further for so long is given up."""
+"""A backup is closed after this long without progress."""
 STILL_S = 10.0
-"""One that has not come further for so long gives way to another."""
+"""After this long without progress, a backup may be evicted for a new one."""
 READ_BYTES_MAX = 256 << 10
-"""Of one question."""
+"""The size limit for one `snapshot_read` request."""
 READS_MAX = 16
-"""Questions of one backup that wait; a further one is refused with Overloaded."""
+"""The most pending reads of one backup. Further reads fail with Overloaded."""
 
 Reply = Callable[[Any], None]
-"""Sends the answer to one question."""
+"""Sends the response to one request."""
 
 
 class Saver(Protocol):
@@ -55,30 +56,30 @@ class Saver(Protocol):
 
     @property
     def origin(self) -> str:
-        """Where it comes from; empty: unknown."""
+        """The client's source address, or an empty string if it is unknown."""
         ...
 
 
 @lazy_attrs.define(eq=False)
 class _BackupSender:
-    """One backup, from its first question on."""
+    """The state of one backup in progress."""
 
     came_at: float
-    """When it has come further, or waited for this server."""
+    """When the backup last made progress, or was last waiting for this server."""
     index: int
-    """What its client asked for first."""
+    """The log index in the client's first request."""
     furthest: tuple[int, int] = (0, 0)
-    """Up to where it was read: number of the file, and offset."""
+    """The furthest position requested so far, as (file number, offset)."""
     was_there: bool = False
-    """Its files have been there."""
+    """Whether an archive has ever been opened for this backup."""
     reader: ArchiveReader | None = None
-    """Of its files, once they are there, until the backup is closed."""
+    """The reader of the backup's archive, while that is open."""
     is_opening: bool = False
     is_closed: bool = False
 
     @property
     def is_waiting(self) -> bool:
-        """Whether something that was asked for waits for its turn."""
+        """Whether a read is queued behind the rate limit."""
         return self.reader is not None and bool(self.reader.waiting)
 
 
@@ -95,7 +96,7 @@ class Backups:
             "snapshot_read": self._read,
             "snapshot_end": self._end,
         }
-        """What an operator may ask. Each replies once, at once or later, or raises."""
+        """Admin operations by name. Each one raises, or replies once, possibly later."""
 
     def __len__(self) -> int:
         return len(self._backups)
@@ -105,30 +106,30 @@ class Backups:
         return connection in self._backups
 
     def forget(self, connection: Saver) -> None:
-        """A connection is gone."""
+        """Close the connection's backup, if it has one."""
         backup = self._backups.pop(connection, None)
         if backup is not None:
             backup.is_closed = True
             self._release(backup)
 
     def tick(self, now: float) -> None:
-        """Give up each backup that its client does not read."""
+        """Close the backups that have made no progress for SILENCE_S."""
         for connection, backup in list(self._backups.items()):
             if backup.is_waiting:
-                backup.came_at = now  # it waits for the rate, and not for its client
+                backup.came_at = now  # the rate limit is delaying it, not the client
             elif now - backup.came_at >= SILENCE_S:
                 self.forget(connection)
 
     def deadline(self) -> float:
-        """When `tick` must be called even if nothing arrives."""
+        """Return when `tick` is next due."""
         return min((one.came_at + SILENCE_S for one in self._backups.values()), default=math.inf)
 
-    # -- what is asked ---------------------------------------------------------------------------
+    # -- requests ----------------------------------------------------------------------------------
 
     def _begin(self, connection: Saver, arguments: list[object], reply: Reply, now: float) -> None:
         (index,) = _numbers("snapshot_begin", arguments, "an index")
         backup = self._backups.get(connection)
-        if index > self._raft.commit_index:  # this server lags, or it is nonsense
+        if index > self._raft.commit_index:  # this server lags, or the index is invalid
             reply({"phase": "preparing", "index": self._compacting.index})
             return
         if backup is None:
@@ -148,7 +149,7 @@ class Backups:
         reply({"phase": "preparing", "index": self._compacting.index})
 
     def _make_room(self, origin: str, now: float) -> None:
-        """See to it that there is a place for a client of this origin, or raise Overloaded."""
+        """Ensure a free slot for a client from `origin`, by eviction, or raise Overloaded."""
         if len(self._backups) < BACKUPS_MAX:
             return
         origins = Counter(one.origin for one in self._backups)
@@ -160,7 +161,7 @@ class Backups:
         self.forget(stillest)
 
     def _is_covered(self, index: int) -> bool:
-        """Whether a snapshot speaks for `index`; else see to it that one will."""
+        """Return whether the snapshot includes `index`, and request a compaction if not."""
         if self._compacting.request(max(index, 1)):
             return True
         if self._compacting.is_short_of_room:
@@ -205,14 +206,14 @@ class Backups:
             self._release(backup)
 
     def _release(self, backup: _BackupSender) -> None:
-        """Let the files go."""
+        """Release the backup's archive, if it is open."""
         reader, backup.reader = backup.reader, None
         if reader is not None:
             self._reads.remove(reader)
 
 
 def _numbers(operation: str, arguments: list[Any], *meanings: str) -> list[int]:
-    """Check that the arguments are so many numbers. Raises BadCommand."""
+    """Return the arguments if there is a non-negative integer per meaning, or raise BadCommand."""
     if len(arguments) != len(meanings) or not all(
         type(one) is int and one >= 0 for one in arguments
     ):

@@ -1,16 +1,17 @@
-"""The beginning of a cluster: its first members, and the limits that its state depends on.
+"""A cluster's initial members, and the limits that its replicated state depends on.
 
-Pure: no I/O, no clock, no randomness. Each member's data directory keeps it from the first start
-on, and nothing of it is read from a configuration again (`core/server/startup.py`).
+Pure: no I/O, no clock, no randomness.
 
-THE LIMITS THAT ARE REPLICATED decide what entries do, so they are a part of the state:
+Each member stores these in its data directory at its first start, and from then on ignores the
+corresponding settings (`core/server/startup.py`). Replicated limits determine the results of
+entries, so changing one could lose data:
 
-    1. a value of 400 KiB is written, which `value_bytes_max` allows, and acknowledged.
-    2. the servers are started again, with a `value_bytes_max` of 100 KiB.
-    3. each applies the log behind its snapshot again, and by that limit would refuse the value: it
-       would be lost, or lost on some members only.
+1. A 400 KiB value, which `value_bytes_max` allows, is written and acknowledged.
+2. The servers restart with a `value_bytes_max` of 100 KiB.
+3. Each server replays the log after its snapshot, and now rejects the write. The value is lost,
+   possibly on only some members.
 
-A member that was given others at its first start is found out when members greet one another.
+The handshake between members detects a member that was first started with different limits.
 """
 
 from __future__ import annotations
@@ -30,26 +31,26 @@ from folkmoot.transport.codec import is_dict_of, pack, unpack
 
 @lazy_attrs.frozen
 class Bootstrap:
-    """The beginning of a cluster."""
+    """The settings that are fixed when a cluster is created."""
 
     configuration: Configuration
     limits: Mapping[str, int]
-    """Those that are replicated, by name."""
+    """The replicated limits, by name."""
     cluster: str | None = None
-    """Its name. None: an earlier release kept none."""
+    """The cluster's name, or None if an earlier release did not store it."""
     succeeds: Sequence[bytes] = ()
-    """The ids of clusters that lost their majority, and go on as this one (see `recover`)."""
+    """The IDs of clusters that lost their majority and were recovered as this one."""
 
     @classmethod
     def of(cls, config: NodeConfig, levels: Levels, calls: Calls | None = None) -> Bootstrap:
-        """Return what a member's configuration says, and its program knows."""
+        """Build the record from a member's settings, and the levels and calls that it supports."""
         members = config.members or (config.member(),)
         first = Configuration.bootstrap(members)
         first = attrs.evolve(first, levels=higher({}, levels), calls=calls or {})
         return cls(first, replicated_limits(config.limits), config.cluster)
 
     def encode(self) -> bytes:
-        """Return what a data directory keeps."""
+        """Serialize the record for the data directory."""
         more = {"succeeds": [*self.succeeds]} if self.succeeds else {}
         kept = {"limits": self.limits, "cluster": self.cluster, **more}
         return pack({**self.configuration.encode(), **kept})
@@ -61,7 +62,7 @@ class Bootstrap:
             fields = {**unpack(data)}
             limits, cluster = fields.pop("limits", {}), fields.pop("cluster", None)
             succeeds = fields.pop("succeeds", ())
-            if type(limits) is dict:  # 0.1.0 took `sessions_max=1e4`, and kept it so
+            if type(limits) is dict:  # 0.1.0 accepted and stored floats, as in `sessions_max=1e4`
                 limits = {name: _whole(most) for name, most in limits.items()}
             if not is_dict_of(int, limits) or not {bytes}.issuperset(map(type, succeeds)):
                 raise TypeError(f"limits {limits!r:.80}, earlier clusters {succeeds!r:.80}")
@@ -78,7 +79,7 @@ def _whole(number: object) -> object:
 
 
 def differing(ours: LimitsConfig, theirs: Mapping[str, object]) -> dict[str, tuple[int, object]]:
-    """Return the replicated limits that differ, by name: ours, theirs."""
+    """Return the replicated limits that differ, as {name: (our value, their value)}."""
     pairs = {
         name: (value, theirs.get(name, value)) for name, value in replicated_limits(ours).items()
     }
@@ -86,7 +87,7 @@ def differing(ours: LimitsConfig, theirs: Mapping[str, object]) -> dict[str, tup
 
 
 def check_peer_limits(node_id: NodeId, ours: LimitsConfig, theirs: Mapping[str, object]) -> None:
-    """Raise RemoteProtocolError, naming both values, where a member has other limits."""
+    """Raise RemoteProtocolError, naming both values, if a member's replicated limits differ."""
     found = differing(ours, theirs)
     if found:
         each = ", ".join(f"limits.{name} {value}" for name, (_, value) in found.items())

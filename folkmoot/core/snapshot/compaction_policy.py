@@ -43,20 +43,23 @@ from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.transport.codec import pack, unpack
 
 SLICE_BYTES = 64 << 10
-"""Records serialized in one turn, which takes about a millisecond."""
+"""Bytes of records to serialize in one turn, which takes about a millisecond."""
 POLL_S = 1.0
 """The interval between attempts to seal a segment or to rewrite files on a low disk."""
 RETRY_S = 5.0
 """The delay before a compaction that did not fit is repeated."""
 _TRANSFER_RETRY_FACTOR = 6
-"""A server that needs a snapshot waits longer, so that the next offer finds the space unused."""
+"""Multiplies RETRY_S on a server that needs the leader's snapshot, so that its own compaction is
+not using the space when the next offer arrives.
+"""
 ROOM_S = 10.0
 """The interval between checks for deleted data on a low disk."""
 MINIMIZE_S = 5.0
 """Compactions reclaim all that they can for this long after a snapshot did not fit."""
 STOP_SHARE = 0.2
-"""A stop compacts from this fraction of the replay limit, which saves the next start more time than
-it costs."""
+"""A stopping server compacts if its log has reached this fraction of the replay time limit. From
+there on, the compaction takes less time than it saves at the next start.
+"""
 OVERDUE_FACTOR = 2
 """A start waits for a compaction if it has replayed this many times the log that triggers one."""
 _WORKING = frozenset({Phase.SEALING, Phase.FREEZING, Phase.WRITING})
@@ -130,11 +133,11 @@ class CompactionPolicy:
         """Start from a restored snapshot."""
         self.index = self._multiplexer.index
         self._applied_bytes = 0
-        """Log applied since the last freeze."""
+        """Bytes of log applied since the last freeze."""
         self._replay.count_from(self._multiplexer.replay_us)
         self._frozen_unacked_bytes = self._multiplexer.sessions.kept.size_bytes
         self._last_job = self._empty_job(self.index)
-        """What the storage was last given, without its content."""
+        """The last frozen state that was passed to the storage, without its ledger and records."""
         self._replace_stale(above=0)
 
     # -- the phase table -------------------------------------------------------------------------
@@ -168,7 +171,7 @@ class CompactionPolicy:
             case Effect.FINISH:
                 self.index, self._rewrite_at = self._last_job.index, self._clock()
                 self._replay.finished(self._clock())
-                self._replace_stale(above=self.index)  # trimming and rewriting replace the others
+                self._replace_stale(above=self.index)  # trimming and rewriting rekey older files
             case Effect.RESET:
                 self._reset()
         self._refresh()
@@ -228,7 +231,7 @@ class CompactionPolicy:
 
     @property
     def is_overdue(self) -> bool:
-        """Whether this server has found far too much log at its start, or files to encrypt."""
+        """Whether startup should compact: the log is far too long, or files need the new key."""
         budget = self._budget
         bytes_max = max(OVERDUE_FACTOR * self._config.compaction_log_bytes, budget.state_bytes)
         is_slow = self._multiplexer.replay_us >= OVERDUE_FACTOR * self._replay.limit_us
@@ -236,7 +239,7 @@ class CompactionPolicy:
 
     @property
     def is_finishing(self) -> bool:
-        """Whether the work of `finish_due` continues. A compaction that cannot proceed ends it."""
+        """Whether a compaction is running, or one that `finish_due` requested can still begin."""
         if self.phase in _WORKING:
             return True
         can_begin = self.phase is Phase.IDLE and not self.is_held and self._budget.shortage is None
@@ -283,9 +286,10 @@ class CompactionPolicy:
         return self._multiplexer.replay_us >= self._replay.look_at_us
 
     def finish_due(self) -> None:
-        """Request the compaction that a server with a longer life would soon have made."""
+        """Before a start or stop completes, request any compaction that is due or nearly due."""
         state = self._multiplexer
-        # By bytes alone, a compaction also waits for the end of its segment.
+        # Without the replay trigger, a due compaction normally waits until the segment is full, so
+        # allow one more segment of log.
         wait_bytes = 0 if self._replay.is_enabled else self._config.segment_bytes
         if (
             self._applied_bytes >= self._threshold + wait_bytes
@@ -412,8 +416,8 @@ class CompactionPolicy:
         minimize = now < self._minimize_until
         is_polling = minimize or self._budget.shortage is not None
         self._rewrite_at = now + POLL_S if is_polling else math.inf
-        # A due freeze comes first, as more has died by then. But a follower that needs a snapshot
-        # may never reach its boundary.
+        # Prefer a due freeze, which finds more superseded entries to drop. Do not wait for it when
+        # minimizing: a follower that needs a snapshot may never reach a segment boundary.
         awaits_freeze = self.is_due and not minimize
         is_unfinished = self._last_job.index > self.index
         if awaits_freeze or is_unfinished or not self._accepts(Input.RECLAIMABLE):
@@ -423,12 +427,12 @@ class CompactionPolicy:
 
 
 def encode_members(configuration: Configuration) -> bytes:
-    """Make the record of the members."""
+    """Encode the cluster configuration as a snapshot record."""
     return pack([configuration.index, configuration.encode()])
 
 
 def decode_members(record: bytes) -> Configuration:
-    """Return the members of `encode_members`' record. Raises StorageCorrupt."""
+    """Decode a record from `encode_members`. Raises StorageCorrupt."""
     try:
         index, members = unpack(record)
         return Configuration.decode(members, index)

@@ -128,4 +128,4 @@ IGNORED: dict[Phase, frozenset[Input]] = {
     Phase.WRITE_BACKOFF: frozenset({Input.NO_BOUNDARY}),
     **dict.fromkeys(STOPPED, _LATE_SEAL),
 }
-"""Inputs that change nothing. A seal can be answered after the next phase has begun."""
+"""Inputs that change nothing. The result of a seal can arrive after the next phase has begun."""

@@ -1,9 +1,9 @@
-"""A count of what is in a snapshot: resources, what each of them has, sessions and leases.
+"""Summarizes a snapshot's resources, sessions and leases, for commands that save or show backups.
 
-Pure: no I/O, no clock, no randomness. It reads all of a snapshot (so all of it is verified by its
-source) without making a state of it, so it needs no machines: the types may be unknown here.
+Pure: no I/O, no clock, no randomness.
 
-Who drives it: the commands that save or describe a backup, in steps.
+The survey reads the whole snapshot, so its source verifies every byte. It builds no state, so the
+machine types need not be registered.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from folkmoot.transport.codec import pack, unpack
 
 @lazy_attrs.define
 class SurveyedResource:
-    """One resource, and what of the snapshot is its own."""
+    """One resource, and its share of the snapshot."""
 
     id: int
     name: str
     type_name: str
     version: int
     entries: int
-    """Live entries, for a state that is owed to entries; else 0."""
+    """The number of live entries, or 0 if the machine does not store its state as entries."""
     size_bytes: int
-    """Of its record and of those entries' operations."""
+    """The size of the resource's record, plus the operations in its live entries."""
 
 
 @lazy_attrs.define
@@ -39,15 +39,15 @@ class Survey:
     """The contents of a directory or a backup."""
 
     resources: dict[int, SurveyedResource] = attrs.field(factory=dict)
-    """By id, in rising order."""
+    """The resources by ID, in ascending order."""
     sessions: int = 0
     leases: int = 0
 
 
 def survey(source: SnapshotSource) -> Generator[int, None, Survey]:
-    """Count, one record or some items a step; yields how many entries so far.
+    """Summarize a snapshot, reading one record or one block of entries per step.
 
-    Raises StorageCorrupt.
+    Yields the number of entries read so far. Raises StorageCorrupt.
     """
     found = Survey()
     for kind, number, data in source.records():
@@ -62,7 +62,7 @@ def survey(source: SnapshotSource) -> Generator[int, None, Survey]:
     for items in source.items():
         for resource_id, operation in zip(items.resources, items.operations, strict=True):
             resource = found.resources.get(resource_id)
-            if resource is not None:  # else it was deleted, and its entries are dead
+            if resource is not None:  # entries of deleted resources are not live
                 resource.entries += 1
                 resource.size_bytes += len(pack(operation))
         count += len(items.indexes)

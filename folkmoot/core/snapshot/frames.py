@@ -1,16 +1,15 @@
-"""The frames between members when one of them is sent a snapshot (§5.1).
+"""The frames of a snapshot transfer between members (§5.1 of the Raft dissertation).
 
-Pure: no I/O, no clock, no randomness. Who asks what when is in
-core/snapshot/sender.py and receiver.py.
+Pure: no I/O, no clock, no randomness. The logic is in `sender.py` and `receiver.py`.
 
-    OFFER    leader: there is a snapshot, with this table; it speaks for what your log is missing
-    ASK      follower: send me these bytes of this file of that archive
-    CHUNK    leader: here they are
-    DAMAGED  follower: that file does not verify here; does it with you?
+    OFFER    from the leader    lists the files of a snapshot that covers the missing entries
+    ASK      from the follower  requests a byte range of one file
+    CHUNK    from the leader    carries the requested bytes
+    DAMAGED  from the follower  reports a corrupt file, so that the leader verifies its own copy
 
-The dissertation's InstallSnapshot pushes; here the follower pulls. So it alone knows what it has,
-across its own crashes and changes of the leader, nothing has to be acknowledged, and a chunk that
-was lost, repeated or overtaken is harmless: it is asked for again, or was not asked for.
+In Raft's InstallSnapshot the leader pushes, whereas here the follower pulls. Only the follower has
+to track its progress, even across crashes and leader changes, and no acknowledgements are needed.
+It requests a lost chunk again, buffers reordered chunks, and ignores duplicates.
 """
 
 from __future__ import annotations
@@ -25,25 +24,25 @@ from folkmoot.transport.frame import encode_frame
 OFFER, ASK, CHUNK, DAMAGED = 66, 67, 68, 69
 """Frame types on a link between members."""
 CHUNK_BYTES = 128 << 10
-"""A follower asks for so many bytes at once."""
+"""The most bytes that a follower requests in one ASK."""
 TABLE_BYTES_MAX = 8 << 20
 
 
 @lazy_attrs.frozen
 class Offer:
-    """A leader of `term` can send the archive with this table."""
+    """The leader of `term` offers a snapshot, whose files are listed in `table`."""
 
     term: int
     log_start: int
-    """Its log goes on behind this index: a snapshot that speaks for less is of no use any more."""
+    """The leader's log starts after this index, so an older snapshot is no longer sufficient."""
     table: bytes = attrs.field(repr=False)
 
 
 @lazy_attrs.frozen
 class Ask:
-    """A follower wants some bytes; none are a sign of life from one that is restoring them.
+    """A follower's request for a byte range. A size of 0 is a keep-alive during the restore.
 
-    `received_bytes` it has in all: for the leader's status.
+    `received_bytes` is the follower's total so far, for the leader's status report.
     """
 
     term: int
@@ -56,7 +55,7 @@ class Ask:
 
 @lazy_attrs.frozen
 class Chunk:
-    """Some bytes of a file, as asked for."""
+    """The leader's response to an `Ask`."""
 
     archive_id: bytes
     file_number: int
@@ -66,7 +65,7 @@ class Chunk:
 
 @lazy_attrs.frozen
 class Damaged:
-    """A file has arrived, and is not what the table says."""
+    """A follower's report that a received file has failed verification."""
 
     term: int
     archive_id: bytes
@@ -84,17 +83,17 @@ _FIELDS: dict[int, tuple[type, tuple[type, ...]]] = {
 
 
 def encode_snapshot(message: SnapshotMessage) -> bytes:
-    """Return the frame."""
+    """Encode a snapshot message as a frame."""
     return encode_frame(_TYPES[type(message)], pack(attrs.astuple(message)))
 
 
 def is_snapshot(frame_type: int) -> bool:
-    """Say whether a frame is one of these."""
+    """Return whether a frame type belongs to snapshot transfer."""
     return frame_type in _FIELDS
 
 
 def decode_snapshot(frame_type: int, body: bytes) -> SnapshotMessage:
-    """Decode and check. Raises RemoteProtocolError, only that."""
+    """Decode and validate a snapshot message. Raises only RemoteProtocolError."""
     kind, types = _FIELDS[frame_type]
     fields: object = unpack(body)
     if type(fields) is not list or [*map(type, fields)] != [*types]:

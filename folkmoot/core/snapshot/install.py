@@ -1,17 +1,18 @@
-"""From a received snapshot to a server that goes on from it.
+"""Restores a received snapshot, and switches the server over to it.
 
-Pure: no I/O, no clock, no randomness, but for the files that restoring reads back through its
-source. `core/snapshot/snapshots.py` drives it, a step per turn, so that the loop goes on answering
-its leader (bugs A15).
+Pure: no I/O, no clock, no randomness, except that the snapshot's source reads the received files.
+`Snapshots` runs one step per turn, so that the server keeps responding to its leader (bug A15).
 
-    complete -> restore a new state, which verifies every byte -> stop the own compaction
-             -> consensus takes the snapshot as one write, durable like any other -> go over
+1. RESTORING: build a new state next to the current one, which verifies every byte.
+2. STOPPING: stop this server's own compaction.
+3. READY: wait until Raft can accept the snapshot.
+4. WRITING: Raft installs it in one durable write. The server then switches to the new state.
 
-Until that write is durable nothing has changed: a crash leaves the old log and the old snapshot,
-whole, and what was received. Behind it the new snapshot is the truth, and a crash restores from it
-(bugs E4). What was received and is of no use any more (the log has come in the ordinary way
-meanwhile) is thrown away (bugs E3). While no leader is known it waits: a snapshot that took an hour
-to come is not given up for an election.
+A crash before that write is durable leaves the old log, the old snapshot and the received files
+intact. After the write, a restart uses the new snapshot (bug E4).
+
+The snapshot is discarded if normal replication has delivered its entries meanwhile (bug E3). While
+no leader is known, the install waits, so that an election does not waste a long transfer.
 """
 
 from __future__ import annotations
@@ -31,31 +32,31 @@ from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.multiplexer import Multiplexer
 
 RECORDS_PER_STEP = 64
-"""A step restores so many records, or one block of entries."""
+"""One step restores at most this many records, or one block of entries."""
 RECORD_BYTES_PER_STEP = 256 << 10
-"""It ends sooner once its records have so many bytes; the next one looks at the memory first."""
+"""A step ends early after this many bytes of records. The next step checks free memory first."""
 MEMORY_LOOK_S = 0.01
-"""So often it is looked how much memory is left meanwhile."""
+"""The interval between checks of the free memory during a restore."""
 
 
 class ReceivedSnapshot(SnapshotSource, Protocol):
-    """A snapshot that was received, with consensus's own record."""
+    """A received snapshot, including its record of the Raft configuration."""
 
     configuration: bytes
     live_count: int | None
-    """Both are known once the records are read; this is how many entries live."""
+    """The number of live entries. Like `configuration`, it is set once the records are read."""
     record_bytes: int
-    """Of the records that were read so far."""
+    """The size of the records read so far."""
 
 
 class InstallPort(Protocol):
     """The part of the storage that an install needs."""
 
     def received(self) -> ReceivedSnapshot:
-        """The complete snapshot that was received, to be read back."""
+        """Open the completely received snapshot for reading."""
 
     def stop_compaction(self, then: Callable[[Any], None]) -> None:
-        """Leave a compaction unfinished; `then(None)` when no step of it will come any more."""
+        """Abandon any running compaction, and call `then(None)` once it has stopped."""
 
 
 class InstallState(enum.StrEnum):
@@ -69,10 +70,10 @@ class InstallState(enum.StrEnum):
 
 
 class SnapshotInstall:
-    """One install at most.
+    """Installs one received snapshot at a time.
 
-    - From STOPPING on `state` is the restored one, no compaction is under way, and the receiver
-      holds what it has.
+    - From STOPPING on, `_state` is the restored state, no new compaction starts, and the receiver
+      ignores other offers.
     """
 
     def __init__(
@@ -95,7 +96,7 @@ class SnapshotInstall:
     def _clear(self) -> None:
         self.phase = InstallState.IDLE
         self.restored = 0
-        """Entries so far."""
+        """The number of entries restored so far."""
         self._steps: Iterator[int] = iter(())
         self._source: ReceivedSnapshot | None = None
         self._state: Multiplexer | None = None
@@ -106,12 +107,12 @@ class SnapshotInstall:
 
     @property
     def is_restoring(self) -> bool:
-        """Whether there is a step to do, so that the next turn is due at once."""
+        """Whether a restore is running, in which case the next turn is due at once."""
         return self.phase is InstallState.RESTORING
 
     @property
     def is_writing(self) -> bool:
-        """Whether the log is being given up: what of it was not applied yet never will be."""
+        """Whether the snapshot is replacing the log, whose remaining entries are never applied."""
         return self.phase is InstallState.WRITING
 
     @property
@@ -120,9 +121,9 @@ class SnapshotInstall:
         return None if self._source is None else self._source.live_count
 
     def step(self, present: Multiplexer, now: float) -> str | None:
-        """Take a step, if it is time for one; returns what went wrong, for the operator."""
+        """Advance the install. Return a message for the operator if the snapshot is damaged."""
         if self.phase is InstallState.RESTORING and self._transfer != self._receiver.number:
-            self._clear()  # that transfer was given up, or another has taken its place
+            self._clear()  # the transfer was abandoned or replaced
         if self.phase is InstallState.IDLE:
             if self._receiver.is_complete:
                 self._begin(present)
@@ -143,7 +144,11 @@ class SnapshotInstall:
         self._budget.begin_restore(self._free_memory())
 
     def _has_memory(self, now: float) -> bool:
-        """Give up where the new state does not fit beside the old: that would end each start."""
+        """Return True to continue, or abandon the restore if memory is running out.
+
+        The new state must fit next to the old one. Without this check, the server would run out of
+        memory again after every restart.
+        """
         if not self._budget.restore_floor_bytes or now < self._look_at:
             return True
         self._look_at, free_bytes = now + MEMORY_LOOK_S, self._free_memory()
@@ -162,7 +167,7 @@ class SnapshotInstall:
         self._configuration = self._checked(self._state, source)
 
     def _checked(self, state: Multiplexer, source: ReceivedSnapshot) -> Configuration:
-        """Return the snapshot's members. Raises StorageCorrupt where it is not what it claims."""
+        """Return the snapshot's members. Raises StorageCorrupt if it differs from the offer."""
         point = self._point
         if (state.index, state.time) != (point.index, point.log_time):
             raise StorageCorrupt(f"a state of entry {state.index} at {state.time}, not of {point}")
@@ -187,13 +192,13 @@ class SnapshotInstall:
             self._compacting.stop()
             self._storage.stop_compaction(self._on_stopped)
         except StorageCorrupt as error:
-            # Received damaged, or damaged since: nothing relies on it, so that part is sent anew.
+            # Nothing depends on these files yet, so the damaged ones can be fetched again.
             index = self._point.index
             self._clear()
             self._receiver.damaged()
             return f"the snapshot up to {index} that was received is damaged: {error}"
         except (MemoryError, MachineFault) as error:
-            # One step may take all that is left. The present state was not touched.
+            # A single step can exhaust the memory between two checks. The current state is intact.
             if not any(isinstance(one, MemoryError) for one in (error, error.__cause__)):
                 raise
             self._give_up(0)
@@ -215,7 +220,7 @@ class SnapshotInstall:
             self.phase = InstallState.WRITING
 
     def take(self, applicable: int) -> Multiplexer | None:
-        """Return the new state once consensus says that it may be gone over to."""
+        """Return the new state once `applicable`, the index that may be applied, has reached it."""
         if self.phase is not InstallState.WRITING or applicable < self._point.index:
             return None
         state = self._state

@@ -1,10 +1,9 @@
-"""Jobs for the storage beside writing and reading the log: each one a value.
+"""Storage jobs: short disk operations, other than log reads and writes, described as objects.
 
-Pure: no I/O, no clock, no randomness of its own: a job says what to call of the storage. These are
-the small things that the server's loop wants done elsewhere than in a turn, as each waits for the
-disk. A compaction is none: it takes many steps (core/storage/snapshots/compaction.py).
+Pure: no I/O, no clock, no randomness of its own. A job only calls the store that it is given.
 
-The server's loop posts them; `core/server/housekeeper.py` runs them.
+Each job waits for the disk, so the server's loop posts it and `core/server/housekeeper.py` runs it.
+A compaction is not a job, because it takes many steps (core/storage/compaction.py).
 """
 
 from __future__ import annotations
@@ -26,11 +25,11 @@ class ArchivePort(Protocol):
 
     table: ArchiveTable
     encoded: bytes
-    """The table's bytes."""
+    """The serialized form of `table`."""
     id: bytes
     public_key: str
     file_keys: list[list[bytes]]
-    """Both are for a backup, and empty without encryption at rest."""
+    """Backups need these keys and `public_key`. Both are empty without encryption at rest."""
 
     def read(self, file_number: int, offset: int, size_bytes: int) -> bytes:
         """Return bytes of a file."""
@@ -41,7 +40,7 @@ class ArchivePort(Protocol):
         ...
 
     def close(self) -> None:
-        """Let the files go."""
+        """Unpin the files, so that they can be deleted."""
         ...
 
 
@@ -52,27 +51,27 @@ class IncomingPort(Protocol):
 
     @property
     def missing_bytes(self) -> int:
-        """Bytes that are still to come."""
+        """The number of bytes that have not been received yet."""
         ...
 
     def begin(self, encoded: bytes) -> None:
-        """Receive the archive with this table."""
+        """Start or resume receiving the archive that this encoded table describes."""
         ...
 
     def write(self, file_number: int, offset: int, data: bytes) -> object:
-        """Take bytes of a file."""
+        """Write a received chunk to its file."""
         ...
 
     def drop(self, file_number: int) -> None:
-        """Remove what is here of a file."""
+        """Delete the received part of one file."""
         ...
 
     def check(self) -> list[int]:
-        """Verify everything, and remove what is damaged."""
+        """Verify the received files, delete the damaged ones, and return their numbers."""
         ...
 
     def discard(self) -> None:
-        """Remove everything."""
+        """Delete all received files."""
         ...
 
 
@@ -81,11 +80,11 @@ class StorePort(Protocol):
 
     @property
     def incoming(self) -> IncomingPort:
-        """What is being received."""
+        """The snapshot that is being received."""
         ...
 
     def adopt(self, identity: Identity) -> None:
-        """Store what has become known of the cluster."""
+        """Store the directory's updated cluster identity."""
         ...
 
     def roll(self, *, is_routine: bool = False) -> None:
@@ -93,7 +92,7 @@ class StorePort(Protocol):
         ...
 
     def trim(self, index: int) -> None:
-        """Give up the log up to an index."""
+        """Remove the log up to an index."""
         ...
 
     def sweep(self) -> None:
@@ -121,38 +120,35 @@ class Job(Protocol):
     """One job. Jobs run in the order in which they were posted."""
 
     exclusive: ClassVar[bool]
-    """Whether it changes what the log's writer changes, so that the writer must stand still."""
+    """Whether the log writer must be paused, because the job changes state that it also changes."""
 
     def run(self, store: StorePort) -> object:
-        """Do it; what it returns goes to the callback that was posted with it."""
+        """Run the job. The result is passed to the callback that was posted with it."""
         ...
 
 
 @lazy_attrs.frozen
 class Adopt:
-    """Store what has become known of the cluster that this directory belongs to."""
+    """Record which cluster this data directory belongs to."""
 
     exclusive: ClassVar[bool] = True
     identity: Identity
 
     def run(self, store: StorePort) -> None:
-        """Do it."""
+        """Store the identity."""
         store.adopt(self.identity)
 
 
 @lazy_attrs.frozen
 class Roll:
-    """Seal the active segment, so that the log's end becomes a boundary.
-
-    Answers False, and does nothing, where the disk has no room for that.
-    """
+    """Seal the active segment, so that a snapshot can end at the log's last entry."""
 
     exclusive: ClassVar[bool] = True
     is_routine: bool = False
     """Whether the next segment will probably be sealed early too."""
 
     def run(self, store: StorePort) -> bool:
-        """Do it."""
+        """Seal the segment and return True, or return False if the disk lacks the space."""
         has_room = store.space().has_log_room
         if has_room:
             store.roll(is_routine=self.is_routine)
@@ -161,13 +157,13 @@ class Roll:
 
 @lazy_attrs.frozen
 class Trim:
-    """Give up the log up to `index`, for which the snapshot speaks."""
+    """Remove the log up to `index`, which the snapshot must include."""
 
     exclusive: ClassVar[bool] = True
     index: int
 
     def run(self, store: StorePort) -> None:
-        """Do it."""
+        """Trim the log, if there is space to write a new manifest."""
         if store.space().has_manifest_room:  # otherwise the next trim removes these segments
             store.trim(self.index)
 
@@ -179,7 +175,7 @@ class Sweep:
     exclusive: ClassVar[bool] = False
 
     def run(self, store: StorePort) -> None:
-        """Do it."""
+        """Delete the unused files."""
         store.sweep()
 
 
@@ -206,7 +202,7 @@ class KeepForRescue:
 
 @lazy_attrs.frozen
 class KeepPast:
-    """Keep earlier states through later compactions, or remove them. An error is returned."""
+    """Start or stop preserving past states across compactions. Errors are returned, not raised."""
 
     exclusive: ClassVar[bool] = False
     is_wanted: bool
@@ -222,22 +218,22 @@ class KeepPast:
 
 @lazy_attrs.frozen
 class OpenArchive:
-    """Pin the snapshot, so that it can be read; answers None where there is none.
+    """Pin the current snapshot for reading.
 
-    The writer may go on, though it may install a received snapshot meanwhile: what MANIFEST listed
-    a moment ago is still there, as only jobs remove files of a snapshot.
+    The log writer need not pause, even though it may install a received snapshot meanwhile. Only
+    jobs delete snapshot files, so the files that MANIFEST listed a moment ago still exist.
     """
 
     exclusive: ClassVar[bool] = False
 
     def run(self, store: StorePort) -> ArchivePort | None:
-        """Do it."""
+        """Return the archive, or None if there is no snapshot."""
         return store.archive()
 
 
 @lazy_attrs.frozen
 class ReadArchive:
-    """Read some bytes of a file of an archive."""
+    """Read a byte range from one of an archive's files."""
 
     exclusive: ClassVar[bool] = False
     archive: ArchivePort
@@ -246,15 +242,15 @@ class ReadArchive:
     size_bytes: int
 
     def run(self, store: StorePort) -> bytes:
-        """Do it."""
+        """Return the requested bytes."""
         return self.archive.read(self.file_number, self.offset, self.size_bytes)
 
 
 @lazy_attrs.frozen
 class CheckArchive:
-    """Verify a file of an archive, all of it: who was sent it says that it is damaged.
+    """Verify a whole file of an archive, after a follower has reported it as damaged.
 
-    Raises StorageCorrupt if it is so here: this server must stop, and be rebuilt from the others.
+    If the local copy is damaged too, this server must stop and be rebuilt from the other members.
     """
 
     exclusive: ClassVar[bool] = False
@@ -262,39 +258,38 @@ class CheckArchive:
     file_number: int
 
     def run(self, store: StorePort) -> None:
-        """Do it."""
+        """Raise StorageCorrupt if the file is damaged."""
         self.archive.check(self.file_number)
 
 
 @lazy_attrs.frozen
 class CloseArchive:
-    """Let the files of an archive go. As jobs run in order, not before they have been read.
+    """Unpin an archive's files, after all earlier jobs have read them.
 
-    1. a read is posted, then the archive is closed at once: its files are not pinned any more;
-    2. the compaction that is under way is installed, and sweeps them away;
-    3. the read finds no file, which stops the server.
+    Closing the archive directly, instead of in a job, would allow this race:
+
+    1. A read is posted, and the archive is closed, which unpins its files.
+    2. A running compaction finishes and deletes those files.
+    3. The read finds no file, which stops the server.
     """
 
     exclusive: ClassVar[bool] = False
     archive: ArchivePort
 
     def run(self, store: StorePort) -> None:
-        """Do it."""
+        """Close the archive."""
         self.archive.close()
 
 
 @lazy_attrs.frozen
 class BeginReceiving:
-    """Receive the archive with this table, keeping what is here of it already.
-
-    Answers how many bytes of each file are; or StorageFull, where there is no room for the rest.
-    """
+    """Start receiving the archive that `table` describes, reusing any parts already on disk."""
 
     exclusive: ClassVar[bool] = False
     table: bytes = attrs.field(repr=False)
 
     def run(self, store: StorePort) -> list[int] | StorageFull:
-        """Do it."""
+        """Return the bytes present of each file, or StorageFull if the rest would not fit."""
         incoming = store.incoming
         try:
             incoming.begin(self.table)
@@ -304,17 +299,17 @@ class BeginReceiving:
 
 
 def _lack_of_room(store: StorePort, size_bytes: int) -> StorageFull | None:
-    """Say why so much more of a snapshot is not taken: its installation begins a new segment."""
+    """Return an error if `size_bytes` more would leave no space for the install's new segment."""
     return store.space().snapshot_refusal(size_bytes, store.incoming.missing_bytes)
 
 
 @lazy_attrs.frozen
 class Receive:
-    """Write some bytes of the archive that is being received, behind those that are here.
+    """Append a chunk to a file of the incoming snapshot.
 
-    Answers how many bytes of the file are here then; or StorageFull, where they would take the
-    log's room or the write has failed. In the second case the file is gone again: what of it was
-    not synced may be lost, and a sync that comes later would not say so (bugs F2).
+    The result is StorageFull if the chunk would use space reserved for the log, or if the write
+    finds the disk full. A failed write also deletes the file: its unsynced data may be lost, and a
+    later sync would not report that (bug F2).
     """
 
     exclusive: ClassVar[bool] = False
@@ -323,7 +318,7 @@ class Receive:
     data: bytes = attrs.field(repr=False)
 
     def run(self, store: StorePort) -> int | StorageFull:
-        """Do it."""
+        """Write the chunk, and return the file's new size or StorageFull."""
         if (lack := _lack_of_room(store, len(self.data))) is not None:
             return lack
         try:
@@ -336,21 +331,21 @@ class Receive:
 
 @lazy_attrs.frozen
 class CheckReceived:
-    """Verify what was received, and remove the files that are damaged: answers which those are."""
+    """Verify the received files, and delete the damaged ones."""
 
     exclusive: ClassVar[bool] = False
 
     def run(self, store: StorePort) -> list[int]:
-        """Do it."""
+        """Return the numbers of the damaged files."""
         return store.incoming.check()
 
 
 @lazy_attrs.frozen
 class DiscardReceived:
-    """Remove what was received: it is not what it should be, or is not needed any more."""
+    """Discard an incoming snapshot that is unusable or no longer needed."""
 
     exclusive: ClassVar[bool] = False
 
     def run(self, store: StorePort) -> None:
-        """Do it."""
+        """Delete the received files."""
         store.incoming.discard()

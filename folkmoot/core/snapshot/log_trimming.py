@@ -1,8 +1,10 @@
-"""Removes the log that the snapshot has replaced, except what lagging followers may need.
+"""Removes the log that the snapshot has replaced, except for entries that followers still need.
 
-Pure: no I/O, no clock, no randomness. The disk budget sets how much is retained. A member that is
-offline does not hold the log (bug E10), and one that receives a snapshot finds the entries that
-follow it, as far as the budget allows (bug E7).
+Pure: no I/O, no clock, no randomness.
+
+The disk budget sets how much is retained. An offline member does not prevent trimming (bug E10).
+While a follower receives a snapshot, the entries after that snapshot are retained as far as the
+budget allows (bug E7).
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ class LogTrimmer:
         return self._checked_at + TRIM_S if index == self._checked_index else -math.inf
 
     def trim(self, now: float, *, sending: int | None, is_alone: bool = False) -> None:
-        """Remove what is not needed. `sending` is the index of the oldest snapshot being sent."""
+        """Trim the log. `sending` is the index of the oldest snapshot being sent, if any."""
         self._checked_index, self._checked_at = self._compaction.index, now
         needed = self._raft.reachable_match(now)
         if sending is not None:
@@ -50,7 +52,7 @@ class LogTrimmer:
         self._is_catching_up = sending is not None or (self._is_catching_up and is_lagging)
         limits = self._budget.log_retention(for_snapshot=self._is_catching_up, is_alone=is_alone)
         if self._compaction.needs_snapshot:
-            limits = 0, 0  # it lacks committed entries, so it cannot lead and send this log
+            limits = 0, 0  # this server is too far behind to lead, so no follower needs its log
         target = self._storage.trim_target(*limits, needed)
         if target is not None and target > self._raft.log.start_index and self._budget.can_trim:
             self._raft.compact(target, now)  # first, so that Raft no longer reads those entries

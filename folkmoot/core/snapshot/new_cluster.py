@@ -1,21 +1,23 @@
-"""A new cluster made from a backup: what it takes over, and what is new.
+"""Computes the initial state of a cluster that is restored from a backup.
 
-Pure: no I/O, no clock, no randomness. `storage/backups/restored_directory.py` writes it down, for
-one member at a time; everything here is the same for all of them.
+Pure: no I/O, no clock, no randomness. The result is the same for every member, and
+`storage/backups/restored_directory.py` writes it to each member's directory.
 
-    cluster id    new, so that no member of the old cluster is ever taken for one of the new, nor
-                  the other way round (bugs K7): the members agree on it when they start for the
-                  first time, as those of any new cluster do (core/replica/membership/founding.py)
-    members       those of the new configuration
-    epoch         one more than in the backup
-    index         moved up by the BUMP: tokens and versions are indexes, and those that the old
-                  cluster handed out after the backup was made must stay below all new ones
-    sessions      all end, with their locks and subscriptions: by the first entry of the log, which
-                  is in every member's log from the beginning, and is applied like any other
+- The cluster ID is new, so members of the old and new clusters never accept each other (bug K7).
+  The members agree on it at their first start (core/replica/membership/founding.py).
+- The members are those of the new configuration.
+- The epoch is one higher than the backup's.
+- All sessions end, with their locks and subscriptions. Every member's log starts with an entry that
+  ends them, which is applied like any other.
+- The log index jumps ahead by a large number, the bump. Fencing tokens and versions are log
+  indexes, and new ones must exceed all that the old cluster issued after the backup.
 
-    1. backup at 100; the old cluster grants a lock with token 150, which a store outside has seen.
-    2. restored with no bump: the new cluster grants the same lock with token 120.
-    3. that store refuses the new holder, for ever, and takes the old one, should it still live.
+Without the bump, fencing would fail:
+
+1. A backup is saved at index 100. The old cluster then grants a lock with token 150, which an
+   external store sees.
+2. The restored cluster grants the same lock with token 120.
+3. The store rejects the new holder, and still accepts the old one.
 """
 
 from __future__ import annotations
@@ -41,9 +43,11 @@ from folkmoot.core.state.sessions.table import encode_restored
 from folkmoot.transport.codec import pack
 
 BUMP = 1_000_000_000
-"""More entries than a cluster takes in a week of 1,600 a second."""
+"""The default jump of the log index: more than a week of writes at 1,600 entries a second."""
 RECOVERY_BUMP = 300_000_000
-"""For `folkmoot recover`: after three of these, BUMP still suffices for an older backup."""
+"""The jump for `folkmoot recover`. It is smaller, so that restoring an earlier backup with BUMP
+still moves past three recoveries.
+"""
 BUMP_MAX = 1 << 48
 DISCARDED_LEVEL = 6
 """From this level, the core record lists the revisions that each bump has skipped."""
@@ -51,19 +55,19 @@ DISCARDED_LEVEL = 6
 
 @lazy_attrs.frozen
 class Beginning:
-    """The beginning of each member's directory, beside the files of the backup."""
+    """The initial contents of each restored member's directory, apart from the backup's files."""
 
     point: LogPoint
-    """What the snapshot speaks for in the new cluster."""
+    """The snapshot's log position in the new cluster, after the bump."""
     epoch: int
     restore_id: bytes
-    """Names this restore: the backup, the epoch and where it begins. Equal on all members."""
+    """A hash of the backup's ID, the epoch and the new index. It is the same on all members."""
     bootstrap: bytes
-    """The new members, and the limits that the cluster keeps to."""
+    """The encoded `Bootstrap`, with the new members and the replicated limits."""
     records: Mapping[RecordKey, bytes]
-    """These take the place of the backup's."""
+    """Snapshot records that replace the corresponding records of the backup."""
     batch: Batch
-    """The first of the log, already durable everywhere."""
+    """The first batch of the log, which every member stores before it starts."""
 
 
 def beginning(
@@ -75,11 +79,10 @@ def beginning(
     bump: int,
     succeeds: Sequence[bytes] = (),
 ) -> Beginning:
-    """Say how a cluster of these members and this name begins, with the `state` of the backup.
+    """Compute the initial contents of a new cluster from a backup's `table` and `state`.
 
-    `succeeds` are the ids of clusters whose members are to stop if they come back.
-
-    Raises StorageCorrupt where backup and state do not agree.
+    `succeeds` lists the IDs of replaced clusters, whose members must stop if they return. Raises
+    StorageCorrupt if the table and the state disagree.
     """
     point = table.point
     if (state.index, state.time) != (point.index, point.log_time):

@@ -1,24 +1,20 @@
-"""A follower's side of a snapshot transfer: it asks for what it is missing, until all of it is
-here.
+"""The follower's side of a snapshot transfer: requests chunks until it has every file.
 
-Pure: no I/O, no clock, no randomness. `core/snapshot/snapshots.py` drives it; files are written
-beside the loop. What comes then, the restoring and the install, is done in
-core/snapshot/install.py.
+Pure: no I/O, no clock, no randomness. `Snapshots` drives it, and storage jobs write the files.
+`install.py` takes over once the transfer is complete.
 
-    offer -> begin (what is here of it already is kept) -> ask, write, ask ... -> complete
+After accepting an offer, the follower keeps a window of chunk requests in flight. It writes chunks
+in order, however they arrive, and repeats requests that time out. A different offer starts a new
+transfer, but files that both archives share are kept, so a crash or leader change loses little.
 
-A WINDOW of chunks is asked for, in order; they are written in order, whatever order they come in.
-What does not come is asked for again. Another offer begins anew, but keeps the files that both
-archives have: so neither a crash of this server nor a change of the leader loses much.
+The files are verified only when the restore reads them. A damaged file is deleted, requested again,
+and reported to the leader, which verifies its own copy. If the archive is damaged a second time, it
+is refused with exponential backoff, because a corrupt source would otherwise be sent endlessly. The
+refusal is temporary: the damage may have been local, and a leader that cannot commit without this
+follower never produces another snapshot.
 
-Only reading it back verifies what was received. What is found DAMAGED then is removed, asked for
-again, and reported to the leader, who looks at its own. An archive that is damaged once more is
-refused for a while, twice as long each time: it may be wrong at its source, and would be sent
-without end. It is not refused for good, as the damage may have been here, and a leader that
-commits nothing without this server never makes another.
-
-A full disk makes a pause, and ends nothing. But where another leader sends the log after all, and
-the disk is low, what was received gives way: the two may not fit together.
+A full disk only pauses the transfer. However, if the disk is low and another leader sends log
+entries instead, the received files are deleted, because both may not fit.
 """
 
 from __future__ import annotations
@@ -44,19 +40,18 @@ from folkmoot.core.snapshot.trace import (
 from folkmoot.core.types import NodeId
 
 WINDOW_CHUNKS = 16
-"""So many chunks are asked for, or wait for the disk."""
+"""The most chunks that are requested or waiting to be written at one time."""
 AGAIN_S = 1.0
-"""What does not come for so long is asked for again."""
+"""Outstanding requests are repeated after this long without a chunk."""
 PAUSE_S = 10.0
-"""After a full disk, no offer is taken up for so long. An archive is refused for so long at first.
-"""
+"""How long offers are ignored after a full disk, and the first backoff for a refused archive."""
 REFUSAL_MAX_S = 3600.0
 TOO_LARGE_MAX_S = 300.0
-"""The longest pause for lack of memory, which may come back at any time."""
+"""The longest backoff after running out of memory, which may become available at any time."""
 SMALLER = 0.9
-"""An archive of less than this share of one that was too large is tried at once."""
+"""After an archive did not fit in memory, one below this fraction of its size is tried at once."""
 DAMAGES_MAX = 1
-"""So often what is damaged of one archive is asked for again."""
+"""How many times damaged files are fetched again before their archive is refused."""
 
 Place = tuple[int, int]
 """(file number, offset)"""
@@ -64,27 +59,29 @@ Place = tuple[int, int]
 
 @lazy_attrs.define
 class _Refusal:
-    """An archive that was damaged again, or did not fit into memory."""
+    """The backoff for an archive that was damaged repeatedly, or did not fit into memory."""
 
     archive_id: bytes
     too_large_bytes: float
-    """Others of this size are refused, too: each compaction makes another of the same state."""
+    """Other archives of at least this size are also refused, because each compaction produces a new
+    archive of much the same state.
+    """
     length_s: float
     until: float = math.inf
-    """Counted from its next offer: a job's answer does not tell the time."""
+    """When the backoff ends. Set at the next offer, because job callbacks do not get the time."""
 
     def is_of(self, found_id: bytes, size_bytes: int) -> bool:
         return found_id == self.archive_id or size_bytes >= self.too_large_bytes
 
 
 class SnapshotReceiver:
-    """One transfer at most.
+    """Receives one snapshot at a time.
 
-    - `_asked` are places of this archive, in order, each asked for and not yet handed to the disk;
-      those in `_arrived` are here and wait for one before them.
-    - `_written` bytes of each file are on the disk or on their way there, in order;
-      `received_bytes` is their sum, and every file before `_first` is whole.
-    - The answer of a job that was posted for an earlier transfer means nothing (`number`).
+    - `_asked` holds the chunks that were requested but not yet passed to the storage, in order.
+      Those also in `_arrived` are waiting for an earlier chunk.
+    - `_written` holds each file's bytes that are written or queued for writing, and
+      `received_bytes` is their sum. Every file before `_first` is complete.
+    - The result of a job from an earlier transfer is ignored (see `number`).
     """
 
     def __init__(
@@ -102,13 +99,13 @@ class SnapshotReceiver:
         self._send = send
         self._tell = tell
         self.number = 0
-        """Of the present transfer: it rises when one begins, and when one ends."""
+        """Identifies the current transfer. It increases whenever a transfer begins or ends."""
         self._refusal: _Refusal | None = None
         self._is_full = False
         self._paused_until = -math.inf
         self._log_end: int | None = raft.last_index
-        """The log's last index when something was last received, perhaps by an earlier life of this
-        server; None: nothing of it is on the disk.
+        """The log's last index when snapshot data last arrived, or None if no such data is on disk.
+        It is set at startup because an earlier run may have left some.
         """
         self._clear()
 
@@ -116,14 +113,14 @@ class SnapshotReceiver:
         self.number += 1
         self.table: ArchiveTable | None = None
         self.size_bytes = 0
-        """Of all files; 0 while nothing is received."""
+        """The total size of the archive's files, or 0 if there is no transfer."""
         self.received_bytes = 0
-        """Bytes that are here."""
+        """The bytes that are written or queued for writing."""
         self._id = b""
         self._leader = NodeId(0)
         self._term = 0
         self._is_waiting = False
-        """For a job: there is nothing to ask for."""
+        """Whether requests must wait for a job that determines which data is missing."""
         self._is_held = False
         self._damages = 0
         self._first = 0
@@ -133,10 +130,10 @@ class SnapshotReceiver:
         self._writing = 0
         self._ask_again_at = math.inf
 
-    # -- what arrives --------------------------------------------------------------------------
+    # -- incoming messages -------------------------------------------------------------------------
 
     def offered(self, sender: NodeId, offer: Offer, now: float) -> None:
-        """Take an offer of the leader. Raises RemoteProtocolError for a table that is none."""
+        """Handle the leader's offer. Raises RemoteProtocolError if its table is malformed."""
         raft = self._raft
         if sender != raft.leader or offer.term != raft.term or self._is_held or self._is_full:
             return
@@ -149,7 +146,7 @@ class SnapshotReceiver:
                 self._begin(sender, offer, table)
 
     def arrived(self, sender: NodeId, chunk: Chunk, now: float) -> None:
-        """Take bytes that were asked for; others are passed over."""
+        """Handle a chunk, ignoring it unless it matches an outstanding request."""
         place = (chunk.file_number, chunk.offset)
         size_bytes = self._asked.get(place)
         if sender != self._leader or chunk.archive_id != self._id or size_bytes is None:
@@ -166,11 +163,11 @@ class SnapshotReceiver:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing is received, and `tick` has nothing to do."""
+        """Whether there is no transfer, and `tick` has nothing to do."""
         return self.table is None and not self._is_full
 
     def tick(self, now: float) -> None:
-        """Ask for what is next, ask again for what has not come; give up what is of no use."""
+        """Send new and overdue requests, or abandon a transfer that is no longer needed."""
         if self._is_full:
             self._is_full = False
             self._paused_until = now + PAUSE_S
@@ -179,14 +176,14 @@ class SnapshotReceiver:
         if table is None or self._is_held:
             return
         if self._raft.has_entry(table.point.index, table.point.term):
-            self.give_up()  # a leader with a longer log has brought it in the ordinary way
+            self.give_up()  # a leader that retained more log has replicated the entries
             return
         if now >= self._ask_again_at:
             self._ask_again(now)
         self._ask(now)
 
     def deadline(self, now: float) -> float:
-        """When `tick` must be called even if nothing arrives."""
+        """Return when `tick` is next due."""
         return max(self._ask_again_at, now)
 
     # -- for the install -------------------------------------------------------------------------
@@ -199,28 +196,28 @@ class SnapshotReceiver:
         return self.received_bytes == self.size_bytes
 
     def hold(self) -> None:
-        """Keep to this archive from now on, whatever is offered."""
+        """Ignore all further offers, because this archive is being installed."""
         self._is_held = True
 
     def installed(self) -> None:
-        """Forget the transfer: the storage has made what was received its own."""
+        """End the transfer after the storage has adopted the received files as its snapshot."""
         self._clear()
         self._log_end = self._refusal = None
 
     def give_up(self) -> None:
-        """Forget the transfer, and what has come of it: it is of no use."""
+        """Abandon the transfer, and delete the received files."""
         if self._log_end is not None:
             self._clear()
             self._log_end = None
             self._storage.post(DiscardReceived(), _nothing)
 
     def make_room(self, *, has_refused_log: bool) -> None:
-        """The disk is low: discard what was received, if the leader now sends log instead."""
+        """Free space on a low disk: abandon the transfer if the leader now sends log instead."""
         if (has_refused_log or self._log_end != self._raft.last_index) and not self._is_held:
             self.give_up()
 
     def damaged(self) -> None:
-        """What was received does not verify: have it looked at, and the damaged part sent anew."""
+        """Handle a failed verification: find the damaged files, and request them again."""
         self._is_waiting = True
         self._post(CheckReceived(), self._on_checked)
 
@@ -237,14 +234,14 @@ class SnapshotReceiver:
             self._tell(SnapshotRefused(table.point.index, self._leader, self._refuse()))
 
     def too_large(self, free_bytes: int) -> None:
-        """What was received does not fit into memory beside the present state."""
+        """Refuse the archive, because its state does not fit in memory next to the current one."""
         assert self.table is not None, "nothing was received"
         index = self.table.point.index
         length_s = self._refuse(TOO_LARGE_MAX_S, SMALLER * self.size_bytes)
         self._tell(SnapshotTooLarge(index, free_bytes, length_s))
 
     def _refuse(self, max_s: float = REFUSAL_MAX_S, too_large_bytes: float = math.inf) -> float:
-        """Give the archive up, and take no offer of it for a while; return for how long."""
+        """Abandon the archive, and return for how many seconds its offers will be refused."""
         last = self._refusal
         length_s = 2 * last.length_s if last and last.is_of(self._id, self.size_bytes) else PAUSE_S
         self._refusal = _Refusal(self._id, too_large_bytes, min(length_s, max_s))
@@ -258,25 +255,25 @@ class SnapshotReceiver:
         refusal.until = min(refusal.until, now + refusal.length_s)
         return now < refusal.until
 
-    # -- beginning -----------------------------------------------------------------------------
+    # -- starting a transfer -----------------------------------------------------------------------
 
     def _offered_again(self, sender: NodeId, term: int, now: float) -> None:
         if (sender, term) != (self._leader, self._term):
             self._leader, self._term = sender, term
             self._ask_again(now)
         self._ask(now)
-        if self.is_complete:  # it is being restored: the leader is to keep the log behind it
+        if self.is_complete:  # keep-alive during the restore, so that the leader retains its log
             self._send(sender, Ask(term, self._id, 0, 0, 0, self.received_bytes))
 
     def _is_better(self, sender: NodeId, offer: Offer, table: ArchiveTable) -> bool:
-        """Say whether another archive takes the place of the one that is being received.
+        """Return whether to accept an offered archive, replacing any current transfer.
 
-        What is complete stays while the leader's log goes on from it. What one leader offers only
-        gets newer (bugs E3):
+        A complete archive is kept as long as the leader's log continues from it. From the same
+        leader, only a newer snapshot is accepted, because offers can be reordered (bug E3):
 
-            1. the leader offers the snapshot of 10, compacts, and offers the snapshot of 20
-            2. the second offer overtakes the first, and what both have is kept
-            3. the first arrives: had it been taken, the files of 20 would be thrown away
+        1. The leader offers the snapshot at index 10, compacts, and offers the one at 20.
+        2. The second offer arrives first, and its transfer begins.
+        3. The first offer arrives. Accepting it would delete the files of the newer snapshot.
         """
         if not self._raft.may_install(table.point.index, table.point.term):
             return False
@@ -307,16 +304,16 @@ class SnapshotReceiver:
         self._tell(SnapshotBegun(point.index, self._leader, self.size_bytes, self.received_bytes))
 
     def _pause(self, error: StorageFull) -> None:
-        """Wait a while; what is on the disk of it stays, and counts when it is begun again."""
+        """Pause because the disk is full. The received files are kept for the next attempt."""
         assert self.table is not None, "paused with no table"
         self._tell(SnapshotDelayed(self.table.point.index, str(error)))
         self._clear()
         self._is_full = True
 
-    # -- asking and writing --------------------------------------------------------------------
+    # -- requesting and writing --------------------------------------------------------------------
 
     def _ask(self, now: float) -> None:
-        """Ask for the next chunks, as far as the window goes."""
+        """Request missing chunks until the window is full."""
         room = WINDOW_CHUNKS - len(self._asked) - self._writing
         if self.table is None or self._is_waiting or room <= 0:
             return
@@ -343,7 +340,7 @@ class SnapshotReceiver:
         self._ask_again_at = now + AGAIN_S
 
     def _missing(self) -> Iterator[tuple[Place, int]]:
-        """Yield the places that are not written, in order."""
+        """Yield the position and size of each unwritten chunk, in order."""
         assert self.table is not None, "asked with no table"
         files = self.table.files
         while (
@@ -356,7 +353,7 @@ class SnapshotReceiver:
                 yield (number, offset), min(CHUNK_BYTES, end - offset)
 
     def _write(self) -> None:
-        """Hand to the disk what follows what it has."""
+        """Pass the received chunks to the storage in order, stopping at the first gap."""
         while self._asked:
             place = next(iter(self._asked))
             data = self._arrived.pop(place, None)
@@ -386,7 +383,7 @@ class SnapshotReceiver:
         self._written[number] = size_bytes
 
     def _post(self, job: Any, then: Callable[[Any], None]) -> None:
-        """Have a job done; its answer counts if it still is for the present transfer."""
+        """Post a job, and pass its result to `then` unless the transfer has changed meanwhile."""
         number = self.number
 
         def answered(answer: object) -> None:
@@ -397,4 +394,4 @@ class SnapshotReceiver:
 
 
 def _nothing(_: object) -> None:
-    """Ignore a job's answer."""
+    """Ignore a job's result."""

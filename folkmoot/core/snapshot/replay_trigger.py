@@ -13,8 +13,9 @@ from folkmoot.core.protocol.replay_cost import restore_us
 
 REST_FACTOR = 8
 REST_MAX_S = 10.0
-"""After a compaction, the trigger rests for a multiple of its duration, up to a limit. A busy
-server or a slow disk therefore spends little of its time on early compactions."""
+"""After a compaction, the trigger is disabled for REST_FACTOR times its duration, up to this limit.
+A busy server or a slow disk therefore spends little of its time on early compactions.
+"""
 
 
 class ReplayTrigger:
@@ -32,13 +33,13 @@ class ReplayTrigger:
         self._began_at = math.inf
         self._rests_until = -math.inf
         self.look_at_us = self._base_us
-        """The reading at which `poll` must be called."""
+        """The value of `replay_us` at which `poll` must be called."""
         self.look_at = math.inf
         """The time at which `poll` must be called."""
 
     @property
     def limit_us(self) -> float:
-        """The replay time that is worth a compaction."""
+        """The estimated replay time at which a compaction is due."""
         return self._base_us + restore_us(self._budget.state_bytes, self._budget.item_bytes) // 2
 
     def share_of_limit(self, replay_us: int) -> float:
@@ -46,7 +47,7 @@ class ReplayTrigger:
         return (replay_us - self._frozen_us) / self.limit_us
 
     def poll(self, replay_us: int, now: float) -> bool:
-        """Return whether a compaction is due, and set when to look again."""
+        """Return whether a compaction is due, and schedule the next poll."""
         due_us = self._frozen_us + self.limit_us
         is_reached = replay_us >= due_us
         is_resting = now < self._rests_until
@@ -55,15 +56,15 @@ class ReplayTrigger:
         return is_reached and not is_resting and self._budget.has_spare_space
 
     def began(self, now: float) -> None:
-        """Note that a compaction is under way."""
+        """Record the start of a compaction."""
         self._began_at = min(self._began_at, now)
 
     def count_from(self, replay_us: int) -> None:
-        """Count anew, after a freeze or with another member's snapshot."""
+        """Restart the count, after a freeze or after installing another member's snapshot."""
         self._frozen_us = replay_us
         self.look_at_us, self.look_at = replay_us + self._base_us, math.inf
 
     def finished(self, now: float) -> None:
-        """Begin to rest, because a snapshot was written."""
+        """Start the cooldown that follows a compaction."""
         took_s, self._began_at = max(now - self._began_at, 0.0), math.inf
         self._rests_until = now + min(REST_FACTOR * took_s, REST_MAX_S)

@@ -1,23 +1,23 @@
-"""A leader's side of a snapshot transfer: it offers, and answers what followers ask for.
+"""The leader's side of a snapshot transfer: offers the snapshot, and serves chunk requests.
 
-Pure: no I/O, no clock, no randomness. `core/snapshot/snapshots.py` drives it; files are read beside
-the loop.
+Pure: no I/O, no clock, no randomness. `Snapshots` drives it, and storage jobs read the files.
 
-Whom only a snapshot can help, consensus knows (`Raft.followers_below_log`). The newest snapshot is
-pinned and offered; from then on the follower asks. What is sent is bounded three ways: per follower
-by what it may ask for at once, in all by a rate (core/snapshot/archive_reads.py), and in time, as
-an archive that its follower does not ask for is given up, and its files with it. The rate is there
-for the clients' sake, so it does not hold while they wait for this very follower.
+`Raft.followers_below_log` lists the followers that need entries which the log no longer has. The
+leader pins a snapshot and offers it to them. Each follower may have a limited number of requests
+pending, and a transfer that receives none times out and unpins its files.
 
-While an archive is sent, the log behind it must not be trimmed, or the follower could not go on
-from it: `oldest` tells (bugs E7). Where the log is trimmed all the same, for lack of disk space,
-the follower is offered the current snapshot, and keeps the files that both have. The rate limit is
-then lifted for it, or the log could overtake it forever. It is also lifted while the disk is low:
-writes then wait for the space of the files that the transfer has pinned.
+The follower will also need the log after the snapshot, so `oldest` tells the trimmer what to retain
+(bug E7). If a lack of disk space forces a trim anyway, the follower is offered the current
+snapshot, and keeps the files that both snapshots share.
 
-Files are sent as they lie on the disk: they are verified where they are read back. A follower that
-finds one damaged says so, and then it is verified here, too: a leader whose own snapshot is damaged
-stops.
+A shared rate limit (`archive_reads.py`) keeps transfers from slowing clients. It is lifted:
+
+- for a follower that commits are waiting for;
+- for a follower whose snapshot was overtaken by a trim, which could otherwise repeat forever;
+- while the disk is low, because writes are then waiting for the space of the pinned files.
+
+Files are sent as stored, and verified by the follower. If the follower reports damage, the leader
+verifies its own copy, and stops if that is damaged too.
 """
 
 from __future__ import annotations
@@ -39,20 +39,20 @@ from folkmoot.core.snapshot.trace import SnapshotOvertaken
 from folkmoot.core.types import NodeId
 
 OFFER_S = 0.5
-"""An offer is repeated this often until it is taken up."""
+"""An offer is repeated at this interval while the follower sends no requests."""
 SILENCE_S = 10.0
-"""A follower that asks for nothing any more for so long is not being sent anything."""
+"""A transfer is abandoned after this long without a request from the follower."""
 REST_S = 5.0
-"""After a follower has taken no offer up, none is made for so long. It may have no room for the
-snapshot, and on a low disk that can shrink only while nobody has its files pinned.
+"""The pause in offers after one has timed out. The follower may lack space for the snapshot, and a
+leader with a low disk can shrink the snapshot only while its files are unpinned.
 """
 ASKS_MAX = 32
-"""Chunks that one follower may ask for at once; more are not answered, and asked for again."""
+"""The most pending requests per follower. Further ones are dropped, and the follower retries."""
 
 
 @lazy_attrs.define(eq=False)
 class Sending:
-    """One follower that is sent a snapshot."""
+    """The state of the transfer to one follower."""
 
     reader: ArchiveReader
     heard_at: float
@@ -60,25 +60,25 @@ class Sending:
     asked_at: float = -math.inf
     received_bytes: int = 0
     asked: set[Place] = attrs.field(factory=set)
-    """What was asked for and is not sent yet: asked for twice, it is sent once."""
+    """The chunks that are requested but not yet sent, so that duplicate requests are ignored."""
     checked: set[int] = attrs.field(factory=set)
     """Files that were verified because the follower found them damaged."""
 
     @property
     def has_begun(self) -> bool:
-        """Whether the follower has taken the offer up."""
+        """Whether the follower has accepted the offer by sending a request."""
         return self.asked_at > -math.inf
 
     @property
     def silent_at(self) -> float:
-        """When it is given up, if nothing is heard of the follower."""
+        """When the transfer times out, unless another request arrives."""
         return self.heard_at + SILENCE_S
 
 
 class SnapshotSender:
-    """All transfers that this server, while it leads, is sending.
+    """The snapshot transfers from this server, as leader, to its followers.
 
-    - Each has a reader of an open archive; beside those there is only `_opened`.
+    - Each transfer has a reader of an open archive. The sender's only other reader is `_opened`.
     """
 
     def __init__(
@@ -90,7 +90,7 @@ class SnapshotSender:
         tell: Callable[[TraceEvent], None],
         shrink: Callable[[float], None],
     ) -> None:
-        """`shrink` asks for a smaller snapshot, if there can be one."""
+        """`shrink` requests a compaction that makes the snapshot as small as possible."""
         self._shrink = shrink
         self._raft = raft
         self._storage = storage
@@ -100,30 +100,31 @@ class SnapshotSender:
         self._sendings: dict[NodeId, Sending] = {}
         self._overtaken: set[NodeId] = set()
         self._unanswered_since: dict[NodeId, float] = {}
-        """For offers that are being replaced. A new offer must not restart the timeout, or frequent
-        compactions would keep the files pinned forever."""
+        """When each unanswered offer began, kept while a newer offer replaces it. The new offer
+        must not restart the timeout, or frequent compactions would keep files pinned forever.
+        """
         self._rests_until = -math.inf
         self._is_opening = False
         self._opened: ArchiveReader | None = None
-        """Opened, and no follower's yet."""
+        """The reader of a newly opened archive, until it is assigned to a follower."""
 
     @property
     def oldest(self) -> int | None:
-        """The lowest index that a snapshot which is being sent speaks for."""
+        """The index of the oldest snapshot being sent, or None if there is none."""
         return min((one.reader.index for one in self._sendings.values()), default=None)
 
     @property
     def is_idle(self) -> bool:
-        """Whether no follower is sent anything, and nothing is pinned for one."""
+        """Whether there is no transfer, and no archive is open or being opened for one."""
         return not (self._sendings or self._is_opening or self._opened is not None)
 
     @property
     def is_wanted(self) -> bool:
-        """Whether this server leads and a follower can be helped by the snapshot alone."""
+        """Whether this server is the leader, and a follower needs a snapshot."""
         return self._raft.role is Role.LEADER and bool(self._raft.followers_below_log())
 
     def status(self) -> dict[NodeId, dict[str, int]]:
-        """Per follower: what its snapshot speaks for, and how much of it has arrived (bytes)."""
+        """Return each follower's snapshot index and progress, for the status report."""
         return {
             peer: {
                 "index": one.reader.index,
@@ -134,7 +135,7 @@ class SnapshotSender:
         }
 
     def tick(self, now: float, *, is_disk_low: bool = False) -> None:
-        """Offer and give up, as it is time."""
+        """Send the offers that are due, and end transfers that have finished or timed out."""
         if self.is_idle and self._raft.role is not Role.LEADER:
             return
         if any(now >= one.silent_at and not one.has_begun for one in self._sendings.values()):
@@ -161,15 +162,15 @@ class SnapshotSender:
             self._opened = None
 
     def deadline(self, now: float) -> float:
-        """When `tick` must be called even if nothing arrives."""
+        """Return when `tick` is next due."""
         if not self._sendings:
             return math.inf
         return min(now + OFFER_S, *(one.silent_at for one in self._sendings.values()))
 
-    # -- what followers say ----------------------------------------------------------------------
+    # -- messages from followers -------------------------------------------------------------------
 
     def heard(self, sender: NodeId, ask: Ask, now: float) -> None:
-        """Take a question. What cannot be answered is passed over: the next offer tells more."""
+        """Handle a chunk request. A stale or invalid one is ignored, as a new offer will follow."""
         one = self._sending(sender, ask)
         if one is None:
             return
@@ -184,7 +185,7 @@ class SnapshotSender:
             self._reads.ask(one.reader, place, size_bytes, partial(self._reply, sender, one, place))
 
     def damaged(self, sender: NodeId, message: Damaged) -> None:
-        """A follower has found a file damaged: look at it here, once."""
+        """Verify the local copy of a file that a follower found damaged, once per transfer."""
         one = self._sending(sender, message)
         number = message.file_number
         if one is not None and one.reader.end_of(number) and number not in one.checked:
@@ -192,7 +193,7 @@ class SnapshotSender:
             self._storage.post(CheckArchive(one.reader.archive, number), lambda _: None)
 
     def _sending(self, sender: NodeId, message: Ask | Damaged) -> Sending | None:
-        """Return what a message of this term is about; None where that is no more."""
+        """Return the transfer that a message belongs to, or None if the message is stale."""
         one = self._sendings.get(sender)
         if one is None or message.term != self._raft.term:
             return None
@@ -208,7 +209,7 @@ class SnapshotSender:
         log_start = self._raft.log.start_index
         one = self._sendings.get(peer)
         if one is not None and one.reader.index < log_start:
-            self._drop(peer)  # the log does not go on from there any more
+            self._drop(peer)  # the entries that follow this snapshot have been trimmed
             self._overtaken.add(peer)
             if not one.has_begun:
                 self._unanswered_since[peer] = one.heard_at
@@ -224,7 +225,10 @@ class SnapshotSender:
             self._send(peer, Offer(self._raft.term, log_start, one.reader.archive.encoded))
 
     def _reader(self, log_start: int) -> ArchiveReader | None:
-        """Return a reader of an archive that the log goes on from; None while one is opened."""
+        """Return a reader of an archive to offer, or None while one is being opened.
+
+        Another transfer's archive is shared if the log still continues from it.
+        """
         for one in self._sendings.values():
             if one.reader.index >= log_start:
                 return self._reads.add(one.reader.archive)
@@ -241,5 +245,5 @@ class SnapshotSender:
         self._opened = reader
 
     def _drop(self, peer: NodeId) -> None:
-        """Give a follower's transfer up."""
+        """End the transfer to a follower, and release its reader."""
         self._reads.remove(self._sendings.pop(peer).reader)

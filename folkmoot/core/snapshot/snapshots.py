@@ -1,8 +1,9 @@
-"""Snapshots that leave a server or come to it: sent, received, installed, saved as backups.
+"""Coordinates a server's snapshot transfers, installs and backups.
 
-Pure: no I/O, no clock, no randomness. `core/replica/replica.py` hands in frames and turns; what
-they mean is in `sender`, `receiver`, `install` and `backups` beside this. When a server makes a
-snapshot of its own is decided in `compaction_policy`.
+Pure: no I/O, no clock, no randomness.
+
+The replica passes in frames and calls `turn`. This module dispatches to `sender`, `receiver`,
+`install` and `backups`. `compaction_policy` decides when the server takes its own snapshots.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Snapshots:
         post: Callable[[NodeId, bytes], None],
         tell: Callable[[TraceEvent], None],
     ) -> None:
-        """`post` sends a frame to another member, `tell` says what an operator should know."""
+        """`post` sends a frame to another member, and `tell` logs an event."""
         self._reads = ArchiveReads(storage, config.transfer_bytes_per_s)
         self.backups = Backups(raft, compacting, self._reads)
         self.sender = SnapshotSender(
@@ -68,7 +69,7 @@ class Snapshots:
         self._post(node_id, encode_snapshot(message))
 
     def heard(self, sender: NodeId, frame_type: int, body: bytes, now: float) -> None:
-        """Take a frame of another member. Raises RemoteProtocolError."""
+        """Handle a snapshot frame from another member. Raises RemoteProtocolError."""
         message = decode_snapshot(frame_type, body)
         if type(message) is Ask:
             self.sender.heard(sender, message, now)
@@ -80,7 +81,7 @@ class Snapshots:
             self.sender.damaged(sender, message)
 
     def turn(self, present: Multiplexer, now: float, *, is_disk_low: bool) -> None:
-        """Do what is due."""
+        """Advance the transfers, the backups and the install. `present` is the current state."""
         self.sender.tick(now, is_disk_low=is_disk_low)
         self._reads.tick(now)
         self.backups.tick(now)
@@ -91,7 +92,7 @@ class Snapshots:
 
     @property
     def is_idle(self) -> bool:
-        """Whether there is no transfer or backup, nor has to be: no `turn` is due."""
+        """Whether no transfer or backup is running or needed, so that `turn` can be skipped."""
         is_idle = self.receiver.is_idle and self.sender.is_idle and not self.backups
         return is_idle and self.install.phase is InstallState.IDLE and not self.sender.is_wanted
 
@@ -101,12 +102,12 @@ class Snapshots:
         return self.install.is_restoring
 
     def deadline(self, now: float) -> float:
-        """When `turn` must be called even if nothing arrives."""
+        """Return when `turn` is next due."""
         due = min(self._reads.deadline(now), self.backups.deadline())
         return min(due, self.sender.deadline(now), self.receiver.deadline(now))
 
     def status(self) -> dict[str, Any]:
-        """What an operator wants to know: transfers under way, in bytes and entries."""
+        """Return the progress of incoming and outgoing transfers, for the status report."""
         receiver, install = self.receiver, self.install
         receiving = None
         if receiver.table is not None:

@@ -1,6 +1,6 @@
-"""The events of snapshots that are sent and received, as data: a server logs them.
+"""The events that a server logs about snapshot transfers.
 
-Pure: no I/O, no clock, no randomness. Not needed for correctness.
+Pure: no I/O, no clock, no randomness. Correctness does not depend on them.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from folkmoot.core.types import NodeId
 
 @lazy_attrs.frozen
 class SnapshotBegun(TraceEvent):
-    """A snapshot is being received: this much of it is here already."""
+    """This server has begun to receive a snapshot, of which it already has `received_bytes`."""
 
     severity: ClassVar[str] = "info"
     index: int
@@ -25,7 +25,7 @@ class SnapshotBegun(TraceEvent):
 
 @lazy_attrs.frozen
 class SnapshotDelayed(TraceEvent):
-    """The disk has no room for a snapshot; it is tried again before long."""
+    """The disk has no space for an incoming snapshot. The transfer is retried after a pause."""
 
     severity: ClassVar[str] = "warning"
     index: int
@@ -34,7 +34,7 @@ class SnapshotDelayed(TraceEvent):
 
 @lazy_attrs.frozen
 class SnapshotDiscarded(TraceEvent):
-    """A snapshot that was received is not what it should be; what is damaged is sent anew."""
+    """A received snapshot failed verification. Its damaged files are requested again."""
 
     severity: ClassVar[str] = "warning"
     why: str
@@ -42,7 +42,7 @@ class SnapshotDiscarded(TraceEvent):
 
 @lazy_attrs.frozen
 class SnapshotRefused(TraceEvent):
-    """A snapshot was damaged again when it was sent anew: look at both servers' disks."""
+    """Fetching a damaged snapshot again did not or cannot repair it. Check both servers' disks."""
 
     severity: ClassVar[str] = "error"
     index: int
@@ -52,7 +52,7 @@ class SnapshotRefused(TraceEvent):
 
 @lazy_attrs.frozen
 class SnapshotTooLarge(TraceEvent):
-    """Memory ran low while a snapshot was restored beside the present state."""
+    """Memory ran low while a snapshot was being restored next to the current state."""
 
     severity: ClassVar[str] = "error"
     index: int
@@ -87,7 +87,7 @@ class SnapshotOvertaken(TraceEvent):
 
 @lazy_attrs.frozen
 class SnapshotTaken(TraceEvent):
-    """This server serves from another server's snapshot now."""
+    """This server has switched to the state from another member's snapshot."""
 
     severity: ClassVar[str] = "info"
     index: int

@@ -22,7 +22,9 @@ PLAIN_MAX = 80_000
 """Just below a size at which CPython resizes a dict."""
 SHARDS = 1021
 _RUN_BITS = 10
-"""Consecutive integers share a shard. Dealt out evenly, they would resize all shards together."""
+"""Low hash bits to ignore, so that consecutive integers share a shard. If they were spread evenly,
+all shards would resize at the same time.
+"""
 _MISSING: Any = object()
 
 

@@ -1,18 +1,18 @@
-"""A sorted set of keys: a list cut into short buckets.
+"""A sorted set of keys, stored as a list of small buckets.
 
-Pure: no I/O, no clock, no randomness. A map lists its keys by it (str, in the order of Unicode code
-points, which is also that of the UTF-8 bytes), and the claims that wait for a grant stand in it by
-rank.
+Pure: no I/O, no clock, no randomness.
 
-A key costs one search among the buckets' last keys and one move of at most `2 * _BUCKET` pointers,
-so nothing here takes time in proportion to all keys, and the first listing of a million keys costs
-no more than the tenth. (One sorted list would have to be sorted, or merged anew, before a listing:
-30 ms for a million keys, inside the server's loop.)
+Maps use it to list their keys in code point order, which is also the order of their UTF-8 bytes.
+Grant queues use it to order waiting claims by rank.
 
-A search costs 2 us among a million keys, which is too much where a million keys come at once, at a
-restore. `load` sorts them by thousands and pours each run into few large, ROUGH buckets. A rough
-bucket is sorted and cut only when a key in it is looked for. No step takes longer than a few
-milliseconds.
+Adding or removing a key takes a binary search and moves at most `2 * _BUCKET` pointers within a
+bucket. A single list would instead need sorting or merging before a listing, which blocks the
+server's loop for 30 ms with a million keys.
+
+A search among a million keys takes 2 us, which is too slow when a restore adds them all. `load`
+therefore sorts a few thousand keys at a time, and appends them to large, unsorted buckets. Such a
+bucket is sorted and split when it is first searched, or when it grows too large. No step takes more
+than a few milliseconds.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ _FREED_TOGETHER_MAX = 32
 """More buckets than this are freed in steps."""
 _ROUGH_MAX = 16384
 _LATE_MAX = 4096
-"""Loaded keys that are collected before they are poured into buckets."""
+"""How many keys `load` buffers before it distributes them to the buckets."""
 
 
 class SortedKeys(Generic[K]):
-    """A set of keys that can be walked in order from any point.
+    """A set of keys that can be iterated in order from any point.
 
-    - No bucket is empty, and every key of one lies below every key of the next.
+    - No bucket is empty, and all keys of a bucket are less than all keys of the next.
     - `_lasts[i]` is the greatest key of `_buckets[i]`.
-    - A bucket is sorted, except a rough one: that is one with more than `2 * _BUCKET` keys. It is
-      cut before a key in it is looked for.
-    - `_late` holds what was loaded and is in no bucket yet.
+    - A bucket is sorted unless it has more than `2 * _BUCKET` keys. Such a bucket is sorted and
+      split before it is searched.
+    - `_late` holds the loaded keys that are not in a bucket yet.
     """
 
     __slots__ = ("_buckets", "_lasts", "_late")
@@ -51,17 +51,17 @@ class SortedKeys(Generic[K]):
         self._late: list[K] = []
 
     def load(self, key: K) -> None:
-        """Add a key that is not there, as one of very many."""
+        """Add a key during a bulk load. It must not be in the set yet."""
         late = self._late
         late.append(key)
         if len(late) >= _LATE_MAX:
             self._pour()
 
     def add(self, key: K) -> None:
-        """Add a key that is not there."""
+        """Add a key, which must not be in the set yet."""
         lasts = self._lasts
         if lasts and not self._late and key > lasts[-1]:
-            at = len(lasts)  # mostly so for who waits: no search
+            at = len(lasts)  # the usual case for a queue of waiters, which needs no search
         else:
             at = self._find(key)
         if not lasts:
@@ -80,7 +80,7 @@ class SortedKeys(Generic[K]):
             self._cut(at, _BUCKET)
 
     def remove(self, key: K) -> None:
-        """Remove a key that is there."""
+        """Remove a key, which must be in the set."""
         at = self._find(key)
         bucket = self._buckets[at]
         position = bisect_left(bucket, key)
@@ -128,7 +128,7 @@ class SortedKeys(Generic[K]):
         return self._lasts[at - 1] if at else None
 
     def walk(self, start: K) -> Iterator[K]:
-        """Yield the keys from `start` (inclusive) on; nothing else may be called meanwhile."""
+        """Yield the keys from `start` (inclusive). Call no other method during the iteration."""
         at = self._find(start)
         first = bisect_left(self._buckets[at], start) if at < len(self._buckets) else 0
         while at < len(self._buckets):
@@ -140,7 +140,10 @@ class SortedKeys(Generic[K]):
             at, first = at + 1, 0
 
     def _find(self, key: K) -> int:
-        """Return which bucket has the key, or would, and sort it; above all: how many there are."""
+        """Return the index of the bucket where `key` belongs, and ensure that it is sorted.
+
+        Returns the number of buckets if `key` is greater than every key in the set.
+        """
         if self._late:
             self._pour()
         at = bisect_left(self._lasts, key)
@@ -150,7 +153,7 @@ class SortedKeys(Generic[K]):
         return at
 
     def _pour(self) -> None:
-        """Put what was loaded into its buckets, from the last to the first."""
+        """Distribute the buffered keys to their buckets, starting with the last bucket."""
         late, self._late = sorted(self._late), []
         if not self._lasts:
             self._buckets.append([])
@@ -170,7 +173,7 @@ class SortedKeys(Generic[K]):
                 bucket.sort()
 
     def _cut(self, at: int, size: int) -> None:
-        """Sort a bucket and cut it evenly, into parts of `size` or somewhat more."""
+        """Sort a bucket, and split it evenly into buckets of about `size` keys or more."""
         bucket = self._buckets[at]
         bucket.sort()
         size = -(-len(bucket) // (len(bucket) // size))
