@@ -67,17 +67,17 @@ class _DeferredProperties(Deferred):
 class _Completion:
     """Completes a class: attrs builds a second copy, whose generated members are copied over."""
 
-    __slots__ = ("_build", "_twin", "kind")
+    __slots__ = ("_attrs_class", "_build", "kind")
     kind: type
 
     def __init__(self, build: Callable[[], type]) -> None:
         self._build = build
-        self._twin: type | None = None
+        self._attrs_class: type | None = None
 
     def members(self) -> dict[str, Any]:
-        if self._twin is None:
-            self._twin = self._build()
-        return dict(vars(self._twin))
+        if self._attrs_class is None:
+            self._attrs_class = self._build()
+        return dict(vars(self._attrs_class))
 
     def run(self) -> type:
         kind = self.kind

@@ -571,7 +571,7 @@ def _(it: OwnedItems) -> None:
 
 def _keys(keys: SortedKeys[Any]) -> list[Any]:
     """Return them without cutting a rough bucket, as walking over them would."""
-    return [*(key for bucket in keys._buckets for key in bucket), *keys._late]
+    return [*(key for bucket in keys._buckets for key in bucket), *keys._buffer]
 
 
 @holds(SortedKeys)
@@ -672,15 +672,15 @@ def _(it: ArchiveReads) -> None:
 
 @holds(SnapshotSender)
 def _(it: SnapshotSender) -> None:
-    for sending in it._sendings.values():
+    for sending in it._transfers.values():
         assert sending.reader in it._reads._readers
 
 
 @holds(SnapshotReceiver)
 def _(it: SnapshotReceiver) -> None:
     assert it.received_bytes == sum(it._written)
-    assert _rises(it._asked)
-    assert it._arrived.keys() <= it._asked.keys()
+    assert _rises(it._requested)
+    assert it._arrived.keys() <= it._requested.keys()
     if it.table is not None and it._written:
         for written, file in zip(it._written[: it._first], it.table.files, strict=False):
             assert written == file.entry.end

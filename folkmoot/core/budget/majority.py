@@ -17,7 +17,7 @@ Quorums = Sequence[Set[NodeId]]
 """The voter sets, each of which needs a majority."""
 
 
-def _room(report: SpaceReport) -> tuple[bool, int]:
+def _space_rank(report: SpaceReport) -> tuple[bool, int]:
     return report.shortage is None, report.allowance_bytes
 
 
@@ -33,12 +33,12 @@ def limiting_report(
     for voters in quorums:
         others = sorted(
             (one for one in sorted(voters) if one != leader and one in reports),
-            key=lambda one: (one not in lagging, _room(reports[one])),
+            key=lambda one: (one not in lagging, _space_rank(reports[one])),
             reverse=True,
         )
         count = len(voters) // 2 + 1 - (leader in voters)
         needed += [reports[one] for one in others[:count]]
-    return min(needed, key=_room)
+    return min(needed, key=_space_rank)
 
 
 def refusal(report: SpaceReport, excess_bytes: int) -> Shortage:

@@ -97,7 +97,7 @@ def instead(forms: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
     required argument, such as "release()".
     """
 
-    def teach(kind: type[T]) -> type[T]:
+    def decorate(kind: type[T]) -> type[T]:
         for statement, methods in _STATEMENTS.items():
             if statement in forms:
                 for method in methods:
@@ -119,7 +119,7 @@ def instead(forms: Mapping[str, str]) -> Callable[[type[T]], type[T]]:
             setattr(kind, "__getattr__", missing)  # noqa: B010 - mypy must not see it
         return kind
 
-    return teach
+    return decorate
 
 
 def explained(
@@ -148,7 +148,7 @@ def explained(
             form = forms.get(
                 f"{function.__name__}({wrong}=)" if wrong else f"{function.__name__}()"
             )
-            right = f"write `{form}`" if form else _right(wrong, names)
+            hint = f"write `{form}`" if form else _option_hint(wrong, names)
             by_name = [f"{name}=" for name, one in names.items() if one.kind is one.KEYWORD_ONLY]
             if (
                 by_name
@@ -156,12 +156,12 @@ def explained(
                 and "positional argument" in str(error)
                 and "given" in str(error)
             ):
-                right = f"pass these as keyword arguments: {', '.join(by_name)}"
+                hint = f"pass these as keyword arguments: {', '.join(by_name)}"
             text = str(error)
             if "self" in names and args:  # the method may be defined in an internal base class
                 public_name = f"{type(args[0]).__name__}.{function.__name__}"
                 text = text.replace(function.__qualname__, public_name)
-            raise raises(f"{text}: {right}") from None
+            raise raises(f"{text}: {hint}") from None
 
     return call
 
@@ -214,7 +214,7 @@ def unknown_option(
     wrong = next(iter(options))
     if wrong == "nx" and "create" in methods:
         return UsageError(f"{where} takes no nx=: call create(), which never overwrites")
-    return UsageError(f"{where} takes no {wrong}=: {_right(wrong, known)}")
+    return UsageError(f"{where} takes no {wrong}=: {_option_hint(wrong, known)}")
 
 
 def corrected(word: str, known: Collection[str]) -> str:
@@ -230,7 +230,7 @@ def corrected(word: str, known: Collection[str]) -> str:
     return ""
 
 
-def _right(wrong: str, names: Iterable[str]) -> str:
+def _option_hint(wrong: str, names: Iterable[str]) -> str:
     known = [name for name in names if name != "self"]
     if _OPTIONS.get(wrong) in known:
         return f"write {_OPTIONS[wrong]}=" + (f", {_VALUES[wrong]}" if wrong in _VALUES else "")

@@ -93,7 +93,7 @@ class Wakeup:
         self._posted = False
         self.set()
 
-    def _check_alone(self) -> None:
+    def _check_single_waiter(self) -> None:
         if self._parked is not None:
             raise UsageError("a Wakeup has one waiter, and another task is waiting already")
 
@@ -213,7 +213,7 @@ class _AsyncioWakeup(Wakeup):
         else:
             self._deadline = math.inf if timeout_s is None else self._now() + timeout_s
             if self._parked is not None:
-                self._check_alone()
+                self._check_single_waiter()
             if self._deadline < self._timer_at or self._armed_by is not time.monotonic:
                 self._arm()
             self._parked = self._loop.create_future()
@@ -297,7 +297,7 @@ class _TrioWakeup(Wakeup):
         if self._is_set or (timeout_s is not None and timeout_s <= 0):
             await self._trio.lowlevel.checkpoint()
         else:
-            self._check_alone()
+            self._check_single_waiter()
             slot = self._parked = _TrioSlot()
             timers = real_time if real_time.is_frozen() else self._trio  # anyio's scope is slower
             try:

@@ -30,22 +30,25 @@ log = loggers.server
 
 CHANGES, RESOURCES, CLIENTS = "changes.jsonl", "resources.jsonl", "clients.jsonl"
 """The files for cluster-wide changes, operations on single resources, and client events."""
-_PARTS = {CHANGES: 4, RESOURCES: 8, CLIENTS: 8}
+_SIZE_DIVISORS = {CHANGES: 4, RESOURCES: 8, CLIENTS: 8}
 """Each file, and its one rotated copy, is limited to `bytes_max` divided by this number."""
 WAITING_MAX = 10_000
 """The capacity of the queue, in records of at most 2 KB."""
-_ROOM = {RESOURCES: (WAITING_MAX * 3 // 4, WAITING_MAX // 4), CLIENTS: (WAITING_MAX // 2, 0)}
+_QUEUE_LIMITS = {
+    RESOURCES: (WAITING_MAX * 3 // 4, WAITING_MAX // 4),
+    CLIENTS: (WAITING_MAX // 2, 0),
+}
 """The queue lengths at which a record is dropped: (identity within its rate limit, over it)."""
 PER_SECOND_MAX = 100
 """The rate limit for one identity's records, counted separately for RESOURCES and CLIENTS."""
-_LOOK_S = 1.0
+_POLL_S = 1.0
 """How often an idle thread checks for lost records, and how long `close` waits for the thread."""
 
 
 class AuditTrail:
     """Accepts records on the server's loop, and writes them in a thread.
 
-    - Only the loop changes `_dropped`. Only the thread changes `_lost` and `_said`.
+    - Only the loop changes `_dropped`. Only the thread changes `_lost` and `_reported`.
     """
 
     def __init__(self, config: AuditConfig, node_id: int, clock: Callable[[], float]) -> None:
@@ -59,7 +62,7 @@ class AuditTrail:
         self._waiting: queue.SimpleQueue[tuple[float, Audited] | None] = queue.SimpleQueue()
         self._second = 0
         self._counts: Counter[tuple[str, str]] = Counter()
-        self._dropped = self._lost = self._said = 0
+        self._dropped = self._lost = self._reported = 0
         self._is_failing = False
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -73,14 +76,14 @@ class AuditTrail:
 
     def add(self, record: Audited) -> None:
         """Queue a record, or count it as dropped if the queue is too long. Never blocks."""
-        now, file, room = self._clock(), _file_of(record), WAITING_MAX
+        now, file, limit = self._clock(), _file_of(record), WAITING_MAX
         if file != CHANGES:
             if int(now) != self._second:
                 self._second, self._counts = int(now), Counter()
             self._counts[file, record.identity] += 1
-            within, beyond = _ROOM[file]
-            room = within if self._counts[file, record.identity] <= PER_SECOND_MAX else beyond
-        if self._waiting.qsize() < room:
+            within, beyond = _QUEUE_LIMITS[file]
+            limit = within if self._counts[file, record.identity] <= PER_SECOND_MAX else beyond
+        if self._waiting.qsize() < limit:
             self._waiting.put((now, record))
         else:
             self._dropped += 1
@@ -88,19 +91,19 @@ class AuditTrail:
     def close(self) -> None:
         """Stop the thread, waiting a limited time for it to write the queued records."""
         self._waiting.put(None)
-        self._thread.join(_LOOK_S)
+        self._thread.join(_POLL_S)
 
     def _run(self) -> None:
         is_closed = False
         while not is_closed:
             with suppress(queue.Empty):
-                found = self._waiting.get(timeout=_LOOK_S)
+                found = self._waiting.get(timeout=_POLL_S)
                 is_closed = found is None
                 if found is not None and not self._write(*found):
                     self._lost += 1
-            count = self._dropped + self._lost - self._said
+            count = self._dropped + self._lost - self._reported
             if count and self._write(self._clock(), Audited("left out", "", {"count": count})):
-                self._said += count
+                self._reported += count
 
     def _write(self, at: float, record: Audited) -> bool:
         """Write one line, and return whether that succeeded."""
@@ -129,7 +132,7 @@ class AuditTrail:
         """
         path = self._directory / name
         with suppress(FileNotFoundError):
-            if path.stat().st_size + len(line) > self._bytes_max // _PARTS[name]:
+            if path.stat().st_size + len(line) > self._bytes_max // _SIZE_DIVISORS[name]:
                 path.replace(path.with_name(f"{name}.1"))
         with open(path, "ab", opener=lambda _, flags: open_inheriting(path, flags)) as file:
             file.write(line)
@@ -138,5 +141,5 @@ class AuditTrail:
 def _file_of(record: Audited) -> str:
     if record.is_change:
         return CHANGES
-    is_act = record.event == "admin" and "name" in record.details
-    return RESOURCES if is_act or record.event == "deleted" else CLIENTS
+    is_resource_operation = record.event == "admin" and "name" in record.details
+    return RESOURCES if is_resource_operation or record.event == "deleted" else CLIENTS

@@ -26,7 +26,7 @@ FULL_EVERY = 1000
 COLLECT_EVERY_S = 1.0
 SLOW_COLLECTION_S = 0.015
 """This limit and COLLECT_EVERY_S are in CPU time, so an idle server does not collect."""
-GIVE_BACK_S = 30.0
+TRIM_INTERVAL_S = 30.0
 GIVE_BACK_BYTES_MAX = 512 << 20
 """The heap is not trimmed once the process has exceeded this size. Trimming blocks all threads,
 usually for 2 ms, but for 60 ms at this size if every other block is free.
@@ -73,7 +73,7 @@ async def keep_giving_back() -> None:
     import anyio
 
     while True:
-        await anyio.sleep(GIVE_BACK_S)
+        await anyio.sleep(TRIM_INTERVAL_S)
         give_back()
 
 

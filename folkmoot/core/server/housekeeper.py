@@ -64,8 +64,8 @@ class Housekeeper(ABC):
     def take_done(self) -> None:
         """Deliver the results so far. Called on the server's loop."""
         while self.done:
-            then, answer = self.done.popleft()
-            then(answer)
+            then, result = self.done.popleft()
+            then(result)
 
     def start(self, task: Task, then: Then) -> None:
         """Run a job to its end, or begin or abandon a compaction."""
@@ -73,7 +73,7 @@ class Housekeeper(ABC):
         store = self.store
         if task is None:
             self.abandon()
-            self._answer(then, None)
+            self._deliver(then, None)
         elif isinstance(task, Frozen):
             assert self.compaction is None, f"a compaction to {task.index} during another"
             self.frozen = [merged([*self.frozen, task], store.compaction.index)]
@@ -82,8 +82,8 @@ class Housekeeper(ABC):
             self._steps, self._compacted, self.phase = self.compaction.steps(), then, "write"
         else:
             with self._pause_writer() if task.exclusive else nullcontext():
-                answer = task.run(store)
-            self._answer(then, answer)
+                result = task.run(store)
+            self._deliver(then, result)
 
     def step(self, should_pause: Callable[[], bool] = lambda: True) -> None:
         """Advance the compaction to its next phase, or until `should_pause` interrupts writing."""
@@ -135,8 +135,8 @@ class Housekeeper(ABC):
         """Delete the files that are no longer needed, and report the compaction's result."""
         self.compaction, self.phase = None, "idle"
         self.store.sweep()
-        self._answer(self._compacted, state_bytes)
+        self._deliver(self._compacted, state_bytes)
 
-    def _answer(self, then: Then, answer: object) -> None:
-        self.done.append((then, answer))
+    def _deliver(self, then: Then, result: object) -> None:
+        self.done.append((then, result))
         self._wake()

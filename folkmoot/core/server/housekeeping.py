@@ -69,7 +69,7 @@ class Housekeeping(Housekeeper):
         self._jobs: native.SimpleQueue[tuple[Task, Then] | None] = native.SimpleQueue()
         self._pace = Pace(config, 0)
         self._step_at = 0.0
-        self._has_lacked_room = False
+        self._has_warned_of_space = False
         self._thread = native.new_thread(self._run, "folkmoot-housekeeping")
         self._has_begun = not in_memory
         if self._has_begun:
@@ -121,7 +121,7 @@ class Housekeeping(Housekeeper):
     def install(self, compaction: Compaction) -> None:
         """Install the snapshot, and warn about machines that misuse retained items."""
         super().install(compaction)
-        self._has_lacked_room = False
+        self._has_warned_of_space = False
         if compaction.already_dead:
             log.warning(
                 "machines have superseded %d items that were not live: a custom machine supersedes "
@@ -131,8 +131,8 @@ class Housekeeping(Housekeeper):
 
     def abandon(self, cause: StorageFull | None = None, /) -> None:
         """Abandon the compaction. Warn about a full disk only once until a compaction succeeds."""
-        if cause is not None and not self._has_lacked_room:
-            self._has_lacked_room = True
+        if cause is not None and not self._has_warned_of_space:
+            self._has_warned_of_space = True
             log.warning(
                 "a compaction was abandoned, so the log grows: %s. It is retried "
                 "automatically; free disk space if `folkmoot status` keeps showing a low disk",

@@ -1,7 +1,7 @@
 """Accepts connections from clients and other members, and limits the resources that they use.
 
-Links are accepted between the server's turns, and `take_members` and `look` run within turns. Apart
-from a member's HELLO and PING, frames are passed to the replica uninterpreted.
+Links are accepted between the server's turns, and `process_member_frames` and `run_checks` run
+within turns. Apart from a member's HELLO and PING, frames are passed to the replica uninterpreted.
 
 A server is full when it has `connections_max` clients, or has reached its file descriptor limit. A
 new connection is then handled as follows:
@@ -47,7 +47,7 @@ from folkmoot.transport.frame import Frame
 from folkmoot.transport.link import Link, Receiver
 from folkmoot.transport.refusal_log import RefusalLog
 
-STRANGERS_MAX = 32
+UNIDENTIFIED_MAX = 32
 """The most connections to the peer address that have not sent HELLO. The oldest is evicted."""
 ANONYMOUS_MAX = 64
 """The most clients without a certificate whose first frames are read at the same time.
@@ -56,16 +56,16 @@ Hundreds of maximum-size frames at once would block the loop for longer than an 
 Further clients are paused rather than closed, because that many legitimate clients can arrive
 together after a failover.
 """
-LOOKS_MAX = 64
+EVICTION_SCAN_MAX = 64
 """The most connections that are examined when choosing one to evict."""
 UNFINISHED_BYTES_MAX = 256 << 20
 """The limit for the partly received frames of all clients together. A quarter of the free memory
 applies instead if that is less.
 """
 REFUSALS_MAX = 64
-LOOK_S = 0.1
+CHECK_INTERVAL_S = 0.1
 """The interval between checks for overdue handshakes and for too much partly received input."""
-WEIGHED_MAX = 1024
+INPUT_CHECK_CLIENTS = 1024
 """With more clients than this, their partial frames are totalled proportionally less often. With
 10,000 clients, the check would otherwise account for a tenth of their cost.
 """
@@ -87,7 +87,7 @@ class _ClientLink:
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
         if not self.connection.greeted:
-            self.owner.end_turn(self)
+            self.owner.release_read_slot(self)
         if self.owner.replica.clients.receive(self.connection, frames):
             self.owner.wake()
 
@@ -97,7 +97,7 @@ class _ClientLink:
 
     def on_closed(self, link: Link, reason: str) -> None:
         self.owner.client_links.pop(self, None)
-        self.owner.end_turn(self)
+        self.owner.release_read_slot(self)
         clients = self.owner.replica.clients
         if self.connection.greeted:
             clients.backlog.end(self.connection)
@@ -157,7 +157,7 @@ class _MemberLink:
             self.link.send(RECEIPT_FRAME)
 
     def on_closed(self, link: Link, reason: str) -> None:
-        self.owner.strangers.pop(self, None)
+        self.owner.unidentified.pop(self, None)
         if self in self.owner.members:  # otherwise a newer link has replaced this one
             self.owner.members.discard(self)
             if self.met is not None:
@@ -168,7 +168,7 @@ class IncomingLinks:
     """All links that clients and other members have opened to this server.
 
     - `client_links` holds the link of every admitted client that is still connected.
-    - `strangers` holds the links to the peer address that have not sent HELLO, oldest first.
+    - `unidentified` holds the links to the peer address that have not sent HELLO, oldest first.
     - Each member has at most one link, which also bounds members' partial frames and descriptors.
     """
 
@@ -185,21 +185,21 @@ class IncomingLinks:
         self.wake = wake
         self.on_member = on_member
         self.client_links: OrderedDict[_ClientLink, None] = OrderedDict()
-        self.strangers: OrderedDict[_MemberLink, None] = OrderedDict()
+        self.unidentified: OrderedDict[_MemberLink, None] = OrderedDict()
         self.anonymous: OrderedDict[_ClientLink, None] = OrderedDict()
         """Clients with no certificate and no frame yet. Only the first ANONYMOUS_MAX are read."""
         self.members: set[_MemberLink] = set()
         self.inbox: list[tuple[_MemberLink, list[Frame]]] = []
         self.is_closing = False
         """Whether the server is stopping, and therefore refuses new clients."""
-        self._newcomers: deque[_ClientLink | _MemberLink] = deque()
+        self._awaiting_hello: deque[_ClientLink | _MemberLink] = deque()
         """Links to check for the HELLO timeout, oldest first. Some may have sent HELLO by now."""
         self._limits = limits
         self.clock = clock
-        self.look_at = 0.0
-        """When to call `look` next."""
-        self._weigh_at = 0.0
-        self._left: dict[NodeId, float] = {}
+        self.check_at = 0.0
+        """When to call `run_checks` next."""
+        self._input_check_at = 0.0
+        self._removed_since: dict[NodeId, float] = {}
         """When each removed member was first found to be still connected."""
         self._refusals: dict[str, Reminder] = {}
         """For each reason that a member was refused, when it may be logged again."""
@@ -217,19 +217,19 @@ class IncomingLinks:
         link.on_room = client.on_room
         if self.is_closing:
             clients.table.refuse(connection, Overloaded("this server is stopping"))
-        elif len(clients.table.connections) >= most and not self._make_room(connection):
+        elif len(clients.table.connections) >= most and not self._evict_for(connection):
             clients.table.refuse(connection, Overloaded(f"{most} clients are connected, the limit"))
         else:
             self.replica.add_connection(connection)
             self.client_links[client] = None
-            self._newcomers.append(client)
+            self._awaiting_hello.append(client)
             if connection.needs_token:
                 self.anonymous[client] = None
                 if len(self.anonymous) > ANONYMOUS_MAX:
                     link.pause_reading()
         return client
 
-    def end_turn(self, client: _ClientLink) -> None:
+    def release_read_slot(self, client: _ClientLink) -> None:
         """Pass the read slot of an anonymous client on, after its first frame or its close."""
         if client in self.anonymous:
             del self.anonymous[client]
@@ -250,29 +250,31 @@ class IncomingLinks:
         member = _MemberLink(self, link, self.clock())
         link.on_partial = member.on_bytes
         self.members.add(member)
-        self.strangers[member] = None
-        self._newcomers.append(member)
+        self.unidentified[member] = None
+        self._awaiting_hello.append(member)
         if link.identity is not None and not link.identity.startswith(NODE):
-            if self._is_news(link.identity, member.since):
+            if self._should_log(link.identity, member.since):
                 why = f"it came as {link.identity} to the members' address"
                 self._log.add(f"closing the link from {link.remote}", why, member.since)
             link.close("this address is for members, and the certificate is a client's")
-        if len(self.strangers) > STRANGERS_MAX:
-            oldest, _ = self.strangers.popitem(last=False)
+        if len(self.unidentified) > UNIDENTIFIED_MAX:
+            oldest, _ = self.unidentified.popitem(last=False)
             oldest.link.abort("it was idle while other connections arrived")
         return member
 
-    def look(self, now: float) -> None:
+    def run_checks(self, now: float) -> None:
         """Run the periodic checks: timeouts, input limits, removed members and certificates."""
-        self.look_at = now + LOOK_S
-        if self._newcomers:
-            self._look_at_newcomers(now)
+        self.check_at = now + CHECK_INTERVAL_S
+        if self._awaiting_hello:
+            self._expire_handshakes(now)
         if len(self.anonymous) > ANONYMOUS_MAX:
             self._rotate_anonymous()
-        if now >= self._weigh_at:
-            self._weigh()
-            self._weigh_at = now + LOOK_S * len(self.client_links) / WEIGHED_MAX
-        self._part(now)
+        if now >= self._input_check_at:
+            self._limit_partial_input()
+            self._input_check_at = (
+                now + CHECK_INTERVAL_S * len(self.client_links) / INPUT_CHECK_CLIENTS
+            )
+        self._close_removed_members(now)
         self._check_certificates(now)
 
     def close(self, reason: str) -> None:
@@ -282,26 +284,26 @@ class IncomingLinks:
         for member in list(self.members):
             member.link.close(reason)
 
-    def _make_room(self, newcomer: ClientConnection) -> bool:
+    def _evict_for(self, new_connection: ClientConnection) -> bool:
         """Try to evict a client to admit a new one, and return whether that succeeded.
 
         An unauthenticated client never evicts an authenticated one. A connection that is saving a
         backup is never evicted.
         """
         clients = self.replica.clients
-        greatest, most = None, clients.table.origins[newcomer.origin] + 1
-        for client in list(islice(self.client_links, LOOKS_MAX)):
+        victim, most = None, clients.table.origins[new_connection.origin] + 1
+        for client in list(islice(self.client_links, EVICTION_SCAN_MAX)):
             connection = client.connection
             if connection not in clients.table.connections:
                 continue  # already closing
-            is_above = newcomer.needs_token and connection.identity
-            if is_above or self.replica.snapshots.backups.is_saving(connection):
+            is_protected = new_connection.needs_token and connection.identity
+            if is_protected or self.replica.snapshots.backups.is_saving(connection):
                 self.client_links.move_to_end(client)
                 continue
             if connection.session_id:
                 self.client_links.move_to_end(client)
                 if clients.table.origins[connection.origin] > most:
-                    greatest, most = client, clients.table.origins[connection.origin]
+                    victim, most = client, clients.table.origins[connection.origin]
                 continue
             if client.is_greeted:
                 text = "this server is full: a connection without a session gives way to others"
@@ -311,15 +313,15 @@ class IncomingLinks:
                 client.link.abort("it was idle while other connections arrived")
             self.client_links.pop(client, None)
             return True
-        if greatest is not None:
-            text = f"this server is full, and {most} clients come from {greatest.connection.origin}"
+        if victim is not None:
+            text = f"this server is full, and {most} clients come from {victim.connection.origin}"
             clients.table.refuse(
-                greatest.connection, Overloaded(f"{text}: this one gives way to another")
+                victim.connection, Overloaded(f"{text}: this one gives way to another")
             )
-            self.client_links.pop(greatest, None)
-        return greatest is not None
+            self.client_links.pop(victim, None)
+        return victim is not None
 
-    def take_members(self, now: float) -> None:
+    def process_member_frames(self, now: float) -> None:
         """Process the frames that members have sent since the last turn."""
         inbox, self.inbox = self.inbox, []
         for member, frames in inbox:
@@ -335,7 +337,7 @@ class IncomingLinks:
                 self._refuse_member(member, error, now)
 
     def _refuse_member(self, member: _MemberLink, error: FolkmootError, now: float) -> None:
-        if not isinstance(error, Unavailable) and self._is_news(str(error), now):
+        if not isinstance(error, Unavailable) and self._should_log(str(error), now):
             self._log.add(f"closing the link from {member.link.remote}", str(error), now)
         member.link.send(refusal(error))
         member.link.close(str(error))
@@ -348,13 +350,13 @@ class IncomingLinks:
             except RemoteProtocolError as error:
                 self._refuse_member(member, error, now)
 
-    def _is_news(self, text: str, now: float) -> bool:
+    def _should_log(self, text: str, now: float) -> bool:
         """Return whether to log this refusal. A refused member retries every second."""
-        said = self._refusals
-        reminder = said.pop(text, None) or Reminder(now)
-        if len(said) >= REFUSALS_MAX:
-            del said[next(iter(said))]
-        said[text] = reminder
+        reminders = self._refusals
+        reminder = reminders.pop(text, None) or Reminder(now)
+        if len(reminders) >= REFUSALS_MAX:
+            del reminders[next(iter(reminders))]
+        reminders[text] = reminder
         return reminder.is_due(now)
 
     def _greet_member(self, member: _MemberLink, frame_type: int, body: bytes, now: float) -> None:
@@ -362,7 +364,7 @@ class IncomingLinks:
             raise RemoteProtocolError(f"frame type {frame_type} before HELLO")
         replica = self.replica
         member.met = met = replica.peer_handshake.heard_hello(body, member.link.identity)
-        self.strangers.pop(member, None)
+        self.unidentified.pop(member, None)
         for older in [one for one in self.members if one is not member]:
             if member.replaces(older):
                 self.members.discard(older)
@@ -378,43 +380,43 @@ class IncomingLinks:
         else:
             self._refuse_member(member, met.refusal, now)
 
-    def _look_at_newcomers(self, now: float) -> None:
+    def _expire_handshakes(self, now: float) -> None:
         """Close the connections that have not sent HELLO in time."""
         timeout_s = self._limits.hello_timeout_s
-        while self._newcomers:
-            oldest = self._newcomers[0]
+        while self._awaiting_hello:
+            oldest = self._awaiting_hello[0]
             if not oldest.is_greeted and now - oldest.since < timeout_s:
                 break
-            self._newcomers.popleft()
+            self._awaiting_hello.popleft()
             if not oldest.is_greeted:
                 oldest.link.close(f"no HELLO within {timeout_s} s")
 
-    def _part(self, now: float) -> None:
+    def _close_removed_members(self, now: float) -> None:
         """Close the links of removed members, after giving them time to learn of their removal.
 
         A member that has missed it finds out from the handshake when it reconnects.
         """
-        raft, left = self.replica.raft, self._left
-        present = raft.configuration
-        for member in [one for one in self.members if present.has_left(one.node_id)]:
-            if present.index > raft.commit_index or not member.node_id:
+        raft, removed_since = self.replica.raft, self._removed_since
+        latest = raft.configuration
+        for member in [one for one in self.members if latest.has_left(one.node_id)]:
+            if latest.index > raft.commit_index or not member.node_id:
                 continue
             timeout_s = LEAVE_TIMEOUTS * self.replica.config.raft.election_timeout_s
-            if now >= left.setdefault(member.node_id, now) + timeout_s:
-                del left[member.node_id]
+            if now >= removed_since.setdefault(member.node_id, now) + timeout_s:
+                del removed_since[member.node_id]
                 member.link.close("it has left the cluster")
 
-    def _weigh(self) -> None:
+    def _limit_partial_input(self) -> None:
         """Disconnect the clients with the largest partial frames until the total is in bounds."""
         bytes_max = self.replica.space.memory.input_limit(UNFINISHED_BYTES_MAX)
         if len(self.client_links) * self._limits.frame_bytes_max <= bytes_max:
             return
-        weights = [(client.link.unfinished_bytes, client) for client in self.client_links]
-        excess = sum(size_bytes for size_bytes, _ in weights) - bytes_max
+        sizes = [(client.link.unfinished_bytes, client) for client in self.client_links]
+        excess = sum(size_bytes for size_bytes, _ in sizes) - bytes_max
         if excess <= 0:
             return
-        weights.sort(key=itemgetter(0), reverse=True)
-        for size_bytes, client in weights:
+        sizes.sort(key=itemgetter(0), reverse=True)
+        for size_bytes, client in sizes:
             if excess <= 0:
                 break
             excess -= size_bytes

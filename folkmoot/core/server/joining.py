@@ -49,7 +49,7 @@ log = loggers.server
 
 ANSWER_S = 2.0
 """The timeout for connecting to one server and receiving its response."""
-ANSWER_BYTES_MAX = 256 << 10
+RESPONSE_BYTES_MAX = 256 << 10
 PAUSE_S = 0.05
 """The delay between two join requests."""
 
@@ -80,7 +80,7 @@ class _NoAnswer(Exception):
 
 
 @lazy_attrs.define(eq=False)
-class _Answers:
+class _Response:
     """Collects one server's response to an admin request."""
 
     leader_address: str = ""
@@ -89,10 +89,10 @@ class _Answers:
     has_reply: bool = False
     result: Any = None
     error: FolkmootError | None = None
-    came: anyio.Event = attrs.field(factory=anyio.Event)
+    received: anyio.Event = attrs.field(factory=anyio.Event)
 
     @classmethod
-    def too_early(cls, link: Link) -> _Answers:
+    def reject(cls, link: Link) -> _Response:
         """Close an incoming connection, because this server is not a member yet."""
         link.close("it is about to join")
         return cls()
@@ -107,20 +107,20 @@ class _Answers:
                 _, code, result = decode(frame_type, body)
                 self.result = result
                 self.error = None if code is None else from_wire(code, str(result))
-                self.came.set()
+                self.received.set()
             elif frame_type == FrameType.REFUSED:
                 self.error = from_wire(*decode(frame_type, body))
-                self.came.set()
+                self.received.set()
 
     def on_closed(self, link: Link, reason: str) -> None:
-        if not self.came.is_set():
+        if not self.received.is_set():
             self.error = ConnectionLost(
                 with_tls_hint(reason, is_plaintext=link.identity is None, has_reply=self.has_reply)
             )
-            self.came.set()
+            self.received.set()
 
 
-class _Callers:
+class _GreetingListener:
     """Listens during a repeated join, to detect a member that greets this server by its ID."""
 
     def __init__(self, own: Identity) -> None:
@@ -128,7 +128,7 @@ class _Callers:
         self._own = own
         self._link: Link | None = None
 
-    def accept(self, link: Link) -> _Callers:
+    def accept(self, link: Link) -> _GreetingListener:
         self.close()  # one at a time is enough: a member tries again
         self._link = link
         return self
@@ -138,16 +138,18 @@ class _Callers:
             self._link.close("it is about to join")
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
-        if any(kind == FrameType.HELLO and self._is_meant(body) for kind, _, body in frames):
+        if any(
+            kind == FrameType.HELLO and self._is_for_this_server(body) for kind, _, body in frames
+        ):
             self.greeted.set()
         link.close("it is about to join")
 
-    def _is_meant(self, hello: bytes) -> bool:
+    def _is_for_this_server(self, hello: bytes) -> bool:
         try:
-            _, role, cluster_id, _, told = decode(FrameType.HELLO, hello)
+            _, role, cluster_id, _, details = decode(FrameType.HELLO, hello)
         except RemoteProtocolError:
             return False
-        wanted = told.get("to") if type(told) is dict else None
+        wanted = details.get("to") if type(details) is dict else None
         return (role, cluster_id, wanted) == ("peer", self._own.cluster_id, self._own.node_id)
 
     def on_closed(self, link: Link, reason: str) -> None:
@@ -190,12 +192,12 @@ async def join(
         try:
             if before and await _standing_at(transport, address, before) is Standing.REMOVED:
                 raise removed(before)
-            answers = await ask_server(transport, address, question, cluster_id)
+            response = await ask_server(transport, address, question, cluster_id)
         except Elsewhere as error:  # check the ID: the address may reach another cluster from here
             address, cluster_id = error.leader
         except (Unavailable, OtherCluster) as error:
             text = f"{address}: {error}; --join needs the client address of a running member"
-            waiting.goes_on(text, anyio.current_time())
+            waiting.record_failure(text, anyio.current_time())
             rounds += 1
             if rounds >= len(given) and gives_up() and isinstance(error, ConnectionLost):
                 raise _NoAnswer from error
@@ -203,9 +205,9 @@ async def join(
         except BadCommand as error:
             raise NotAMember(f"the cluster rejected the join request: {error}") from error
         else:
-            if answers.result is not None:
-                return identity_of(answers.result, directory_id)
-            waiting.goes_on(
+            if response.result is not None:
+                return identity_of(response.result, directory_id)
+            waiting.record_failure(
                 "the leader has not committed the join request yet", anyio.current_time()
             )
         await anyio.sleep(PAUSE_S)
@@ -219,17 +221,17 @@ async def join_again(
     Returns None if no join address responds but a member has connected to this server, which shows
     that the member still lists it.
     """
-    callers = _Callers(own)
+    greetings = _GreetingListener(own)
     address = config.peer_listen or config.member().peer_address
-    listener = await transport.listen(address, callers.accept, frame_bytes_max=ANSWER_BYTES_MAX)
+    listener = await transport.listen(address, greetings.accept, frame_bytes_max=RESPONSE_BYTES_MAX)
     try:
         return await join(
-            transport, config, own.directory_id, levels, calls, callers.greeted.is_set, before=own
+            transport, config, own.directory_id, levels, calls, greetings.greeted.is_set, before=own
         )
     except _NoAnswer:
         return None
     finally:
-        callers.close()
+        greetings.close()
         with anyio.CancelScope(shield=True):
             await listener.aclose()
 
@@ -241,7 +243,7 @@ async def check_free(transport: Transport, config: NodeConfig) -> None:
         config.client_listen or own.client_address,
         config.peer_listen or own.peer_address,
     ):
-        listener = await transport.listen(address, _Answers.too_early, frame_bytes_max=1)
+        listener = await transport.listen(address, _Response.reject, frame_bytes_max=1)
         await listener.aclose()
 
 
@@ -284,15 +286,15 @@ async def _standing_at(transport: Transport, address: str, own: Identity) -> Sta
         raise
     except (Elsewhere, FolkmootError):
         return Standing.MEMBER
-    present, members = status["configuration"], {one["node_id"] for one in status["members"]}
-    was_member = own.node_id <= present.get("last_id", 0)  # 0.3.0 does not report it
+    configuration, members = status["configuration"], {one["node_id"] for one in status["members"]}
+    was_member = own.node_id <= configuration.get("last_id", 0)  # 0.3.0 does not report it
     if not members or not was_member or own.node_id in members:
         return Standing.MEMBER
-    if not present["committed"]:
+    if not configuration["committed"]:
         raise Unavailable(f"the removal of member {own.node_id} is not committed yet")
-    if level_of(present["levels"], PROGRAM) < ABANDONED_LEVEL:
+    if level_of(configuration["levels"], PROGRAM) < ABANDONED_LEVEL:
         return Standing.LEFT
-    return Standing.ABANDONED if own.node_id in present["abandoned"] else Standing.REMOVED
+    return Standing.ABANDONED if own.node_id in configuration["abandoned"] else Standing.REMOVED
 
 
 def removed(own: Identity) -> NotAMember:
@@ -305,26 +307,26 @@ def removed(own: Identity) -> NotAMember:
 
 async def ask_server(
     transport: Transport, address: str, question: Sequence[object], cluster_id: bytes = b""
-) -> _Answers:
+) -> _Response:
     """Send one admin request to one server. Raises Unavailable if another should be tried."""
     operation, *arguments = question
-    answers = _Answers()
+    response = _Response()
     try:
         with anyio.fail_after(ANSWER_S):
-            link = await transport.connect(address, answers, frame_bytes_max=ANSWER_BYTES_MAX)
+            link = await transport.connect(address, response, frame_bytes_max=RESPONSE_BYTES_MAX)
             try:
                 link.send(encode(FrameType.HELLO, PROTOCOL_VERSION, "client", cluster_id, 0, ""))
                 link.send(encode(FrameType.ADMIN, 1, operation, arguments))
-                await answers.came.wait()
+                await response.received.wait()
             finally:
                 link.close("answered")
     except TimeoutError:
         raise ConnectionLost(f"no answer within {ANSWER_S:g} s") from None
-    if isinstance(answers.error, NotLeader) and answers.leader_address:
-        raise Elsewhere(answers.leader_address, answers.cluster_id)
-    if answers.error is not None:
-        raise answers.error
-    return answers
+    if isinstance(response.error, NotLeader) and response.leader_address:
+        raise Elsewhere(response.leader_address, response.cluster_id)
+    if response.error is not None:
+        raise response.error
+    return response
 
 
 def identity_of(answer: dict[str, Any], directory_id: bytes) -> Identity:

@@ -47,7 +47,7 @@ class MissingMachines:
                 index = batch.first_index
                 for group in batch.groups:
                     if group.kind == Kind.COMMANDS and _may_name(group.payload):
-                        self._look_at(group, index)
+                        self._scan_group(group, index)
                     index += group.count
                 batch.release()
             yield batch
@@ -61,18 +61,18 @@ class MissingMachines:
         if missing:
             raise MachineMissing(missing)
 
-    def _look_at(self, group: Group, index: int) -> None:
+    def _scan_group(self, group: Group, index: int) -> None:
         try:
             operations = decode_operations(group.payload)
         except RemoteProtocolError:
             return  # a malformed group is never applied
         for at, (reference, name, args, *_) in enumerate(operations, index):
             if type(reference) is list:
-                self._look_at_name(reference[:3], Fault.unserved(at, at))
+                self._check_reference(reference[:3], Fault.unserved(at, at))
             elif reference == DIRECTORY and name == "open" and len(args) == 4:
-                self._look_at_name(args[:3], Fault.unserved(at, DIRECTORY))
+                self._check_reference(args[:3], Fault.unserved(at, DIRECTORY))
 
-    def _look_at_name(self, reference: list[object], fault: Fault) -> None:
+    def _check_reference(self, reference: list[object], fault: Fault) -> None:
         name, kind, version = reference
         if type(name) is not str or type(kind) is not str or type(version) is not int:
             return

@@ -46,7 +46,7 @@ PEER_FRAME_BYTES_MAX = 64 << 20
 """The size limit for a member's frame. An append must be able to carry a whole turn's batch."""
 WELCOME_BYTES_MAX = 1 << 20
 """The size limit for a WELCOME, which may list thousands of resource types and commands."""
-PLACES_MAX = 4
+ADDRESSES_MAX = 4
 LEAVE_TIMEOUTS = 4
 """Election timeouts for which a removed member's link stays open, so it learns of the removal."""
 
@@ -62,26 +62,26 @@ class Absence:
 
     who: str
     _since: float = 0.0
-    _is_told: bool = False
+    _has_warned: bool = False
     _reminder: Reminder | None = None
     """None while the server is reachable."""
 
-    def goes_on(self, why: str, now: float) -> None:
+    def record_failure(self, why: str, now: float) -> None:
         """Record a failed attempt to reach the server, and warn if a warning is due."""
         if self._reminder is None:
             self._since, self._reminder = now, Reminder.after_a_while(now)
         if self._reminder.is_due(now):
-            self._is_told = True
+            self._has_warned = True
             log.warning(
                 "%s has been unreachable for %.0f s: %s",
                 *(self.who, now - self._since, why),
             )
 
-    def ends(self, now: float) -> None:
+    def record_success(self, now: float) -> None:
         """Record that the server is reachable, and log that if its outage was logged."""
-        if self._is_told:
+        if self._has_warned:
             log.info("%s is reachable again after %.0f s", self.who, now - self._since)
-        self._is_told, self._reminder = False, None
+        self._has_warned, self._reminder = False, None
 
 
 @lazy_attrs.define(eq=False)
@@ -122,14 +122,14 @@ class _Dial:
 class PeerLink:
     """The outgoing link to one member, and the dials that may replace it."""
 
-    def __init__(self, owner: Peers, node_id: NodeId, *places: str) -> None:
+    def __init__(self, owner: Peers, node_id: NodeId, *addresses: str) -> None:
         self.owner = owner
         self.node_id = node_id
-        self.places = places
+        self.addresses = addresses
         """The member's possible addresses, newest first. It announces a new address in its HELLO
         before the log records it.
         """
-        self.address = places[0]
+        self.address = addresses[0]
         """The address of the current or latest link."""
         self.link: Link | None = None
         self.up = False
@@ -147,7 +147,7 @@ class PeerLink:
         self._preferred = self.address
         """The address for the next dial. If empty, the one after `_dialed`."""
         self._dialed = ""
-        self._is_misled = False
+        self._reached_wrong_server = False
         """Whether another server has answered in this member's place."""
         self._wakeup = Wakeup()
         self._absence = Absence(f"member {node_id}")
@@ -162,20 +162,20 @@ class PeerLink:
         try:
             self.owner.peer_handshake.check_certificate(self.node_id, link.identity)
         except RemoteProtocolError as error:
-            self.refused, self._is_misled = f"{address}: {error}", True
+            self.refused, self._reached_wrong_server = f"{address}: {error}", True
             raise
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
         """Handle receipts and the answers to HELLO."""
         for frame_type, _, body in frames:
             if frame_type == RECEIPT and self.monitor.state is not LinkState.GREETING:
-                self._heard()
+                self._mark_working()
             elif frame_type == FrameType.WELCOME:
                 self._welcomed(link, body)
             elif frame_type == FrameType.REFUSED:
                 code, message = decode(frame_type, body)
                 self.refused = f"{self.address} refuses this server: {message} [{code}]"
-                self._is_misled = code == RemoteProtocolError.code
+                self._reached_wrong_server = code == RemoteProtocolError.code
                 self.owner.lifecycle.refused(self.node_id, code, message)
                 self.owner.wake()
             else:
@@ -188,20 +188,20 @@ class PeerLink:
         except (RemoteProtocolError, NotAMember) as error:
             self.refused = str(error)
             raise RemoteProtocolError(self.refused) from error
-        self.refused, self._is_misled, self._preferred = "", False, self.address
+        self.refused, self._reached_wrong_server, self._preferred = "", False, self.address
         self.sends_receipts = "receipts" in met.told
         if met.is_up and not self.up:
             self.up = True
             self.owner.on_change(self.node_id, met.told)
         else:
             self.owner.wake()
-        self._heard()
+        self._mark_working()
 
-    def _heard(self) -> None:
+    def _mark_working(self) -> None:
         now = self.owner.now()
         if self.monitor.state is not LinkState.WORKING:
             self.cause = ""
-            self._absence.ends(now)
+            self._absence.record_success(now)
             self._wakeup.set()
         self.monitor.heard(now, can_probe=self.sends_receipts)
 
@@ -224,18 +224,18 @@ class PeerLink:
         self._failed(self.address, why)
 
     def _failed(self, address: str, why: str) -> None:
-        if address in self.places or not self.cause:  # prefer errors from its own addresses
+        if address in self.addresses or not self.cause:  # prefer errors from its own addresses
             self.cause = why
         if self.owner.lifecycle.founding is None:  # bootstrap reports missing members itself
-            self._absence.goes_on(self.cause, self.owner.now())
+            self._absence.record_failure(self.cause, self.owner.now())
         self._wakeup.set()
 
     # dialing
 
-    def may_be_at(self, address: str) -> None:
+    def add_address(self, address: str) -> None:
         """Record an address. If it is new, try it at once unless the link works."""
-        if address not in self.places:
-            self.places = (address, *self.places)[:PLACES_MAX]
+        if address not in self.addresses:
+            self.addresses = (address, *self.addresses)[:ADDRESSES_MAX]
             if self.monitor.state is LinkState.GREETING and address != self.address:
                 self.drop(f"it has moved to {address}")
             self.dial_now(address)
@@ -248,11 +248,11 @@ class PeerLink:
 
     def _next_address(self) -> str:
         """Rotate through the member's addresses, or all members' if two may have swapped."""
-        places = self.places
-        if self._is_misled:
-            places = tuple(dict.fromkeys([*places, *self.owner.everywhere]))
-        at = places.index(self._dialed) if self._dialed in places else -1
-        self._dialed, self._preferred = self._preferred or places[(at + 1) % len(places)], ""
+        addresses = self.addresses
+        if self._reached_wrong_server:
+            addresses = tuple(dict.fromkeys([*addresses, *self.owner.member_addresses]))
+        at = addresses.index(self._dialed) if self._dialed in addresses else -1
+        self._dialed, self._preferred = self._preferred or addresses[(at + 1) % len(addresses)], ""
         return self._dialed
 
     async def keep(self) -> None:
@@ -347,7 +347,7 @@ class Peers:
         self.election_timeout_s = election_timeout_s
         self.now = loop_clock()
         self._listed = listed
-        self.everywhere: Sequence[str] = ()
+        self.member_addresses: Sequence[str] = ()
         """The peer addresses of all members in the current configuration."""
         self._tasks: anyio.abc.TaskGroup | None = None
 
@@ -383,10 +383,10 @@ class Peers:
 
     def follow(self, configuration: Configuration) -> None:
         """Open links to the current members, and schedule removed members' links to close."""
-        self.everywhere = [info.peer_address for info in configuration.members.values()]
+        self.member_addresses = [info.peer_address for info in configuration.members.values()]
         for node_id, info in configuration.members.items():
             if node_id != self.lifecycle.identity.node_id:
-                self._reach(node_id, info.peer_address)
+                self._ensure_link(node_id, info.peer_address)
         leave_at = anyio.current_time() + LEAVE_TIMEOUTS * self.election_timeout_s
         for node_id, peer in self.links.items():
             link, known = peer.link, configuration.certificate_of(node_id)
@@ -400,22 +400,22 @@ class Peers:
         peer = self.links.get(other.node_id)
         if peer is not None:
             if other.is_up or other.refusal:
-                peer.may_be_at(other.info.peer_address)
+                peer.add_address(other.info.peer_address)
                 peer.greet()
             if other.is_up and not peer.refused:  # mutual refusals must not bypass the backoff
                 peer.dial_now(other.info.peer_address)
         elif other.is_up:
-            self._reach(other.node_id, other.info.peer_address)
+            self._ensure_link(other.node_id, other.info.peer_address)
 
-    def _reach(self, node_id: NodeId, address: str) -> None:
+    def _ensure_link(self, node_id: NodeId, address: str) -> None:
         peer = self.links.get(node_id)
         if peer is not None and not peer.scope.cancel_called:
             peer.scope.deadline = math.inf
-            peer.may_be_at(address)
+            peer.add_address(address)
             return
         assert self._tasks is not None, "no links before it has begun"
-        places = dict.fromkeys([address, self._listed.get(node_id, address)])
-        self.links[node_id] = new = PeerLink(self, node_id, *places)
+        addresses = dict.fromkeys([address, self._listed.get(node_id, address)])
+        self.links[node_id] = new = PeerLink(self, node_id, *addresses)
         self._tasks.start_soon(new.keep)
 
     def greet(self) -> None:

@@ -54,13 +54,13 @@ class Reporter:
         self.present: Progress | None = None
         """The progress of the running task, if there is one."""
         self._clock = clock
-        self._say_at = 0.0
+        self._log_at = 0.0
 
     def report(self, progress: Progress | None) -> None:
         """Record the current progress, or None when the task has ended."""
         if progress is None or self.present is None:
-            self._say_at = self._clock() + SAY_S
+            self._log_at = self._clock() + SAY_S
         self.present = progress
-        if progress is not None and self._clock() >= self._say_at:
-            self._say_at = self._clock() + SAY_S
+        if progress is not None and self._clock() >= self._log_at:
+            self._log_at = self._clock() + SAY_S
             log.info("%s", progress)

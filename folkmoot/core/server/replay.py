@@ -76,10 +76,10 @@ class Replay:
             except StopIteration as end:
                 self.state, base = end.value
                 self.state.limit_work(enabled=not predates_work_limits(self._store))
-                self._look_ahead(base)
+                self._scan_log(base)
                 return
 
-    def _look_ahead(self, base: Configuration) -> None:
+    def _scan_log(self, base: Configuration) -> None:
         """Scan the log for the latest configuration, and for reported machine faults."""
         reports = Reports()
         missing = MissingMachines(self.state)

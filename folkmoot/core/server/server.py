@@ -97,7 +97,7 @@ IDLE_S = 10.0
 """The loop turns at least this often, whatever its timers say."""
 LATE_S = 0.15
 """A turn that is delayed by this much counts as late: something else blocked the event loop."""
-LET_RUN_S = 0.01
+YIELD_INTERVAL_S = 0.01
 """Recovery yields to other tasks this often."""
 STOP_TIMEOUT_S = 5.0
 """The longest that a graceful stop waits for another member to take over, or for a compaction."""
@@ -200,7 +200,7 @@ class Server:
         try:
             trail = self._begin_audit()
             applied = AppliedLog(self.replica, self.disk.store)
-            with self._unmarking():
+            with self._lift_outvoted_quarantine():
                 await self._run_steps("applying the log", applied.replay())
             async with anyio.create_task_group() as tasks:
                 self.peers.begin(tasks, self.replica.peer_handshake, self.replica.lifecycle)
@@ -245,7 +245,9 @@ class Server:
         found = None
         if layout.MANIFEST in self._files.list():
             found = manifest.load_manifest(self._files).identity
-        if config.join.addresses and (directory_id := self._joins_as(identity.directory_id)):
+        if config.join.addresses and (
+            directory_id := self._join_directory_id(identity.directory_id)
+        ):
             await check_free(self.transport, config)
             if found is None or directory_id == identity.directory_id:
                 before = found if found is not None and found.is_founded else None
@@ -259,7 +261,7 @@ class Server:
             return founded_alone(identity) if config.is_embedded else identity
         return attrs.evolve(identity, node_id=required_node_id(config, found))
 
-    def _joins_as(self, new_id: bytes) -> bytes | None:
+    def _join_directory_id(self, new_id: bytes) -> bytes | None:
         """Return the directory ID to join with, or None if this server is already a member.
 
         A joining server that has no log yet asks again, because the leader may have abandoned the
@@ -321,7 +323,7 @@ class Server:
         if config.join.addresses and was_alone:
             await check_alone(self.transport, config, store.identity.cluster_id)
         self._log_recovery(store, config.members)
-        self._log_risk(config)
+        self._warn_if_join_missing(config)
 
     def _environment(self) -> Environment:
         data_dir = self.config.data_dir
@@ -364,7 +366,7 @@ class Server:
 
     async def _run_steps(self, title: str, steps: Generator[tuple[int, int | None], None, T]) -> T:
         """Run a long part of recovery, reporting its progress and yielding to other tasks."""
-        let_run_s = time.monotonic()
+        yielded_at = time.monotonic()
         while True:
             try:
                 done, total = next(steps)
@@ -372,10 +374,10 @@ class Server:
                 self.progress.report(None)
                 found: T = end.value
                 return found
-            if time.monotonic() - let_run_s >= LET_RUN_S:
+            if time.monotonic() - yielded_at >= YIELD_INTERVAL_S:
                 self.progress.report(Progress(title, done, total, "entries"))
                 await anyio.lowlevel.checkpoint()
-                let_run_s = time.monotonic()
+                yielded_at = time.monotonic()
 
     def _log_recovery(self, store: LogStore, members: Sequence[Member]) -> None:
         """Log repairs, and settings that the stored data overrides."""
@@ -398,15 +400,15 @@ class Server:
                 "used: it lists %s, but the members are %s",
                 *(given, known),
             )
-        kept = replicated_limits(self.replica.config.limits)
-        for name, (given_value, value) in differing(self.config.limits, kept).items():
+        stored_limits = replicated_limits(self.replica.config.limits)
+        for name, (given_value, value) in differing(self.config.limits, stored_limits).items():
             log.warning(
                 "limits.%s = %d is ignored: this cluster was created with %d; to change it, "
                 "restore a backup into a new cluster",
                 *(name, given_value, value),
             )
 
-    def _log_risk(self, config: NodeConfig) -> None:
+    def _warn_if_join_missing(self, config: NodeConfig) -> None:
         """Warn if the cluster has grown, but this server's settings still name no other member."""
         members = self.replica.raft.configuration.members
         others = [one.client_address for i, one in members.items() if i != config.node_id]
@@ -434,13 +436,13 @@ class Server:
         if type(event) is not Committed:
             self._recent.trace(event)
         cause = getattr(event, "cause", None)
-        is_news = not isinstance(cause, KnownFault)  # a known fault has no useful traceback
-        if is_news and cause is not None:
-            now, told = self.clock(), self._tracebacks
-            is_news = len(told) < TRACEBACKS_MAX or now - told[0] > TRACEBACKS_S
-            if is_news:
-                told.append(now)
-        getattr(log, event.severity)("%s", event, exc_info=cause if is_news else None)
+        logs_traceback = not isinstance(cause, KnownFault)  # a known fault has no useful traceback
+        if logs_traceback and cause is not None:
+            now, logged_at = self.clock(), self._tracebacks
+            logs_traceback = len(logged_at) < TRACEBACKS_MAX or now - logged_at[0] > TRACEBACKS_S
+            if logs_traceback:
+                logged_at.append(now)
+        getattr(log, event.severity)("%s", event, exc_info=cause if logs_traceback else None)
         if cause is not None:
             cause.__traceback__ = None  # a machine may keep the error and raise it again
 
@@ -478,9 +480,9 @@ class Server:
 
     # links
 
-    def _peer_changed(self, node_id: NodeId, told: Mapping[str, Any] | None) -> None:
-        self._recent.add(f"the link to member {node_id} is {'down' if told is None else 'up'}")
-        self.loop.link_changes.append((node_id, told))
+    def _peer_changed(self, node_id: NodeId, greeting: Mapping[str, Any] | None) -> None:
+        self._recent.add(f"the link to member {node_id} is {'down' if greeting is None else 'up'}")
+        self.loop.link_changes.append((node_id, greeting))
         self.wakeup.set()
 
     def _peer_greeted(self, met: Met) -> None:
@@ -502,7 +504,7 @@ class Server:
         loop, replica, disk, clock = self.loop, self.replica, self.disk, self.clock
         writes_at_once = self.transport.can_write_at_once
         upkeep = MemoryUpkeep(replica.multiplexer)
-        with self._unmarking(), disposal.in_steps():
+        with self._lift_outvoted_quarantine(), disposal.in_steps():
             now = clock()
             while True:
                 wait_s = 0.0 if upkeep.is_busy else min(max(replica.due_at - now, 0.0), IDLE_S)
@@ -539,7 +541,7 @@ class Server:
         links.cancel()
 
     @contextmanager
-    def _unmarking(self) -> Iterator[None]:
+    def _lift_outvoted_quarantine(self) -> Iterator[None]:
         """Remove an operator's quarantine if the block raises Outvoted: a majority disagrees.
 
         No snapshot includes the quarantine (`Findings.is_open`), so the next start reaches the same
@@ -554,9 +556,9 @@ class Server:
     def _receive(self, now: float) -> None:
         incoming = self.incoming
         if incoming.inbox:
-            incoming.take_members(now)
-        if now >= incoming.look_at:
-            incoming.look(now)
+            incoming.process_member_frames(now)
+        if now >= incoming.check_at:
+            incoming.run_checks(now)
             self._report_progress()
 
     def _report_progress(self) -> None:

@@ -28,7 +28,7 @@ Place = tuple[int, int]
 
 
 @lazy_attrs.frozen
-class _AskedBytes:
+class _PendingRead:
     """A queued read, and the callback for its data."""
 
     place: Place
@@ -41,7 +41,7 @@ class ArchiveReader:
     """The read queue of one follower or backup client."""
 
     archive: ArchivePort
-    waiting: deque[_AskedBytes] = attrs.field(factory=deque)
+    waiting: deque[_PendingRead] = attrs.field(factory=deque)
     """Pending reads, oldest first."""
     is_urgent: bool = False
     """Whether this reader is exempt from the rate limit. `sender.py` explains when."""
@@ -105,7 +105,7 @@ class ArchiveReads:
         self, reader: ArchiveReader, place: Place, size_bytes: int, reply: Callable[[bytes], None]
     ) -> None:
         """Queue a read. `reply` receives the data, unless the reader is removed first."""
-        reader.waiting.append(_AskedBytes(place, size_bytes, reply))
+        reader.waiting.append(_PendingRead(place, size_bytes, reply))
 
     def tick(self, now: float) -> None:
         """Start all urgent reads, and then as many others as the rate allows, round-robin."""
@@ -127,7 +127,7 @@ class ArchiveReads:
         """Return when `tick` is next due."""
         return now + BURST_S / 4 if any(one.waiting for one in self._readers) else math.inf
 
-    def _read(self, reader: ArchiveReader, read: _AskedBytes) -> None:
+    def _read(self, reader: ArchiveReader, read: _PendingRead) -> None:
         if not reader.is_urgent:
             self._allowance -= read.size_bytes
 

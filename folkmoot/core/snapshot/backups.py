@@ -40,7 +40,7 @@ BACKUPS_MAX = 4
 """The most concurrent backups on one server. Another evicts one, or fails with Overloaded."""
 SILENCE_S = 60.0
 """A backup is closed after this long without progress."""
-STILL_S = 10.0
+STALLED_S = 10.0
 """After this long without progress, a backup may be evicted for a new one."""
 READ_BYTES_MAX = 256 << 10
 """The size limit for one `snapshot_read` request."""
@@ -64,13 +64,13 @@ class Saver(Protocol):
 class _BackupSender:
     """The state of one backup in progress."""
 
-    came_at: float
+    progressed_at: float
     """When the backup last made progress, or was last waiting for this server."""
     index: int
     """The log index in the client's first request."""
     furthest: tuple[int, int] = (0, 0)
     """The furthest position requested so far, as (file number, offset)."""
-    was_there: bool = False
+    was_opened: bool = False
     """Whether an archive has ever been opened for this backup."""
     reader: ArchiveReader | None = None
     """The reader of the backup's archive, while that is open."""
@@ -116,13 +116,15 @@ class Backups:
         """Close the backups that have made no progress for SILENCE_S."""
         for connection, backup in list(self._backups.items()):
             if backup.is_waiting:
-                backup.came_at = now  # the rate limit is delaying it, not the client
-            elif now - backup.came_at >= SILENCE_S:
+                backup.progressed_at = now  # the rate limit is delaying it, not the client
+            elif now - backup.progressed_at >= SILENCE_S:
                 self.forget(connection)
 
     def deadline(self) -> float:
         """Return when `tick` is next due."""
-        return min((one.came_at + SILENCE_S for one in self._backups.values()), default=math.inf)
+        return min(
+            (one.progressed_at + SILENCE_S for one in self._backups.values()), default=math.inf
+        )
 
     # -- requests ----------------------------------------------------------------------------------
 
@@ -133,10 +135,10 @@ class Backups:
             reply({"phase": "preparing", "index": self._compacting.index})
             return
         if backup is None:
-            self._make_room(connection.origin, now)
+            self._ensure_slot(connection.origin, now)
             backup = self._backups[connection] = _BackupSender(now, index)
-        if index == backup.index and not backup.was_there:
-            backup.came_at = now
+        if index == backup.index and not backup.was_opened:
+            backup.progressed_at = now
         if backup.reader is not None and backup.reader.index >= index:
             archive = backup.reader.archive
             keys = {"public_key": archive.public_key, "file_keys": archive.file_keys}
@@ -148,17 +150,17 @@ class Backups:
             self._reads.open(lambda reader: self._opened(backup, reader))
         reply({"phase": "preparing", "index": self._compacting.index})
 
-    def _make_room(self, origin: str, now: float) -> None:
+    def _ensure_slot(self, origin: str, now: float) -> None:
         """Ensure a free slot for a client from `origin`, by eviction, or raise Overloaded."""
         if len(self._backups) < BACKUPS_MAX:
             return
         origins = Counter(one.origin for one in self._backups)
-        stillest = min(self._backups, key=lambda one: self._backups[one].came_at)
-        if now - self._backups[stillest].came_at < STILL_S:
-            stillest = max(self._backups, key=lambda one: origins[one.origin])
-            if origins[stillest.origin] <= origins[origin] + 1:
+        victim = min(self._backups, key=lambda one: self._backups[one].progressed_at)
+        if now - self._backups[victim].progressed_at < STALLED_S:
+            victim = max(self._backups, key=lambda one: origins[one.origin])
+            if origins[victim.origin] <= origins[origin] + 1:
                 raise Overloaded(f"{BACKUPS_MAX} backups are being saved from this server already")
-        self.forget(stillest)
+        self.forget(victim)
 
     def _is_covered(self, index: int) -> bool:
         """Return whether the snapshot includes `index`, and request a compaction if not."""
@@ -178,7 +180,7 @@ class Backups:
         if backup is None or backup.reader is None:
             raise BadCommand(
                 "snapshot_read: no backup is open on this connection; one that does not come "
-                f"further for {SILENCE_S:g} s is closed, or {STILL_S:g} s where others wait"
+                f"further for {SILENCE_S:g} s is closed, or {STALLED_S:g} s where others wait"
             )
         size_of_file = backup.reader.end_of(file_number)
         if not 0 < size_bytes <= min(READ_BYTES_MAX, size_of_file - offset):
@@ -190,7 +192,7 @@ class Backups:
             raise Overloaded(f"{READS_MAX} reads of this backup wait already")
         end = file_number, offset + size_bytes
         if end > backup.furthest:
-            backup.furthest, backup.came_at = end, now
+            backup.furthest, backup.progressed_at = end, now
         self._reads.ask(backup.reader, (file_number, offset), size_bytes, reply)
 
     def _end(self, connection: Saver, arguments: list[Any], reply: Reply, now: float) -> None:
@@ -201,7 +203,7 @@ class Backups:
     def _opened(self, backup: _BackupSender, reader: ArchiveReader) -> None:
         backup.is_opening = False
         backup.reader = reader
-        backup.was_there = True
+        backup.was_opened = True
         if backup.is_closed:
             self._release(backup)
 

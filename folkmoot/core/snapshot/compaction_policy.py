@@ -270,7 +270,7 @@ class CompactionPolicy:
         if not self._accepts(Input.AT_BOUNDARY):
             return math.inf  # the storage's answer starts a turn
         retry_at = self._retry_at if self.phase in BACKING_OFF else math.inf
-        return max(min(retry_at, self._deletes_at, self._rewrite_at, self._replay.look_at), now)
+        return max(min(retry_at, self._deletes_at, self._rewrite_at, self._replay.poll_at), now)
 
     def _accepts(self, event: Input) -> bool:
         return event in TRANSITIONS[self.phase]
@@ -283,7 +283,7 @@ class CompactionPolicy:
         if before < self._threshold <= self._applied_bytes:
             self._refresh()
             return True
-        return self._multiplexer.replay_us >= self._replay.look_at_us
+        return self._multiplexer.replay_us >= self._replay.poll_at_us
 
     def finish_due(self) -> None:
         """Before a start or stop completes, request any compaction that is due or nearly due."""

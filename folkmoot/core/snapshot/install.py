@@ -35,7 +35,7 @@ RECORDS_PER_STEP = 64
 """One step restores at most this many records, or one block of entries."""
 RECORD_BYTES_PER_STEP = 256 << 10
 """A step ends early after this many bytes of records. The next step checks free memory first."""
-MEMORY_LOOK_S = 0.01
+MEMORY_CHECK_S = 0.01
 """The interval between checks of the free memory during a restore."""
 
 
@@ -103,7 +103,7 @@ class SnapshotInstall:
         self._configuration: Configuration | None = None
         self._point = LogPoint()
         self._transfer = 0
-        self._look_at = 0.0
+        self._memory_check_at = 0.0
 
     @property
     def is_restoring(self) -> bool:
@@ -120,26 +120,26 @@ class SnapshotInstall:
         """How many entries there are to restore, once that is known."""
         return None if self._source is None else self._source.live_count
 
-    def step(self, present: Multiplexer, now: float) -> str | None:
+    def step(self, current: Multiplexer, now: float) -> str | None:
         """Advance the install. Return a message for the operator if the snapshot is damaged."""
         if self.phase is InstallState.RESTORING and self._transfer != self._receiver.number:
             self._clear()  # the transfer was abandoned or replaced
         if self.phase is InstallState.IDLE:
             if self._receiver.is_complete:
-                self._begin(present)
+                self._begin(current)
         elif self.phase is InstallState.RESTORING and self._has_memory(now):
             return self._restore()
         elif self.phase is InstallState.READY:
             self._install(now)
         return None
 
-    def _begin(self, present: Multiplexer) -> None:
+    def _begin(self, current: Multiplexer) -> None:
         table = self._receiver.table
         assert table is not None, "complete with no table"
         self._transfer = self._receiver.number
         self._point = table.point
         self._source = self._storage.received()
-        self._steps = self._restoring(present, self._source)
+        self._steps = self._restoring(current, self._source)
         self.phase = InstallState.RESTORING
         self._budget.begin_restore(self._free_memory())
 
@@ -149,21 +149,21 @@ class SnapshotInstall:
         The new state must fit next to the old one. Without this check, the server would run out of
         memory again after every restart.
         """
-        if not self._budget.restore_floor_bytes or now < self._look_at:
+        if not self._budget.restore_floor_bytes or now < self._memory_check_at:
             return True
-        self._look_at, free_bytes = now + MEMORY_LOOK_S, self._free_memory()
+        self._memory_check_at, free_bytes = now + MEMORY_CHECK_S, self._free_memory()
         if free_bytes is None or self._budget.allows_restore(free_bytes):
             return True
-        self._give_up(free_bytes)
+        self._abandon(free_bytes)
         return False
 
-    def _give_up(self, free_bytes: int) -> None:
+    def _abandon(self, free_bytes: int) -> None:
         self._budget.end_restore(did_fit=False)
         self._clear()
         self._receiver.too_large(free_bytes)
 
-    def _restoring(self, present: Multiplexer, source: ReceivedSnapshot) -> Iterator[int]:
-        self._state = yield from present.successor(source)
+    def _restoring(self, current: Multiplexer, source: ReceivedSnapshot) -> Iterator[int]:
+        self._state = yield from current.successor(source)
         self._configuration = self._checked(self._state, source)
 
     def _checked(self, state: Multiplexer, source: ReceivedSnapshot) -> Configuration:
@@ -181,7 +181,7 @@ class SnapshotInstall:
             for _ in range(RECORDS_PER_STEP):
                 self.restored = next(self._steps)
                 if source.record_bytes >= until_bytes:
-                    self._look_at = 0.0
+                    self._memory_check_at = 0.0
                     break
                 if self.restored != before:
                     break
@@ -201,7 +201,7 @@ class SnapshotInstall:
             # A single step can exhaust the memory between two checks. The current state is intact.
             if not any(isinstance(one, MemoryError) for one in (error, error.__cause__)):
                 raise
-            self._give_up(0)
+            self._abandon(0)
         return None
 
     def _on_stopped(self, _: None) -> None:

@@ -295,10 +295,10 @@ class BeginReceiving:
             incoming.begin(self.table)
         except StorageFull as error:
             return error
-        return _lack_of_room(store, incoming.missing_bytes) or list(incoming.received)
+        return _space_error(store, incoming.missing_bytes) or list(incoming.received)
 
 
-def _lack_of_room(store: StorePort, size_bytes: int) -> StorageFull | None:
+def _space_error(store: StorePort, size_bytes: int) -> StorageFull | None:
     """Return an error if `size_bytes` more would leave no space for the install's new segment."""
     return store.space().snapshot_refusal(size_bytes, store.incoming.missing_bytes)
 
@@ -319,8 +319,8 @@ class Receive:
 
     def run(self, store: StorePort) -> int | StorageFull:
         """Write the chunk, and return the file's new size or StorageFull."""
-        if (lack := _lack_of_room(store, len(self.data))) is not None:
-            return lack
+        if (refusal := _space_error(store, len(self.data))) is not None:
+            return refusal
         try:
             store.incoming.write(self.file_number, self.offset, self.data)
         except StorageFull as error:

@@ -41,14 +41,14 @@ from folkmoot.core.types import NodeId
 
 WINDOW_CHUNKS = 16
 """The most chunks that are requested or waiting to be written at one time."""
-AGAIN_S = 1.0
+RESEND_S = 1.0
 """Outstanding requests are repeated after this long without a chunk."""
 PAUSE_S = 10.0
 """How long offers are ignored after a full disk, and the first backoff for a refused archive."""
 REFUSAL_MAX_S = 3600.0
 TOO_LARGE_MAX_S = 300.0
 """The longest backoff after running out of memory, which may become available at any time."""
-SMALLER = 0.9
+RETRY_SIZE_RATIO = 0.9
 """After an archive did not fit in memory, one below this fraction of its size is tried at once."""
 DAMAGES_MAX = 1
 """How many times damaged files are fetched again before their archive is refused."""
@@ -70,14 +70,14 @@ class _Refusal:
     until: float = math.inf
     """When the backoff ends. Set at the next offer, because job callbacks do not get the time."""
 
-    def is_of(self, found_id: bytes, size_bytes: int) -> bool:
+    def applies_to(self, found_id: bytes, size_bytes: int) -> bool:
         return found_id == self.archive_id or size_bytes >= self.too_large_bytes
 
 
 class SnapshotReceiver:
     """Receives one snapshot at a time.
 
-    - `_asked` holds the chunks that were requested but not yet passed to the storage, in order.
+    - `_requested` holds the chunks that were requested but not yet passed to the storage, in order.
       Those also in `_arrived` are waiting for an earlier chunk.
     - `_written` holds each file's bytes that are written or queued for writing, and
       `received_bytes` is their sum. Every file before `_first` is complete.
@@ -89,7 +89,7 @@ class SnapshotReceiver:
         raft: Raft,
         storage: CompactionPort,
         send: Callable[[NodeId, SnapshotMessage], None],
-        tell: Callable[[TraceEvent], None],
+        trace: Callable[[TraceEvent], None],
         reclaim: Callable[[float], None],
     ) -> None:
         """`reclaim` asks this server to free what disk space it can."""
@@ -97,7 +97,7 @@ class SnapshotReceiver:
         self._raft = raft
         self._storage = storage
         self._send = send
-        self._tell = tell
+        self._trace = trace
         self.number = 0
         """Identifies the current transfer. It increases whenever a transfer begins or ends."""
         self._refusal: _Refusal | None = None
@@ -119,16 +119,16 @@ class SnapshotReceiver:
         self._id = b""
         self._leader = NodeId(0)
         self._term = 0
-        self._is_waiting = False
+        self._awaits_job = False
         """Whether requests must wait for a job that determines which data is missing."""
         self._is_held = False
         self._damages = 0
         self._first = 0
         self._written: list[int] = []
-        self._asked: dict[Place, int] = {}
+        self._requested: dict[Place, int] = {}
         self._arrived: dict[Place, bytes] = {}
         self._writing = 0
-        self._ask_again_at = math.inf
+        self._resend_at = math.inf
 
     # -- incoming messages -------------------------------------------------------------------------
 
@@ -142,13 +142,13 @@ class SnapshotReceiver:
             self._offered_again(sender, offer.term, now)
         elif now >= self._paused_until:
             table = ArchiveTable.decode(offer.table)
-            if not self._refuses(found, table, now) and self._is_better(sender, offer, table):
+            if not self._refuses(found, table, now) and self._should_accept(sender, offer, table):
                 self._begin(sender, offer, table)
 
     def arrived(self, sender: NodeId, chunk: Chunk, now: float) -> None:
         """Handle a chunk, ignoring it unless it matches an outstanding request."""
         place = (chunk.file_number, chunk.offset)
-        size_bytes = self._asked.get(place)
+        size_bytes = self._requested.get(place)
         if sender != self._leader or chunk.archive_id != self._id or size_bytes is None:
             return
         if len(chunk.data) != size_bytes:
@@ -157,7 +157,7 @@ class SnapshotReceiver:
             )
         self._arrived[place] = chunk.data
         self._log_end = self._raft.last_index
-        self._ask_again_at = now + AGAIN_S
+        self._resend_at = now + RESEND_S
         self._write()
         self._ask(now)
 
@@ -178,20 +178,20 @@ class SnapshotReceiver:
         if self._raft.has_entry(table.point.index, table.point.term):
             self.give_up()  # a leader that retained more log has replicated the entries
             return
-        if now >= self._ask_again_at:
+        if now >= self._resend_at:
             self._ask_again(now)
         self._ask(now)
 
     def deadline(self, now: float) -> float:
         """Return when `tick` is next due."""
-        return max(self._ask_again_at, now)
+        return max(self._resend_at, now)
 
     # -- for the install -------------------------------------------------------------------------
 
     @property
     def is_complete(self) -> bool:
         """Whether every byte is on the disk."""
-        if self.table is None or self._is_waiting or self._writing:
+        if self.table is None or self._awaits_job or self._writing:
             return False
         return self.received_bytes == self.size_bytes
 
@@ -209,7 +209,7 @@ class SnapshotReceiver:
         if self._log_end is not None:
             self._clear()
             self._log_end = None
-            self._storage.post(DiscardReceived(), _nothing)
+            self._storage.post(DiscardReceived(), _ignore_result)
 
     def make_room(self, *, has_refused_log: bool) -> None:
         """Free space on a low disk: abandon the transfer if the leader now sends log instead."""
@@ -218,39 +218,41 @@ class SnapshotReceiver:
 
     def damaged(self) -> None:
         """Handle a failed verification: find the damaged files, and request them again."""
-        self._is_waiting = True
+        self._awaits_job = True
         self._post(CheckReceived(), self._on_checked)
 
     def _on_checked(self, damaged: list[int]) -> None:
-        self._is_waiting = False
+        self._awaits_job = False
         table = self.table
         assert table is not None, "checked nothing"
         for number in damaged:
             self._send(self._leader, Damaged(self._term, self._id, number))
-            self._take_written(number, 0)
+            self._set_written(number, 0)
         self._first = 0
         self._damages += 1
         if not damaged or self._damages > DAMAGES_MAX:
-            self._tell(SnapshotRefused(table.point.index, self._leader, self._refuse()))
+            self._trace(SnapshotRefused(table.point.index, self._leader, self._refuse()))
 
     def too_large(self, free_bytes: int) -> None:
         """Refuse the archive, because its state does not fit in memory next to the current one."""
         assert self.table is not None, "nothing was received"
         index = self.table.point.index
-        length_s = self._refuse(TOO_LARGE_MAX_S, SMALLER * self.size_bytes)
-        self._tell(SnapshotTooLarge(index, free_bytes, length_s))
+        length_s = self._refuse(TOO_LARGE_MAX_S, RETRY_SIZE_RATIO * self.size_bytes)
+        self._trace(SnapshotTooLarge(index, free_bytes, length_s))
 
     def _refuse(self, max_s: float = REFUSAL_MAX_S, too_large_bytes: float = math.inf) -> float:
         """Abandon the archive, and return for how many seconds its offers will be refused."""
         last = self._refusal
-        length_s = 2 * last.length_s if last and last.is_of(self._id, self.size_bytes) else PAUSE_S
+        length_s = (
+            2 * last.length_s if last and last.applies_to(self._id, self.size_bytes) else PAUSE_S
+        )
         self._refusal = _Refusal(self._id, too_large_bytes, min(length_s, max_s))
         self.give_up()
         return self._refusal.length_s
 
     def _refuses(self, offered_id: bytes, table: ArchiveTable, now: float) -> bool:
         refusal = self._refusal
-        if refusal is None or not refusal.is_of(offered_id, table.size_bytes):
+        if refusal is None or not refusal.applies_to(offered_id, table.size_bytes):
             return False
         refusal.until = min(refusal.until, now + refusal.length_s)
         return now < refusal.until
@@ -265,7 +267,7 @@ class SnapshotReceiver:
         if self.is_complete:  # keep-alive during the restore, so that the leader retains its log
             self._send(sender, Ask(term, self._id, 0, 0, 0, self.received_bytes))
 
-    def _is_better(self, sender: NodeId, offer: Offer, table: ArchiveTable) -> bool:
+    def _should_accept(self, sender: NodeId, offer: Offer, table: ArchiveTable) -> bool:
         """Return whether to accept an offered archive, replacing any current transfer.
 
         A complete archive is kept as long as the leader's log continues from it. From the same
@@ -277,36 +279,36 @@ class SnapshotReceiver:
         """
         if not self._raft.may_install(table.point.index, table.point.term):
             return False
-        present = self.table
-        if present is None:
+        current = self.table
+        if current is None:
             return True
-        if self.is_complete and present.point.index >= offer.log_start:
+        if self.is_complete and current.point.index >= offer.log_start:
             return False
         is_same = (sender, offer.term) == (self._leader, self._term)
-        return not (is_same and table.point.index <= present.point.index)
+        return not (is_same and table.point.index <= current.point.index)
 
     def _begin(self, sender: NodeId, offer: Offer, table: ArchiveTable) -> None:
         self._clear()
         self.table, self._id = table, archive_id(offer.table)
         self.size_bytes = table.size_bytes
         self._leader, self._term = sender, offer.term
-        self._is_waiting, self._log_end = True, self._raft.last_index
+        self._awaits_job, self._log_end = True, self._raft.last_index
         self._post(BeginReceiving(offer.table), self._on_begun)
 
-    def _on_begun(self, answer: list[int] | StorageFull) -> None:
-        if isinstance(answer, StorageFull):
-            self._pause(answer)
+    def _on_begun(self, result: list[int] | StorageFull) -> None:
+        if isinstance(result, StorageFull):
+            self._pause(result)
             return
         assert self.table is not None, "begun with no table"
-        self._is_waiting = False
-        self._written, self.received_bytes = answer, sum(answer)
+        self._awaits_job = False
+        self._written, self.received_bytes = result, sum(result)
         point = self.table.point
-        self._tell(SnapshotBegun(point.index, self._leader, self.size_bytes, self.received_bytes))
+        self._trace(SnapshotBegun(point.index, self._leader, self.size_bytes, self.received_bytes))
 
     def _pause(self, error: StorageFull) -> None:
         """Pause because the disk is full. The received files are kept for the next attempt."""
         assert self.table is not None, "paused with no table"
-        self._tell(SnapshotDelayed(self.table.point.index, str(error)))
+        self._trace(SnapshotDelayed(self.table.point.index, str(error)))
         self._clear()
         self._is_full = True
 
@@ -314,30 +316,30 @@ class SnapshotReceiver:
 
     def _ask(self, now: float) -> None:
         """Request missing chunks until the window is full."""
-        room = WINDOW_CHUNKS - len(self._asked) - self._writing
-        if self.table is None or self._is_waiting or room <= 0:
+        free_slots = WINDOW_CHUNKS - len(self._requested) - self._writing
+        if self.table is None or self._awaits_job or free_slots <= 0:
             return
         for place, size_bytes in self._missing():
-            if place in self._asked:
+            if place in self._requested:
                 continue
-            self._asked[place] = size_bytes
+            self._requested[place] = size_bytes
             self._send_ask(place, now)
-            room -= 1
-            if not room:
+            free_slots -= 1
+            if not free_slots:
                 break
-        if not self._asked:
-            self._ask_again_at = math.inf
+        if not self._requested:
+            self._resend_at = math.inf
 
     def _ask_again(self, now: float) -> None:
-        for place in self._asked:
+        for place in self._requested:
             if place not in self._arrived:
                 self._send_ask(place, now)
 
     def _send_ask(self, place: Place, now: float) -> None:
-        size_bytes = self._asked[place]
+        size_bytes = self._requested[place]
         ask = Ask(self._term, self._id, *place, size_bytes, self.received_bytes)
         self._send(self._leader, ask)
-        self._ask_again_at = now + AGAIN_S
+        self._resend_at = now + RESEND_S
 
     def _missing(self) -> Iterator[tuple[Place, int]]:
         """Yield the position and size of each unwritten chunk, in order."""
@@ -354,31 +356,31 @@ class SnapshotReceiver:
 
     def _write(self) -> None:
         """Pass the received chunks to the storage in order, stopping at the first gap."""
-        while self._asked:
-            place = next(iter(self._asked))
+        while self._requested:
+            place = next(iter(self._requested))
             data = self._arrived.pop(place, None)
             if data is None:
                 return
-            del self._asked[place]
+            del self._requested[place]
             number, offset = place
             assert offset == self._written[number], (
                 f"{place} written behind {self._written[number]}"
             )
-            self._take_written(number, offset + len(data))
+            self._set_written(number, offset + len(data))
             self._writing += 1
             self._post(Receive(number, offset, data), self._writer(number, offset + len(data)))
 
     def _writer(self, number: int, expected: int) -> Callable[[int | StorageFull], None]:
-        def written(answer: int | StorageFull) -> None:
+        def written(result: int | StorageFull) -> None:
             self._writing -= 1
-            if isinstance(answer, StorageFull):
-                self._pause(answer)
+            if isinstance(result, StorageFull):
+                self._pause(result)
             else:
-                assert answer == expected, f"file {number} has {answer} bytes, not {expected}"
+                assert result == expected, f"file {number} has {result} bytes, not {expected}"
 
         return written
 
-    def _take_written(self, number: int, size_bytes: int) -> None:
+    def _set_written(self, number: int, size_bytes: int) -> None:
         self.received_bytes += size_bytes - self._written[number]
         self._written[number] = size_bytes
 
@@ -386,12 +388,12 @@ class SnapshotReceiver:
         """Post a job, and pass its result to `then` unless the transfer has changed meanwhile."""
         number = self.number
 
-        def answered(answer: object) -> None:
+        def on_result(result: object) -> None:
             if number == self.number:
-                then(answer)
+                then(result)
 
-        self._storage.post(job, answered)
+        self._storage.post(job, on_result)
 
 
-def _nothing(_: object) -> None:
+def _ignore_result(_: object) -> None:
     """Ignore a job's result."""

@@ -31,10 +31,10 @@ class ReplayTrigger:
         self._budget = budget
         self._frozen_us = 0
         self._began_at = math.inf
-        self._rests_until = -math.inf
-        self.look_at_us = self._base_us
+        self._cooldown_until = -math.inf
+        self.poll_at_us = self._base_us
         """The value of `replay_us` at which `poll` must be called."""
-        self.look_at = math.inf
+        self.poll_at = math.inf
         """The time at which `poll` must be called."""
 
     @property
@@ -50,10 +50,10 @@ class ReplayTrigger:
         """Return whether a compaction is due, and schedule the next poll."""
         due_us = self._frozen_us + self.limit_us
         is_reached = replay_us >= due_us
-        is_resting = now < self._rests_until
-        self.look_at_us = math.inf if is_reached else due_us
-        self.look_at = self._rests_until if is_reached and is_resting else math.inf
-        return is_reached and not is_resting and self._budget.has_spare_space
+        is_cooling_down = now < self._cooldown_until
+        self.poll_at_us = math.inf if is_reached else due_us
+        self.poll_at = self._cooldown_until if is_reached and is_cooling_down else math.inf
+        return is_reached and not is_cooling_down and self._budget.has_spare_space
 
     def began(self, now: float) -> None:
         """Record the start of a compaction."""
@@ -62,9 +62,9 @@ class ReplayTrigger:
     def count_from(self, replay_us: int) -> None:
         """Restart the count, after a freeze or after installing another member's snapshot."""
         self._frozen_us = replay_us
-        self.look_at_us, self.look_at = replay_us + self._base_us, math.inf
+        self.poll_at_us, self.poll_at = replay_us + self._base_us, math.inf
 
     def finished(self, now: float) -> None:
         """Start the cooldown that follows a compaction."""
         took_s, self._began_at = max(now - self._began_at, 0.0), math.inf
-        self._rests_until = now + min(REST_FACTOR * took_s, REST_MAX_S)
+        self._cooldown_until = now + min(REST_FACTOR * took_s, REST_MAX_S)

@@ -70,7 +70,7 @@ class Sending:
         return self.asked_at > -math.inf
 
     @property
-    def silent_at(self) -> float:
+    def expires_at(self) -> float:
         """When the transfer times out, unless another request arrives."""
         return self.heard_at + SILENCE_S
 
@@ -87,7 +87,7 @@ class SnapshotSender:
         storage: CompactionPort,
         reads: ArchiveReads,
         send: Callable[[NodeId, SnapshotMessage], None],
-        tell: Callable[[TraceEvent], None],
+        trace: Callable[[TraceEvent], None],
         shrink: Callable[[float], None],
     ) -> None:
         """`shrink` requests a compaction that makes the snapshot as small as possible."""
@@ -96,14 +96,14 @@ class SnapshotSender:
         self._storage = storage
         self._reads = reads
         self._send = send
-        self._tell = tell
-        self._sendings: dict[NodeId, Sending] = {}
+        self._trace = trace
+        self._transfers: dict[NodeId, Sending] = {}
         self._overtaken: set[NodeId] = set()
         self._unanswered_since: dict[NodeId, float] = {}
         """When each unanswered offer began, kept while a newer offer replaces it. The new offer
         must not restart the timeout, or frequent compactions would keep files pinned forever.
         """
-        self._rests_until = -math.inf
+        self._paused_until = -math.inf
         self._is_opening = False
         self._opened: ArchiveReader | None = None
         """The reader of a newly opened archive, until it is assigned to a follower."""
@@ -111,12 +111,12 @@ class SnapshotSender:
     @property
     def oldest(self) -> int | None:
         """The index of the oldest snapshot being sent, or None if there is none."""
-        return min((one.reader.index for one in self._sendings.values()), default=None)
+        return min((one.reader.index for one in self._transfers.values()), default=None)
 
     @property
     def is_idle(self) -> bool:
         """Whether there is no transfer, and no archive is open or being opened for one."""
-        return not (self._sendings or self._is_opening or self._opened is not None)
+        return not (self._transfers or self._is_opening or self._opened is not None)
 
     @property
     def is_wanted(self) -> bool:
@@ -131,23 +131,25 @@ class SnapshotSender:
                 "received_bytes": one.received_bytes,
                 "size_bytes": one.reader.size_bytes,
             }
-            for peer, one in sorted(self._sendings.items())
+            for peer, one in sorted(self._transfers.items())
         }
 
     def tick(self, now: float, *, is_disk_low: bool = False) -> None:
         """Send the offers that are due, and end transfers that have finished or timed out."""
         if self.is_idle and self._raft.role is not Role.LEADER:
             return
-        if any(now >= one.silent_at and not one.has_begun for one in self._sendings.values()):
-            self._rests_until = now + REST_S
+        if any(now >= one.expires_at and not one.has_begun for one in self._transfers.values()):
+            self._paused_until = now + REST_S
             self._shrink(now)
-        rests = now < self._rests_until
-        for peer, one in list(self._sendings.items()):
-            is_over = now >= one.silent_at or not self._raft.needs_snapshot(peer)
-            if is_over or (rests and not one.has_begun):
+        is_paused = now < self._paused_until
+        for peer, one in list(self._transfers.items()):
+            is_over = now >= one.expires_at or not self._raft.needs_snapshot(peer)
+            if is_over or (is_paused and not one.has_begun):
                 self._drop(peer)
         below = [
-            one for one in self._raft.followers_below_log() if not rests or one in self._sendings
+            one
+            for one in self._raft.followers_below_log()
+            if not is_paused or one in self._transfers
         ]
         for peer in below:
             self._offer(peer, now)
@@ -155,7 +157,7 @@ class SnapshotSender:
         self._overtaken.intersection_update(below)
         for peer in self._unanswered_since.keys() - below:
             del self._unanswered_since[peer]
-        for peer, one in self._sendings.items():
+        for peer, one in self._transfers.items():
             one.reader.is_urgent = is_disk_low or peer in awaited or peer in self._overtaken
         if self._opened is not None and not below:
             self._reads.remove(self._opened)
@@ -163,15 +165,15 @@ class SnapshotSender:
 
     def deadline(self, now: float) -> float:
         """Return when `tick` is next due."""
-        if not self._sendings:
+        if not self._transfers:
             return math.inf
-        return min(now + OFFER_S, *(one.silent_at for one in self._sendings.values()))
+        return min(now + OFFER_S, *(one.expires_at for one in self._transfers.values()))
 
     # -- messages from followers -------------------------------------------------------------------
 
     def heard(self, sender: NodeId, ask: Ask, now: float) -> None:
         """Handle a chunk request. A stale or invalid one is ignored, as a new offer will follow."""
-        one = self._sending(sender, ask)
+        one = self._transfer_for(sender, ask)
         if one is None:
             return
         place, end = (ask.file_number, ask.offset), one.reader.end_of(ask.file_number)
@@ -186,15 +188,15 @@ class SnapshotSender:
 
     def damaged(self, sender: NodeId, message: Damaged) -> None:
         """Verify the local copy of a file that a follower found damaged, once per transfer."""
-        one = self._sending(sender, message)
+        one = self._transfer_for(sender, message)
         number = message.file_number
         if one is not None and one.reader.end_of(number) and number not in one.checked:
             one.checked.add(number)
             self._storage.post(CheckArchive(one.reader.archive, number), lambda _: None)
 
-    def _sending(self, sender: NodeId, message: Ask | Damaged) -> Sending | None:
+    def _transfer_for(self, sender: NodeId, message: Ask | Damaged) -> Sending | None:
         """Return the transfer that a message belongs to, or None if the message is stale."""
-        one = self._sendings.get(sender)
+        one = self._transfers.get(sender)
         if one is None or message.term != self._raft.term:
             return None
         return one if message.archive_id == one.reader.archive.id else None
@@ -207,19 +209,19 @@ class SnapshotSender:
 
     def _offer(self, peer: NodeId, now: float) -> None:
         log_start = self._raft.log.start_index
-        one = self._sendings.get(peer)
+        one = self._transfers.get(peer)
         if one is not None and one.reader.index < log_start:
             self._drop(peer)  # the entries that follow this snapshot have been trimmed
             self._overtaken.add(peer)
             if not one.has_begun:
                 self._unanswered_since[peer] = one.heard_at
-            self._tell(SnapshotOvertaken(peer, one.received_bytes, one.reader.size_bytes))
+            self._trace(SnapshotOvertaken(peer, one.received_bytes, one.reader.size_bytes))
             one = None
         if one is None:
             reader = self._reader(log_start)
             if reader is None:
                 return
-            one = self._sendings[peer] = Sending(reader, self._unanswered_since.pop(peer, now))
+            one = self._transfers[peer] = Sending(reader, self._unanswered_since.pop(peer, now))
         if now >= max(one.offered_at, one.asked_at) + OFFER_S:
             one.offered_at = now
             self._send(peer, Offer(self._raft.term, log_start, one.reader.archive.encoded))
@@ -229,7 +231,7 @@ class SnapshotSender:
 
         Another transfer's archive is shared if the log still continues from it.
         """
-        for one in self._sendings.values():
+        for one in self._transfers.values():
             if one.reader.index >= log_start:
                 return self._reads.add(one.reader.archive)
         if self._opened is not None:
@@ -246,4 +248,4 @@ class SnapshotSender:
 
     def _drop(self, peer: NodeId) -> None:
         """End the transfer to a follower, and release its reader."""
-        self._reads.remove(self._sendings.pop(peer).reader)
+        self._reads.remove(self._transfers.pop(peer).reader)

@@ -50,20 +50,20 @@ class Snapshots:
         memory: MemoryBudget,
         free_memory: Callable[[], int | None],
         post: Callable[[NodeId, bytes], None],
-        tell: Callable[[TraceEvent], None],
+        trace: Callable[[TraceEvent], None],
     ) -> None:
-        """`post` sends a frame to another member, and `tell` logs an event."""
+        """`post` sends a frame to another member, and `trace` logs an event."""
         self._reads = ArchiveReads(storage, config.transfer_bytes_per_s)
         self.backups = Backups(raft, compacting, self._reads)
         self.sender = SnapshotSender(
-            raft, storage, self._reads, self._send, tell, compacting.shrink
+            raft, storage, self._reads, self._send, trace, compacting.shrink
         )
-        self.receiver = SnapshotReceiver(raft, storage, self._send, tell, compacting.reclaim)
+        self.receiver = SnapshotReceiver(raft, storage, self._send, trace, compacting.reclaim)
         self.install = SnapshotInstall(
             raft, self.receiver, compacting, storage, free_memory, memory
         )
         self._post = post
-        self._tell = tell
+        self._trace = trace
 
     def _send(self, node_id: NodeId, message: Any) -> None:
         self._post(node_id, encode_snapshot(message))
@@ -80,15 +80,15 @@ class Snapshots:
         elif type(message) is Damaged:
             self.sender.damaged(sender, message)
 
-    def turn(self, present: Multiplexer, now: float, *, is_disk_low: bool) -> None:
-        """Advance the transfers, the backups and the install. `present` is the current state."""
+    def turn(self, current: Multiplexer, now: float, *, is_disk_low: bool) -> None:
+        """Advance the transfers, the backups and the install. `current` is the current state."""
         self.sender.tick(now, is_disk_low=is_disk_low)
         self._reads.tick(now)
         self.backups.tick(now)
         self.receiver.tick(now)
-        wrong = self.install.step(present, now)
-        if wrong is not None:
-            self._tell(SnapshotDiscarded(wrong))
+        damage = self.install.step(current, now)
+        if damage is not None:
+            self._trace(SnapshotDiscarded(damage))
 
     @property
     def is_idle(self) -> bool:

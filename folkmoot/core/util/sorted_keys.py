@@ -28,8 +28,8 @@ K = TypeVar("K", str, int, tuple[int, int], tuple[int, int, int])
 _BUCKET = 512
 _FREED_TOGETHER_MAX = 32
 """More buckets than this are freed in steps."""
-_ROUGH_MAX = 16384
-_LATE_MAX = 4096
+_UNSORTED_MAX = 16384
+_BUFFER_MAX = 4096
 """How many keys `load` buffers before it distributes them to the buckets."""
 
 
@@ -40,27 +40,27 @@ class SortedKeys(Generic[K]):
     - `_lasts[i]` is the greatest key of `_buckets[i]`.
     - A bucket is sorted unless it has more than `2 * _BUCKET` keys. Such a bucket is sorted and
       split before it is searched.
-    - `_late` holds the loaded keys that are not in a bucket yet.
+    - `_buffer` holds the loaded keys that are not in a bucket yet.
     """
 
-    __slots__ = ("_buckets", "_lasts", "_late")
+    __slots__ = ("_buckets", "_buffer", "_lasts")
 
     def __init__(self) -> None:
         self._buckets: list[list[K]] = []
         self._lasts: list[K] = []
-        self._late: list[K] = []
+        self._buffer: list[K] = []
 
     def load(self, key: K) -> None:
         """Add a key during a bulk load. It must not be in the set yet."""
-        late = self._late
-        late.append(key)
-        if len(late) >= _LATE_MAX:
-            self._pour()
+        buffer = self._buffer
+        buffer.append(key)
+        if len(buffer) >= _BUFFER_MAX:
+            self._flush_buffer()
 
     def add(self, key: K) -> None:
         """Add a key, which must not be in the set yet."""
         lasts = self._lasts
-        if lasts and not self._late and key > lasts[-1]:
+        if lasts and not self._buffer and key > lasts[-1]:
             at = len(lasts)  # the usual case for a queue of waiters, which needs no search
         else:
             at = self._find(key)
@@ -77,7 +77,7 @@ class SortedKeys(Generic[K]):
             bucket = self._buckets[at]
             insort(bucket, key)
         if len(bucket) > 2 * _BUCKET:
-            self._cut(at, _BUCKET)
+            self._split(at, _BUCKET)
 
     def remove(self, key: K) -> None:
         """Remove a key, which must be in the set."""
@@ -93,22 +93,22 @@ class SortedKeys(Generic[K]):
 
     def first(self) -> K | None:
         """Return the least key, if there is any."""
-        if self._late:
-            self._pour()
+        if self._buffer:
+            self._flush_buffer()
         if not self._buckets:
             return None
         if len(self._buckets[0]) > 2 * _BUCKET:
-            self._cut(0, _BUCKET)
+            self._split(0, _BUCKET)
         return self._buckets[0][0]
 
     def last(self) -> K | None:
         """Return the greatest key, if there is any."""
-        if self._late:
-            self._pour()
+        if self._buffer:
+            self._flush_buffer()
         return self._lasts[-1] if self._lasts else None
 
     def __bool__(self) -> bool:
-        return bool(self._buckets or self._late)
+        return bool(self._buckets or self._buffer)
 
     def last_up_to(self, key: K) -> K | None:
         """Return the greatest key that is not above `key`, if there is any."""
@@ -133,7 +133,7 @@ class SortedKeys(Generic[K]):
         first = bisect_left(self._buckets[at], start) if at < len(self._buckets) else 0
         while at < len(self._buckets):
             if len(self._buckets[at]) > 2 * _BUCKET:
-                self._cut(at, _BUCKET)
+                self._split(at, _BUCKET)
             bucket = self._buckets[at]
             for position in range(first, len(bucket)):
                 yield bucket[position]
@@ -144,35 +144,35 @@ class SortedKeys(Generic[K]):
 
         Returns the number of buckets if `key` is greater than every key in the set.
         """
-        if self._late:
-            self._pour()
+        if self._buffer:
+            self._flush_buffer()
         at = bisect_left(self._lasts, key)
         if at < len(self._lasts) and len(self._buckets[at]) > 2 * _BUCKET:
-            self._cut(at, _BUCKET)
+            self._split(at, _BUCKET)
             at = bisect_left(self._lasts, key)
         return at
 
-    def _pour(self) -> None:
+    def _flush_buffer(self) -> None:
         """Distribute the buffered keys to their buckets, starting with the last bucket."""
-        late, self._late = sorted(self._late), []
+        buffer, self._buffer = sorted(self._buffer), []
         if not self._lasts:
             self._buckets.append([])
-            self._lasts.append(late[-1])
-        self._lasts[-1] = max(self._lasts[-1], late[-1])
-        stop = len(late)
+            self._lasts.append(buffer[-1])
+        self._lasts[-1] = max(self._lasts[-1], buffer[-1])
+        stop = len(buffer)
         for at in range(len(self._lasts) - 1, -1, -1):
-            start = bisect_right(late, self._lasts[at - 1]) if at else 0
+            start = bisect_right(buffer, self._lasts[at - 1]) if at else 0
             if start == stop:
                 continue
             bucket = self._buckets[at]
-            bucket += late[start:stop]
+            bucket += buffer[start:stop]
             stop = start
-            if len(bucket) > _ROUGH_MAX:
-                self._cut(at, _ROUGH_MAX // 2)
+            if len(bucket) > _UNSORTED_MAX:
+                self._split(at, _UNSORTED_MAX // 2)
             elif len(bucket) <= 2 * _BUCKET:
                 bucket.sort()
 
-    def _cut(self, at: int, size: int) -> None:
+    def _split(self, at: int, size: int) -> None:
         """Sort a bucket, and split it evenly into buckets of about `size` keys or more."""
         bucket = self._buckets[at]
         bucket.sort()

@@ -131,13 +131,13 @@ def test_a_new_address_is_tried_while_the_old_one_hangs():
     async def main(simulation):
         a, b = followers(simulation)
         peer = server(simulation, a).peers.links[b]
-        address, peer.places = peer.address, ()
+        address, peer.addresses = peer.address, ()
         simulation._network.pause("gone")
-        peer.may_be_at("gone:7410")
+        peer.add_address("gone:7410")
         peer.link.close()
         await anyio.sleep(15)
         assert not peer.up
-        peer.may_be_at(address)
+        peer.add_address(address)
         await anyio.sleep(0.1)
         assert peer.up
 

@@ -101,7 +101,7 @@ async def test_a_server_that_has_begun_alone_by_mistake_does_not_go_on_so(
 async def test_who_has_joined_and_got_nothing_joins_anew(machines: MemoryNodes) -> None:
     first = await machines.start(1)
     await until(lambda: has_settled(first, [1]))
-    first.server.peers._reach = lambda node_id, address: None  # type: ignore[method-assign]
+    first.server.peers._ensure_link = lambda node_id, address: None  # type: ignore[method-assign]
     await machines.start(2, "m1:2")
     await machines.stop(2, 1)
     first = await machines.start(1)
@@ -120,7 +120,7 @@ async def test_who_has_heard_a_leader_and_got_no_data_asks_again(
     """Reproduces newcomers that could never join from their directories."""
     first = await machines.start(1)
     await until(lambda: has_settled(first, [1]))
-    first.server.peers._reach = lambda node_id, address: None  # type: ignore[method-assign]
+    first.server.peers._ensure_link = lambda node_id, address: None  # type: ignore[method-assign]
     await machines.start(2, "m1:2")
     await machines.stop(2, 1)
     HardStateFile.load(machines.disks[2]).replace(HardState(1))
@@ -140,7 +140,7 @@ async def test_who_was_given_up_asks_until_the_cluster_is_back(
     """Reproduces one that went on under its old id: after a while, or after a health check."""
     first = await machines.start(1)
     await until(lambda: has_settled(first, [1]))
-    first.server.peers._reach = lambda node_id, address: None  # type: ignore[method-assign]
+    first.server.peers._ensure_link = lambda node_id, address: None  # type: ignore[method-assign]
     await machines.start(2, "m1:2")
     await machines.stop(2)
     HardStateFile.load(machines.disks[2]).replace(HardState(1))
@@ -159,7 +159,10 @@ async def test_who_was_given_up_asks_until_the_cluster_is_back(
 
 
 async def test_only_a_member_that_calls_a_newcomer_by_its_id_ends_its_asking() -> None:
-    callers, link = joining._Callers(Identity(b"directory", NodeId(2), b"", b"ours")), mock.Mock()
+    callers, link = (
+        joining._GreetingListener(Identity(b"directory", NodeId(2), b"", b"ours")),
+        mock.Mock(),
+    )
     callers.accept(link).on_closed(link, "a health check only connects")
     strangers: list[list[object]] = [
         ["client", b"ours", 0, {"to": 2}],
@@ -281,7 +284,7 @@ async def test_a_disk_is_not_started_as_another_member_of_the_list(machines: Mem
 async def test_an_abandoned_join_is_reported_at_once(machines):
     first = await machines.start(1)
     await until(lambda: has_settled(first, [1]))
-    first.server.peers._reach = lambda node_id, address: None
+    first.server.peers._ensure_link = lambda node_id, address: None
     second = await machines.start(2, "m1:2")
     await anyio.sleep(3 * QUICK.election_timeout_s)
     assert 2 in machines.scopes, "it waits for as long as it is a member"

@@ -39,7 +39,7 @@ async def stall(machines, first, monkeypatch, received, **joining):
     with monkeypatch.context() as patch:
         patch.setattr(changes.MemberChanges, "_is_caught_up", lambda *_: False)
         if received in ("nothing", "a term"):
-            patch.setattr(first.server.peers, "_reach", lambda *_: None)
+            patch.setattr(first.server.peers, "_ensure_link", lambda *_: None)
         second = await machines.start(2, "m1:2", **joining)
         if received == "the log":
             await until(lambda: 2 in second.server.replica.raft.committed_configuration.members)

@@ -239,7 +239,7 @@ def compaction_goes_on_over_an_install(self: Housekeeper, then: Any) -> None:
 @plants(SnapshotReceiver, "_ask_again")
 def lost_chunks_not_asked_for_again(self: SnapshotReceiver, now: float) -> None:
     """A frame that is lost is waited for without end."""
-    self._ask_again_at = math.inf
+    self._resend_at = math.inf
 
 
 @plants(CompactionPolicy, "shrink", part_of="lost_chunks_not_asked_for_again")

@@ -48,7 +48,7 @@ async def test_joining_server_mentions_tls_and_not_a_new_cluster(address, monkey
             reasons.append(why)
             scope.cancel()
 
-        monkeypatch.setattr(Absence, "goes_on", record)
+        monkeypatch.setattr(Absence, "record_failure", record)
         async with Node(NodeConfig(**own, join=JoinConfig(addresses=address))):
             await anyio.sleep_forever()
     assert TLS_HINT in reasons[0]

@@ -9,7 +9,7 @@ import pytest
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.protocol.client_frames import PROTOCOL_VERSION, FrameType, encode
 from folkmoot.core.server import incoming_links
-from folkmoot.core.server.incoming_links import STRANGERS_MAX, IncomingLinks
+from folkmoot.core.server.incoming_links import UNIDENTIFIED_MAX, IncomingLinks
 from folkmoot.core.types import NodeId
 from folkmoot.transport.frame import FrameReader
 from tests.support.core.members import Members
@@ -126,10 +126,10 @@ def test_a_backup_that_is_being_saved_does_not_give_way(monkeypatch: pytest.Monk
 
 def test_strangers_at_the_members_address_are_few() -> None:
     desk = Desk()
-    links = [Link() for _ in range(STRANGERS_MAX + 5)]
+    links = [Link() for _ in range(UNIDENTIFIED_MAX + 5)]
     for link in links:
         desk.incoming.accept_member(link)  # type: ignore[arg-type]
-    assert [link.closed for link in links] == [True] * 5 + [False] * STRANGERS_MAX
+    assert [link.closed for link in links] == [True] * 5 + [False] * UNIDENTIFIED_MAX
 
 
 def test_a_member_has_one_link_and_the_newest_counts() -> None:
@@ -146,7 +146,7 @@ def test_a_member_has_one_link_and_the_newest_counts() -> None:
         receiver = incoming.accept_member(link)  # type: ignore[arg-type]
         hello = world[sender].replica.peer_handshake.hello(NodeId(1))
         receiver.on_frames(link, FrameReader(1 << 20).feed(hello))  # type: ignore[arg-type]
-        incoming.take_members(world.now)
+        incoming.process_member_frames(world.now)
         links.append(link)
         receivers.append(receiver)
     assert [link.closed for link in links] == [True, False, True, False]
@@ -162,10 +162,10 @@ def test_who_has_not_said_hello_in_time_is_sent_away() -> None:
     desk = Desk(hello_timeout_s=2.0)
     greeted, silent = desk.come(HELLO), desk.come()
     desk.world.run(1.9)
-    desk.incoming.look(desk.world.now)
+    desk.incoming.run_checks(desk.world.now)
     assert not silent.closed
     desk.world.run(0.2)
-    desk.incoming.look(desk.world.now)
+    desk.incoming.run_checks(desk.world.now)
     assert silent.reason == "no HELLO within 2.0 s"
     assert not greeted.closed
 
@@ -179,6 +179,6 @@ def test_unfinished_frames_have_a_bound_for_all_clients_together(
     links = [desk.open_session(number) for number in range(5)]
     for link, size_bytes in zip(links, (10, 1_000_000, 900_000, 1_000_000, 900_000), strict=True):
         link.unfinished_bytes = size_bytes
-    desk.incoming.look(desk.world.now)
+    desk.incoming.run_checks(desk.world.now)
     assert [link.closed for link in links] == [False, True, False, False, False]
     assert "unfinished" in links[1].reason

@@ -23,7 +23,7 @@ from folkmoot.core.snapshot.backups import (
     READ_BYTES_MAX,
     READS_MAX,
     SILENCE_S,
-    STILL_S,
+    STALLED_S,
 )
 from folkmoot.core.state.multiplexer import Multiplexer
 from folkmoot.core.storage.backups.backup_file import Backup, BackupWriter
@@ -294,7 +294,7 @@ def test_one_that_stands_still_gives_way(asks_for: str) -> None:
                 one.ask("snapshot_read", 0, 0, 10)
             else:
                 one.begin(index if asks_for == "the same files" else multiplexer.index)
-        world.run(STILL_S / 3)
+        world.run(STALLED_S / 3)
     newcomer.save(index)
 
 

@@ -250,7 +250,7 @@ def test_an_archive_is_not_let_go_before_what_was_asked_of_it_is_read() -> None:
     world.run(1)
     reads = [job for job, _ in leader.desk.jobs if type(job) is ReadArchive]
     assert 0 < len(reads) <= snapshot_receiver.WINDOW_CHUNKS
-    world.run(3 * snapshot_receiver.AGAIN_S)
+    world.run(3 * snapshot_receiver.RESEND_S)
     again = [job for job, _ in leader.desk.jobs if type(job) is ReadArchive]
     assert again == reads, "what is asked for again while it is read is read once"
     world[3].kill()

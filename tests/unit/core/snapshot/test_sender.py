@@ -220,7 +220,7 @@ def test_what_was_read_for_one_that_is_given_up_is_not_sent(why: str) -> None:
 def test_the_rate_limit_is_lifted_on_a_low_disk_and_for_an_overtaken_transfer() -> None:
     peer = NodeId(2)
     leader = Leader(peer)
-    sendings = leader.sender._sendings
+    sendings = leader.sender._transfers
     leader.turns(0.0)
     for is_disk_low in (True, False):
         leader.sender.tick(0.0, is_disk_low=is_disk_low)

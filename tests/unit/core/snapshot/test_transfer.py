@@ -187,8 +187,8 @@ def test_bytes_that_were_not_asked_for_change_nothing() -> None:
     world = world_of()
     follower = world[3]
     receiver = follower.replica.snapshots.receiver
-    world.until(lambda: receiver._asked and receiver.received_bytes)
-    (number, offset), size_bytes = next(iter(receiver._asked.items()))
+    world.until(lambda: receiver._requested and receiver.received_bytes)
+    (number, offset), size_bytes = next(iter(receiver._requested.items()))
     leader, data = world.leader.node_id, bytes(size_bytes)
     for chunk in (
         Chunk(b"?" * 16, number, offset, data),

@@ -15,15 +15,15 @@ def check_shape(keys: SortedKeys[str]) -> None:
     assert keys._lasts == [max(bucket) for bucket in keys._buckets]
     assert keys._lasts == sorted(keys._lasts)
     for bucket in keys._buckets:
-        assert 1 <= len(bucket) <= sorted_keys._ROUGH_MAX
+        assert 1 <= len(bucket) <= sorted_keys._UNSORTED_MAX
         assert bucket == sorted(bucket) or len(bucket) > 2 * sorted_keys._BUCKET
 
 
 @pytest.mark.parametrize("bucket", [1, 2, 3])
 def test_keys_walk_in_order_from_any_point(bucket: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sorted_keys, "_BUCKET", bucket)
-    monkeypatch.setattr(sorted_keys, "_ROUGH_MAX", 8)
-    monkeypatch.setattr(sorted_keys, "_LATE_MAX", 3)
+    monkeypatch.setattr(sorted_keys, "_UNSORTED_MAX", 8)
+    monkeypatch.setattr(sorted_keys, "_BUFFER_MAX", 3)
     doings = st.sampled_from(["add", "load", "load", "remove"])
 
     @settings(max_examples=scaled(30, 100))
