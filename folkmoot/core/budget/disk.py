@@ -171,7 +171,7 @@ class DiskSpace:
             needed = self._config.log_room_bytes
             write = f" after a write of {size_bytes}" if size_bytes else ""
             raise StorageFull(
-                f"{self._free_bytes} bytes are free, the log may need {needed}{write}"
+                f"{self._free_bytes} bytes are free, but {needed} must remain for the log{write}"
             )
 
     def snapshot_refusal(self, size_bytes: int, missing_bytes: int) -> StorageFull | None:
@@ -179,9 +179,9 @@ class DiskSpace:
         if size_bytes <= self.spare_bytes:
             return None
         return StorageFull(
-            f"{missing_bytes} bytes are missing of it, and {max(self.spare_bytes, 0)} are free "
-            "here beside what the log needs; free space on this disk, delete data, or replace "
-            "this member"
+            f"the snapshot needs {missing_bytes} more bytes, and {max(self.spare_bytes, 0)} are "
+            "free beyond the log's reserved space: free space on this disk, delete data, or "
+            "replace this member"
         )
 
     def rewrite_allowance(

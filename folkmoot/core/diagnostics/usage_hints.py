@@ -201,9 +201,10 @@ def warn_here() -> Callable[[str], None]:
 def left_elsewhere(title: str) -> UsageError:
     """Return the error for an `async with` that one task enters and another leaves."""
     return UsageError(
-        f"{title} was entered in one task and is left in another: fixtures of pytest-asyncio do so "
-        "(use anyio's), and so does asyncio.wait_for before Python 3.12 (use timeout=), and a "
-        "generator that yields inside it and is not read to its end"
+        f"{title} was entered in one task and is left in another: fixtures of pytest-asyncio can "
+        "cause this (use anyio's fixtures), as can asyncio.wait_for before Python 3.12 (use "
+        "timeout=), or an unfinished generator that yields inside the block (close it with "
+        "contextlib.aclosing)"
     )
 
 

@@ -119,7 +119,7 @@ class AuditTrail:
             self._append(_file_of(record), line)
         except OSError as error:
             if not self._is_failing:
-                log.error("the audit trail in %s loses records: %s", self._directory, error)
+                log.error("audit records are lost: cannot write to %s: %s", self._directory, error)
             self._is_failing = True
         else:
             self._is_failing = False

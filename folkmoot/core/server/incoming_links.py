@@ -254,7 +254,7 @@ class IncomingLinks:
         self._awaiting_hello.append(member)
         if link.identity is not None and not link.identity.startswith(NODE):
             if self._should_log(link.identity, member.since):
-                why = f"it came as {link.identity} to the members' address"
+                why = f"{link.identity} used a client certificate on the peer address"
                 self._log.add(f"closing the link from {link.remote}", why, member.since)
             link.close("this address is for members, and the certificate is a client's")
         if len(self.unidentified) > UNIDENTIFIED_MAX:
@@ -306,7 +306,7 @@ class IncomingLinks:
                     victim, most = client, clients.table.origins[connection.origin]
                 continue
             if client.is_greeted:
-                text = "this server is full: a connection without a session gives way to others"
+                text = "this server is full: connections without a session are evicted"
                 clients.table.refuse(connection, Overloaded(text))
             else:
                 clients.table.closed(connection)
@@ -316,7 +316,7 @@ class IncomingLinks:
         if victim is not None:
             text = f"this server is full, and {most} clients come from {victim.connection.origin}"
             clients.table.refuse(
-                victim.connection, Overloaded(f"{text}: this one gives way to another")
+                victim.connection, Overloaded(f"{text}: this connection was evicted")
             )
             self.client_links.pop(victim, None)
         return victim is not None
@@ -421,7 +421,8 @@ class IncomingLinks:
                 break
             excess -= size_bytes
             text = (
-                "this server is full of unfinished frames, and this client's is among the largest"
+                "this server has no more memory for unfinished frames, and this client's frame is "
+                "among the largest: retry, or send less data at once"
             )
             self.replica.table.refuse(client.connection, Overloaded(text))
 

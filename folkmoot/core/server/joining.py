@@ -94,7 +94,7 @@ class _Response:
     @classmethod
     def reject(cls, link: Link) -> _Response:
         """Close an incoming connection, because this server is not a member yet."""
-        link.close("it is about to join")
+        link.close("this server has not joined the cluster yet")
         return cls()
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
@@ -135,14 +135,14 @@ class _GreetingListener:
 
     def close(self) -> None:
         if self._link is not None:
-            self._link.close("it is about to join")
+            self._link.close("this server has not joined the cluster yet")
 
     def on_frames(self, link: Link, frames: list[Frame]) -> None:
         if any(
             kind == FrameType.HELLO and self._is_for_this_server(body) for kind, _, body in frames
         ):
             self.greeted.set()
-        link.close("it is about to join")
+        link.close("this server has not joined the cluster yet")
 
     def _is_for_this_server(self, hello: bytes) -> bool:
         try:

@@ -159,7 +159,9 @@ class Backups:
         if now - self._backups[victim].progressed_at < STALLED_S:
             victim = max(self._backups, key=lambda one: origins[one.origin])
             if origins[victim.origin] <= origins[origin] + 1:
-                raise Overloaded(f"{BACKUPS_MAX} backups are being saved from this server already")
+                raise Overloaded(
+                    f"this server is already saving {BACKUPS_MAX} backups: retry later"
+                )
         self.forget(victim)
 
     def _is_covered(self, index: int) -> bool:
@@ -168,7 +170,8 @@ class Backups:
             return True
         if self._compacting.is_short_of_room:
             raise StorageFull(
-                "the server's disk is too full for the compaction that a backup begins with"
+                "the server's disk is too full for the compaction that a backup needs: free "
+                "some space, or save the backup from another member"
             )
         return False
 
@@ -179,17 +182,19 @@ class Backups:
         backup = self._backups.get(connection)
         if backup is None or backup.reader is None:
             raise BadCommand(
-                "snapshot_read: no backup is open on this connection; one that does not come "
-                f"further for {SILENCE_S:g} s is closed, or {STALLED_S:g} s where others wait"
+                "snapshot_read: no backup is open on this connection; start the backup again. "
+                f"A backup is closed after {SILENCE_S:g} s without progress, or after "
+                f"{STALLED_S:g} s if another backup needs its slot"
             )
         size_of_file = backup.reader.end_of(file_number)
         if not 0 < size_bytes <= min(READ_BYTES_MAX, size_of_file - offset):
             raise BadCommand(
-                f"snapshot_read: {size_bytes} bytes at {offset} of file {file_number}, "
-                f"which has {size_of_file}; 1 to {READ_BYTES_MAX} are allowed"
+                f"snapshot_read: cannot read {size_bytes} bytes at offset {offset} of file "
+                f"{file_number}, which has {size_of_file} bytes; sizes of "
+                f"1 to {READ_BYTES_MAX} are allowed"
             )
         if len(backup.reader.waiting) >= READS_MAX:
-            raise Overloaded(f"{READS_MAX} reads of this backup wait already")
+            raise Overloaded(f"this backup has {READS_MAX} pending reads, the limit: wait for one")
         end = file_number, offset + size_bytes
         if end > backup.furthest:
             backup.furthest, backup.progressed_at = end, now

@@ -94,5 +94,5 @@ def check_peer_limits(node_id: NodeId, ours: LimitsConfig, theirs: Mapping[str, 
         own = ", ".join(f"{value}" for value, _ in found.values())
         raise RemoteProtocolError(
             f"member {node_id} has {each}, this server {own}: these must be the same on all "
-            "members; start the one that has no data yet with those of the others"
+            "members; start the member that has no data yet with the other members' limits"
         )

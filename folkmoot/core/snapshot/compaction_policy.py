@@ -437,4 +437,4 @@ def decode_members(record: bytes) -> Configuration:
         index, members = unpack(record)
         return Configuration.decode(members, index)
     except (RemoteProtocolError, TypeError, ValueError) as error:
-        raise StorageCorrupt(f"the members in a snapshot: {error}") from error
+        raise StorageCorrupt(f"the snapshot's member list is malformed:  {error}") from error

@@ -84,5 +84,5 @@ def _resource(number: int, data: bytes) -> SurveyedResource:
         if [*map(type, fields[:4])] != [int, str, str, int] or resource_id != number:
             raise ValueError(f"it begins with {fields[:4]!r:.80}")
     except (RemoteProtocolError, TypeError, ValueError) as error:
-        raise StorageCorrupt(f"the record of resource {number} is none: {error}") from error
+        raise StorageCorrupt(f"the record of resource {number} is malformed: {error}") from error
     return SurveyedResource(number, name, type_name, version, 0, len(data))

@@ -97,12 +97,16 @@ def decode_snapshot(frame_type: int, body: bytes) -> SnapshotMessage:
     kind, types = _FIELDS[frame_type]
     fields: object = unpack(body)
     if type(fields) is not list or [*map(type, fields)] != [*types]:
-        raise RemoteProtocolError(f"{kind.__name__} of {len(body)} bytes has other fields")
+        raise RemoteProtocolError(f"{kind.__name__} frame of {len(body)} bytes has invalid fields")
     if any(type(field) is int and field < 0 for field in fields):
-        raise RemoteProtocolError(f"{kind.__name__} with a negative number")
+        raise RemoteProtocolError(f"{kind.__name__} frame contains a negative number")
     message: SnapshotMessage = kind(*fields)
     if type(message) is Ask and message.size_bytes > CHUNK_BYTES:
-        raise RemoteProtocolError(f"ask for {message.size_bytes} bytes, at most {CHUNK_BYTES}")
+        raise RemoteProtocolError(
+            f"Ask frame requests {message.size_bytes} bytes; the limit is {CHUNK_BYTES}"
+        )
     if type(message) is Offer and len(message.table) > TABLE_BYTES_MAX:
-        raise RemoteProtocolError(f"offer with a table of {len(message.table)} bytes")
+        raise RemoteProtocolError(
+            f"Offer frame has a table of {len(message.table)} bytes; the limit is {TABLE_BYTES_MAX}"
+        )
     return message

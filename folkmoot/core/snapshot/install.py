@@ -170,7 +170,10 @@ class SnapshotInstall:
         """Return the snapshot's members. Raises StorageCorrupt if it differs from the offer."""
         point = self._point
         if (state.index, state.time) != (point.index, point.log_time):
-            raise StorageCorrupt(f"a state of entry {state.index} at {state.time}, not of {point}")
+            raise StorageCorrupt(
+                f"it holds a state of entry {state.index} at log time {state.time}, "
+                f"but the leader offered {point}"
+            )
         return decode_members(source.configuration)
 
     def _restore(self) -> str | None:
@@ -196,7 +199,7 @@ class SnapshotInstall:
             index = self._point.index
             self._clear()
             self._receiver.damaged()
-            return f"the snapshot up to {index} that was received is damaged: {error}"
+            return f"the received snapshot up to entry {index} is damaged: {error}"
         except (MemoryError, MachineFault) as error:
             # A single step can exhaust the memory between two checks. The current state is intact.
             if not any(isinstance(one, MemoryError) for one in (error, error.__cause__)):

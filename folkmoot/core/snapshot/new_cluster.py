@@ -86,7 +86,10 @@ def beginning(
     """
     point = table.point
     if (state.index, state.time) != (point.index, point.log_time):
-        raise StorageCorrupt(f"a backup of {point} holds a state of {state.index}, {state.time}")
+        raise StorageCorrupt(
+            f"the backup is labelled {point}, but holds a state of entry {state.index} at log "
+            f"time {state.time}: restore another backup"
+        )
     assert 1 <= bump <= BUMP_MAX, f"a bump of {bump}"
     first = LogPoint(point.index + bump, point.term, point.log_time)
     epoch = table.epoch + 1

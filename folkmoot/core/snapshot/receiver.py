@@ -153,7 +153,7 @@ class SnapshotReceiver:
             return
         if len(chunk.data) != size_bytes:
             raise RemoteProtocolError(
-                f"chunk of {len(chunk.data)} bytes at {place}, {size_bytes} were asked for"
+                f"the snapshot chunk at {place} has {len(chunk.data)} bytes; expected {size_bytes}"
             )
         self._arrived[place] = chunk.data
         self._log_end = self._raft.last_index
@@ -364,7 +364,7 @@ class SnapshotReceiver:
             del self._requested[place]
             number, offset = place
             assert offset == self._written[number], (
-                f"{place} written behind {self._written[number]}"
+                f"chunk {place} does not start at offset {self._written[number]}"
             )
             self._set_written(number, offset + len(data))
             self._writing += 1

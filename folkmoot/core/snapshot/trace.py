@@ -80,7 +80,7 @@ class SnapshotOvertaken(TraceEvent):
     def __str__(self) -> str:
         return (
             f"member {self.member} had {self.received_bytes} of {self.size_bytes} bytes of the "
-            "snapshot when the log behind it was trimmed for lack of disk space. It is sent a "
+            "snapshot when the log after it was trimmed for lack of disk space. It is sent a "
             "newer one at full speed. If this repeats, free some space on this server's disk"
         )
 

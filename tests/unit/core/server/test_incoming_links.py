@@ -86,7 +86,7 @@ def test_a_connection_without_a_session_gives_way_and_hears_why() -> None:
     desk.open_session(2)
     newcomer = desk.come()
     assert not newcomer.closed
-    assert "gives way" in idle.reason
+    assert "are evicted" in idle.reason
     assert b"overloaded" in idle.writes[-1]
 
 

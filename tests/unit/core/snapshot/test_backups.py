@@ -259,7 +259,7 @@ def test_so_many_at_once_and_no_more() -> None:
     code, text = operators[-1].ask("snapshot_begin", index)
     assert (code, text) == (
         "overloaded",
-        f"{BACKUPS_MAX} backups are being saved from this server already",
+        f"this server is already saving {BACKUPS_MAX} backups: retry later",
     )
     operators[0].clients.table.closed(operators[0].connection)
     operators[-1].begin(index)
@@ -345,7 +345,7 @@ def test_one_whose_connection_goes_while_it_is_opened_is_closed() -> None:
         ([0, 0], "takes a file's number, an offset, a size in bytes"),
         ([0, 0, "10"], "takes a file's number"),
         ([0, -1, 10], "takes a file's number"),
-        ([0, 0, 0], "0 bytes at 0 of file 0"),
+        ([0, 0, 0], "0 bytes at offset 0 of file 0"),
         ([0, 0, READ_BYTES_MAX + 1], f"1 to {READ_BYTES_MAX} are allowed"),
         ([0, 1 << 40, 1], "of file 0"),
         ([99, 0, 1], "of file 99"),
@@ -370,7 +370,7 @@ def test_reads_that_wait_are_limited() -> None:
     numbers = [operator.send("snapshot_read", 0, 0, 1) for _ in range(READS_MAX + 1)]
     assert operator.answer(numbers[-1]) == (
         "overloaded",
-        f"{READS_MAX} reads of this backup wait already",
+        f"this backup has {READS_MAX} pending reads, the limit: wait for one",
     )
     world.run(0.5)
     assert all(operator.answer(number) is not None for number in numbers)

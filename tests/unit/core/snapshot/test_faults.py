@@ -248,7 +248,7 @@ def test_a_snapshot_for_which_there_is_no_room_is_not_begun() -> None:
     follower.files.capacity_bytes = used_bytes(follower) + 5000
     world.run(25)
     assert not recorder.sent_bytes()
-    assert "are free here" in follower.events(SnapshotDelayed)[0].why
+    assert "are free beyond" in follower.events(SnapshotDelayed)[0].why
     assert len(follower.events(SnapshotDelayed)) in (2, 3)
     follower.files.capacity_bytes = None
     world.settle()
