@@ -2,8 +2,8 @@
 
 Pure: no I/O, no clock, no randomness. A client identifies each waiting request by a number. The
 requests of a choice carry the choice's number in their upper bits, so machines need no extra state
-for it. The session remembers which choices are decided (`core/state/applying/context.py`) until the client
-has withdrawn their other requests:
+for it. The session remembers which choices are decided (`core/state/applying/context.py`)
+until the client has withdrawn their other requests:
 
     1. Request 1<<32 | 7 waits for lock A, and request 1<<32 | 8 waits for latch B.
     2. A is released and granted to the session, which decides choice 1.

@@ -101,7 +101,7 @@ class Applier:
                     self._comparison.take()
                 is_due = compacting.applied(size_bytes)
                 if is_due or state.has_earlier_deadline or self._maintenance.awaits_deadline:
-                    self._timer.look()
+                    self._timer.request()
             local.raft.applied(state.index)
 
     def _prepare_compaction(self, batch: Batch, ends_at: float) -> bool:
@@ -111,7 +111,7 @@ class Applier:
         """
         if self._compacting.is_due:
             self._compacting.maybe_start()
-            self._timer.look()
+            self._timer.request()
         if not self._compacting.is_slicing:
             return True
         return self._local.multiplexer.save_before(batch, lambda: self._local.clock() >= ends_at)
@@ -133,7 +133,7 @@ class Applier:
             self._access_control.applied(applied.audited)
         for results in applied.results:
             if results.untaken is not None:
-                self._timer.look()
+                self._timer.request()
                 self._router.forget(results.session_id)
                 if results.untaken is Untaken.FULL:
                     outstanding.hold(results.session_id, now)
@@ -156,7 +156,7 @@ class Applier:
             self._router.forget(ended.session_id)
             sessions.session_ended(ended)
         if applied.opened or applied.ended:
-            self._timer.look()
+            self._timer.request()
         if applied.ended or applied.leases_ended or applied.resyncs or applied.flooded:
             self._count_losses(applied)
         if applied.dropped or self._drop_log.unreported:

@@ -19,9 +19,9 @@ class MaintenanceTimer:
         polled after every input.
         """
         self.was_requested = False
-        """Whether `look` was called since this turn's maintenance began."""
+        """Whether `request` was called since this turn's maintenance began."""
 
-    def look(self) -> None:
+    def request(self) -> None:
         """Request maintenance in the next turn. A caller outside a turn must also wake the loop."""
         self.due_at = self.poll_at = -math.inf
         self.was_requested = True

@@ -423,7 +423,7 @@ class Replica:
             self.snapshots.heard(sender, frame_type, body, now)
         else:
             raise RemoteProtocolError(f"frame type {frame_type} is unknown in the peer protocol")
-        self.timer.look()
+        self.timer.request()
 
     def peer_up(self, node_id: NodeId, announced: Mapping[str, Any]) -> None:
         """Handle a new link to a member. Groups forwarded over the previous link may be lost.
@@ -437,14 +437,14 @@ class Replica:
         self.space.cluster.peer_up(node_id, level_of(announced.get("types", {}), PROGRAM))
         if self.peer_handshake.members() != self.raft.configuration.members:
             self.client_handshake.members_changed()
-        self.timer.look()
+        self.timer.request()
 
     def peer_down(self, node_id: NodeId) -> None:
         """Handle the loss of the link to a member."""
         self.member_types.left(node_id)
         self.peer_handshake.lost(node_id)
         self.space.cluster.peer_down(node_id)
-        self.timer.look()
+        self.timer.request()
 
     def durable(self, number: int, now: float) -> None:
         """Record that all writes up to write number `number` are on disk."""
@@ -533,7 +533,7 @@ class Replica:
             if self.on_applied is not None:
                 self.on_applied()
             if self.maintenance.awaits_leader_ready and self.raft.is_leader_ready:
-                self.timer.look()  # this leader can now propose the waiting commands
+                self.timer.request()  # this leader can now propose the waiting commands
         if answers.ready or answers.unflushed or (reads.count and reads.may_be_due):
             answers.turn()
 
@@ -579,7 +579,7 @@ class Replica:
             batches = self.storage.read(read.first_index, read.bytes_max)
             self.raft.log_read(read.peer, batches)
             if batches:
-                self.timer.look()  # send them in the next turn, without waiting for a heartbeat
+                self.timer.request()  # send them in the next turn, without waiting for a heartbeat
         for state in ready.reads:
             self.reads.confirmed(state.token, state.index)
         for token in ready.reads_lost:
@@ -587,7 +587,7 @@ class Replica:
         for event in ready.trace:
             self.local.trace(event)
             if type(event) is not Committed:
-                self.timer.look()
+                self.timer.request()
 
     def post(self, node_id: NodeId, frame: bytes) -> None:
         """Queue a frame for another member. The frames of one turn are sent together."""
@@ -613,7 +613,7 @@ class Replica:
         self.client_handshake.leader_changed()
         if not self.findings.is_quiet:
             self.findings.leader_changed()
-            self.timer.look()
+            self.timer.request()
 
     def add_connection(self, connection: ClientConnection) -> None:
         """Register a client connection, which must send HELLO within `hello_timeout_s`."""

@@ -115,7 +115,7 @@ class SpaceMonitor:
         if append.prev_index > self._local.raft.last_index:
             return append  # Raft rejects it, and tells the leader where to continue
         self.measure(now)
-        self._timer.look()
+        self._timer.request()
         self._unmeasured_bytes -= cost_bytes
         count = self._count_fitting(append, now)
         if count == len(append.batches):
@@ -162,7 +162,7 @@ class SpaceMonitor:
             # Request maintenance only on a change. It retries the leader's own entries, so
             # requesting it after every refusal would make the loop spin.
             if self.is_low != was_low:
-                self._timer.look()
+                self._timer.request()
             if (shortage := self.cluster.shortage_for(size_bytes)) is not None:
                 self._unmeasured_bytes -= cost_bytes
                 return shortage

@@ -375,7 +375,7 @@ class IncomingLinks:
         self.on_member(met)
         if met.refusal is None:
             member.link.send(replica.peer_handshake.welcome())
-            if "receipts" in met.told:
+            if "receipts" in met.details:
                 member.receipt_at = now + RECEIPT_S
         else:
             self._refuse_member(member, met.refusal, now)

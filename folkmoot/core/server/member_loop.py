@@ -38,7 +38,7 @@ class MemberLoop:
             replica.durable(number, now)
         if self._housekeeper.done:
             self._housekeeper.take_done()
-            replica.timer.look()
+            replica.timer.request()
         while self.link_changes:
             node_id, greeting = self.link_changes.pop(0)
             if greeting is None:
@@ -81,7 +81,7 @@ class MemberLoop:
 
     def _begin_upkeep(self) -> None:
         self.replica.compacting.finish_due()
-        self.replica.timer.look()
+        self.replica.timer.request()
         self._housekeeper.is_hurried = True
 
     def may_stop(self, now: float) -> bool:

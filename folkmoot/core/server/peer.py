@@ -189,10 +189,10 @@ class PeerLink:
             self.refused = str(error)
             raise RemoteProtocolError(self.refused) from error
         self.refused, self._reached_wrong_server, self._preferred = "", False, self.address
-        self.sends_receipts = "receipts" in met.told
+        self.sends_receipts = "receipts" in met.details
         if met.is_up and not self.up:
             self.up = True
-            self.owner.on_change(self.node_id, met.told)
+            self.owner.on_change(self.node_id, met.details)
         else:
             self.owner.wake()
         self._mark_working()

@@ -3,7 +3,7 @@
 Pure: no I/O, no clock, no randomness.
 
 `core/replica/serving/clients.py` passes in the requests, and `Snapshots` drives the timers. The
-client writes the backup file, whose format is defined in `storage/backup_file.py`.
+client writes the backup file, whose format is defined in `storage/backups/backup_file.py`.
 
     snapshot_begin  index               polled until it returns "ready" and the table of files
     snapshot_read   file, offset, size  returns those bytes once a storage job has read them

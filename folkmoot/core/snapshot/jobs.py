@@ -3,7 +3,7 @@
 Pure: no I/O, no clock, no randomness of its own. A job only calls the store that it is given.
 
 Each job waits for the disk, so the server's loop posts it and `core/server/housekeeper.py` runs it.
-A compaction is not a job, because it takes many steps (core/storage/compaction.py).
+A compaction is not a job, because it takes many steps (core/storage/snapshots/compaction.py).
 """
 
 from __future__ import annotations

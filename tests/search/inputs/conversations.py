@@ -166,7 +166,7 @@ def member_handshake(data: bytes) -> None:
         if frame_type == FrameType.HELLO:
             replica.peer_handshake.heard_hello(body)
         elif (met := replica.peer_handshake.heard_welcome(SENDER, "", body)).is_up:
-            replica.peer_up(SENDER, met.told)
+            replica.peer_up(SENDER, met.details)
         world.run(0.03)
 
 

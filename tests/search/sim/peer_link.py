@@ -162,7 +162,7 @@ class PeerLink:
         if not met.is_up:
             return None
         source.world.checks.met(source, target)
-        return met.told
+        return met.details
 
     # -- receiving -----------------------------------------------------------------------------
 

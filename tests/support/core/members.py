@@ -202,7 +202,7 @@ class OneMember:
         if isinstance(met, Exception):
             self.refusals.append(met)
         elif met.is_up:
-            self.loop.link_changes.append((met.node_id, met.told))
+            self.loop.link_changes.append((met.node_id, met.details))
 
     def turn(self) -> None:
         self.loop.turn(self.world.now)

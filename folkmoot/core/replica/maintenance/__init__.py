@@ -2,7 +2,7 @@
 
 To keep ordinary turns cheap, `Maintenance` runs its tasks only in turns in which one is due. Each
 task reports its next deadline. Code that creates work for a task before that deadline must call
-`MaintenanceTimer.look`. A maintenance turn calls `Maintenance.before`, routes and applies
+`MaintenanceTimer.request`. A maintenance turn calls `Maintenance.before`, routes and applies
 commands as usual, and then calls `Maintenance.after`, which sets the timer.
 
 Start with `scheduler.py`, then read the tasks:

@@ -3,7 +3,7 @@
 Pure: no I/O, no clock, no randomness.
 
 Ordinary turns skip all of this. Each task reports its next deadline, and none is polled before the
-earliest one. A rare event that may create work calls `MaintenanceTimer.look`: a new leader, a
+earliest one. A rare event that may create work calls `MaintenanceTimer.request`: a new leader, a
 session that opens or ends, a finished disk job, or an unusual frame.
 """
 
@@ -27,7 +27,7 @@ from folkmoot.core.state.apply_results import Applied
 class Maintenance:
     """The periodic work of one server.
 
-    - No task is due before the timer's `due_at`, unless `look` was called since.
+    - No task is due before the timer's `due_at`, unless `request` was called since.
     """
 
     def __init__(
@@ -86,7 +86,7 @@ class Maintenance:
         """Handle the machine faults and fault reports of an applied batch."""
         self._faults.compare(applied)
         self._storage.hold_compaction()
-        self._timer.look()
+        self._timer.request()
 
     @property
     def _is_waiting(self) -> bool:

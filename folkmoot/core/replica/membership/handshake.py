@@ -58,7 +58,7 @@ class Met:
     """Whether the link may carry other frames. While either side is still bootstrapping it may not,
     and the handshake is repeated whenever one of them makes progress.
     """
-    told: Mapping[str, Any]
+    details: Mapping[str, Any]
     """All details that the member sent in its HELLO or WELCOME."""
     refusal: FolkmootError | None = None
     """The error to close the link with, if the sender was trying to reach a different member.
@@ -259,7 +259,7 @@ class PeerHandshake:
     def _record(self, met: Met) -> Met:
         if met.is_up:
             self.announced[met.node_id] = met.info
-            timeout_ms = met.told.get("election_timeout_ms")
+            timeout_ms = met.details.get("election_timeout_ms")
             if type(timeout_ms) is int:
                 self._local.raft.state.timeouts[met.node_id] = timeout_ms / 1000
         return met

@@ -79,7 +79,7 @@ class Clients:
                 if not connection.greeted and frame_type != FrameType.HELLO:
                     raise RemoteProtocolError(f"{FrameType(frame_type).name} before HELLO")
                 if frame_type not in _ORDINARY:
-                    self._timer.look()
+                    self._timer.request()
                 handler(connection, body, now)
         except FolkmootError as error:
             self.table.refuse(connection, error)

@@ -298,7 +298,7 @@ def test_so_it_is_after_a_compaction_that_has_spared_the_files_on_offer() -> Non
     world.run(1)
     index = leader.replica.multiplexer.index
     leader.replica.compacting.request(index)
-    leader.replica.timer.look()
+    leader.replica.timer.request()
     world.until(lambda: leader.replica.compacting.index >= index)
     world.until(lambda: follower.events(SnapshotTaken), seconds=20)
 
@@ -338,7 +338,7 @@ def test_the_pause_after_that_ends_only_for_a_smaller_one(is_smaller: bool) -> N
         world.take(f"key {number}")
     world.run(1)
     leader.replica.compacting.request(leader.replica.multiplexer.index)
-    leader.replica.timer.look()
+    leader.replica.timer.request()
     world.run(25)
     assert bool(follower.events(SnapshotTaken)) == is_smaller
     world.until(lambda: follower.events(SnapshotTaken), seconds=30)

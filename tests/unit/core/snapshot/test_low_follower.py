@@ -54,7 +54,7 @@ def compact(world):
     world.settle()
     for one in world.up:
         one.replica.compacting.request(one.replica.multiplexer.index)
-        one.replica.timer.look()
+        one.replica.timer.request()
     world.run(2)
 
 

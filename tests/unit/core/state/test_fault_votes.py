@@ -314,7 +314,7 @@ def test_a_full_disk_does_not_repeat_a_failed_freeze_at_the_same_index():
     world.do([BAD, "add", [1]])
     world.until(world.are_equal)
     follower.replica.compacting.request(follower.replica.multiplexer.index)
-    follower.replica.timer.look()
+    follower.replica.timer.request()
     world.until(lambda: follower.events(NotSaved))
     leave_free(follower, STORAGE.log_room_bytes)
     world.run(3)

@@ -75,7 +75,7 @@ OBSTACLES: dict[str, Callable[[Client], object]] = {
     "an identity": lambda one: setattr(one.connection, "identity", "client:alice"),
     "no HELLO": lambda one: setattr(one.connection, "greeted", False),
     "a closed connection": lambda one: one.clients.table.closed(one.connection),
-    "maintenance": lambda one: one.world[1].replica.timer.look(),
+    "maintenance": lambda one: one.world[1].replica.timer.request(),
     "a new term": lambda one: setattr(one.world[1].replica.raft.state, "applied_index", 0),
 }
 
