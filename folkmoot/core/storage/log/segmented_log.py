@@ -181,7 +181,7 @@ class SegmentedLog:
         """
         if self.active.firsts:
             short_bytes = max(3 * self.active.end, SHORT_BYTES, self.next.allocated_bytes)
-            self._seal(min(short_bytes, self._config.segment_bytes) if is_routine else 0)
+            self._seal(min(short_bytes, self._config.segment_bytes) if is_routine else None)
 
     @property
     def can_rewrite_active(self) -> bool:
@@ -214,7 +214,7 @@ class SegmentedLog:
         if old.firsts:
             self.roll()
         else:
-            self._start_segment(self.manifest, self.segments[:-1], 0)
+            self._start_segment(self.manifest, self.segments[:-1], None)
             self._remove([old])
 
     def truncate_after(self, index: int) -> None:
@@ -235,7 +235,7 @@ class SegmentedLog:
         if self.active not in dropped:
             self._sync_active()
         self._dirty = False
-        self._start_segment(self.manifest, keep, 0)
+        self._start_segment(self.manifest, keep, None)
         self._remove(dropped)
         if keep:
             self._shear(keep[-1])
@@ -261,7 +261,7 @@ class SegmentedLog:
         """Drop everything, and go on behind the start point of `manifest`, which says why."""
         dropped = self.segments
         self._dirty = False
-        self._start_segment(manifest, (), 0)
+        self._start_segment(manifest, (), None)
         self.durable_index = manifest.start.index
         self._remove(dropped)
 
@@ -270,7 +270,7 @@ class SegmentedLog:
         replace_manifest(self._files, replacement)
         self.manifest = replacement
 
-    def _seal(self, capacity: int) -> None:
+    def _seal(self, capacity: int | None) -> None:
         """Make the active segment durable in full, which is what sealed means; start the next."""
         self._sync_active()
         self.durable_index = self.last_index
@@ -278,10 +278,12 @@ class SegmentedLog:
         self._start_segment(self.manifest, self.segments, capacity)
         self._shear(old)
 
-    def _start_segment(self, manifest: Manifest, keep: Sequence[Segment], capacity: int) -> None:
+    def _start_segment(
+        self, manifest: Manifest, keep: Sequence[Segment], capacity: int | None
+    ) -> None:
         """Make `keep`, all sealed, and a new segment the log. `manifest` says all the rest.
 
-        A `capacity` of 0 means `segment_bytes`.
+        A `capacity` of None means `segment_bytes`.
         """
         previous = keep[-1] if keep else None
         before = previous.point if previous else manifest.start
