@@ -1,6 +1,8 @@
-"""The result of applying a batch: what a server must tell its own clients, as data.
+"""The output of applying a batch, from which a server responds to its connected clients.
 
-Pure: no I/O, no clock, no randomness. Built for every batch alike on every server.
+Pure: no I/O, no clock, no randomness.
+
+Every server builds the same output, whichever clients are connected to it.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from folkmoot.core.state.machine_faults import ResourceFailed
 
 
 class Untaken(Enum):
-    """Why commands were not counted, so that they keep their sequences and are to come again."""
+    """Why commands were deferred. They keep their sequence numbers, and are resent."""
 
     EARLY = "others must come before them"
     FULL = "the session has to acknowledge answers first"
@@ -29,35 +31,35 @@ class Untaken(Enum):
 
 @lazy_attrs.define
 class Results:
-    """Answers to consecutive commands of one session: what a RESULTS frame says.
+    """The results of consecutive commands of one session, as sent in a RESULTS frame.
 
-    A session keeps these very objects until they are acknowledged: they are never changed.
+    The session caches this same object until it is acknowledged, so it must not be modified.
     """
 
     session_id: int
     first_sequence: int
     index: int
-    """The index of the last of them."""
+    """The log index of the last command."""
     values: list[Any]
     errors: list[list[Any]] | None
-    """[[offset into values, code, message, data], ...] in order of offset; None where all went
-    well.
-    """
+    """[offset into `values`, code, message, data] per failed command, in order; None if none."""
     size_bytes: int = 0
-    """About what the answers take while they are kept; a part says what the whole takes."""
+    """The approximate size while cached. A slice made by `part` reports the size of the whole."""
     untaken: Untaken | None = None
-    """None: these are answers. Else they are not told. Never read off a code, which a machine's
-    own error may have, too.
+    """Why the commands were deferred, or None if these are results for the client.
+
+    This cannot be inferred from an error code, because a machine's own error may use that code.
     """
 
     @property
     def last_sequence(self) -> int:
-        """The sequence of the last of them."""
+        """The sequence number of the last command."""
         return self.first_sequence + len(self.values) - 1
 
     def part(self, first: int, last: int) -> Results:
-        """Cut out the answers to the sequences `first` to `last`, as many as are here. It costs no
-        more than what it cuts out.
+        """Return the available results for the sequence numbers `first` to `last`, inclusive.
+
+        The cost is proportional to the size of the slice.
         """
         begin = max(first - self.first_sequence, 0)
         end = min(last - self.first_sequence + 1, len(self.values))
@@ -79,18 +81,18 @@ class Results:
 
 @lazy_attrs.define
 class Opened:
-    """An OPEN_SESSION was applied: a session for the client that knows the secret, or a refusal."""
+    """The outcome of an OPEN_SESSION entry. `secret_hash` identifies the requesting client."""
 
     secret_hash: bytes
     session_id: int
     timeout_ms: int
     refused: list[Any] | None
-    """Why there is no session: [code, message, data]; then the id is 0."""
+    """The error as [code, message, data] if the request was refused. `session_id` is then 0."""
 
 
 @lazy_attrs.define
 class Kept:
-    """A keep-alive of a living session was applied."""
+    """Confirmation that a keep-alive has renewed a live session."""
 
     session_id: int
     number: int
@@ -99,8 +101,11 @@ class Kept:
 
 @lazy_attrs.define
 class Ended:
-    """A session is no more: expired, closed, restored (the cluster was made anew of a backup), or
-    unknown where it was gone when it spoke."""
+    """Notice that a session has ended.
+
+    Reasons include "expired", "closed", "restored" (the cluster was restored from a backup) and
+    "unknown" (an entry named a session that no longer exists).
+    """
 
     session_id: int
     reason: str
@@ -114,7 +119,7 @@ class Found:
     node_id: int
     faults: list[Fault]
     unsaved: list[int]
-    """Resources whose machine could not say there what its state is: all members try it now."""
+    """Resources that the member could not serialize. All members try them at this entry."""
 
 
 @lazy_attrs.frozen
@@ -138,20 +143,20 @@ class Applied:
     """The results and events of a batch, which a server passes on to its own clients."""
 
     results: list[Results] = attrs.field(factory=list)
-    """In order of the entries; cached answers too."""
+    """Command results in log order, including cached results for duplicates."""
     opened: list[Opened] = attrs.field(factory=list)
     kept: list[Kept] = attrs.field(factory=list)
     ended: list[Ended] = attrs.field(factory=list)
     leases_ended: list[Ended] = attrs.field(factory=list)
     dirty: dict[int, None] = attrs.field(factory=dict)
-    """Living sessions with new events, in the order in which they got the first one."""
+    """The IDs of live sessions with new events, in the order of their first new event."""
     failed: list[ResourceFailed] = attrs.field(factory=list)
-    """Resources that have broken."""
+    """The resources that broke in this batch."""
     found: list[Found] = attrs.field(factory=list)
     audited: list[Audited] = attrs.field(factory=list)
     flooded: Flooded | None = None
-    """Of the first resource whose events were left out."""
+    """A warning about the first resource whose events this batch omitted, if any."""
     resyncs: int = 0
-    """How often a session was told that it has missed events of a resource."""
+    """The number of `resync` events that this batch published."""
     dropped: list[str] = attrs.field(factory=list)
     """A queue's name for each dead letter that it has deleted."""

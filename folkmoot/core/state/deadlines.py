@@ -1,19 +1,20 @@
-"""The deadlines that machines have set, earliest first.
+"""The deadlines that machines have set, ordered by time.
 
-Pure: no I/O, no clock, no randomness. Log time comes in as a number; nothing here knows a timer.
-What is due fires at the start of a batch (core/state/applying/entry_frame.py), and a server asks
-for the earliest to know when a Tick is due.
+Pure: no I/O, no clock, no randomness.
 
-`_times` is the truth; beside it stands the same in the order in which it fires, roughly: cut into
-short buckets, each of which is sorted only when its time has come. Most deadlines never fire, as
-they are moved or cleared before: to keep them all sorted made a `set` with a time to live dear.
-What was moved or cleared leaves nothing behind that would have to be swept up one day.
+There are no timers here. Due deadlines fire at the start of a batch
+(core/state/applying/entry_frame.py), and the leader uses the earliest one to schedule a Tick.
 
-Wall-clock deadlines are stored as WALL + Unix time, so they sort behind all log times. They are
+`_times` is the authoritative table. An index divides the deadlines into small buckets by time, and
+a bucket is sorted only when needed. Most deadlines are moved or cleared before they fire, so
+keeping them fully sorted would make writes with a TTL needlessly expensive. Moving or clearing a
+deadline removes it from its bucket at once, so no later sweep is needed.
+
+Wall-clock deadlines are stored as `WALL` + Unix time, so they sort after all log times. They are
 compared with log time + `unix_offset`, and need no update when the offset changes.
 
-A resource has at most `_SHARED_MAX` deadlines among those of the others. The rest go to an
-`_Overflow` of its own, which can be dropped without visiting them.
+A resource has at most `_SHARED_MAX` deadlines in the shared index. The rest go to its own
+`_Overflow`, which can be dropped without visiting them.
 """
 
 # ruff: noqa: SLF001 - a table reads its overflows
@@ -28,15 +29,15 @@ from folkmoot.core.util.disposal import Pieces
 from folkmoot.core.util.sharded_dict import PLAIN_MAX, sharded
 
 TIME_MAX = (1 << 63) - 1
-"""Log times end here, in some 292 million years: a later deadline is set to this one."""
+"""The greatest log time, about 292 million years. Later deadlines are clamped to it."""
 WALL = TIME_MAX + 1
 """The Unix epoch on the scale of wall-clock deadlines."""
 _MANY = 8
-"""A resource with more than an eighth of all deadlines is dropped by looking at all of them."""
+"""`drop` rebuilds the index if it removes more than 1/_MANY as many deadlines as remain."""
 _SHARED_MAX = 20_000
 _BUCKET_MAX = 160
 _BUCKET_MIN = 40
-"""A bucket that falls below it joins a neighbour."""
+"""A bucket that shrinks below this size is merged with a neighbour."""
 
 Due = tuple[int, int, str]
 """(time in ms, resource id, key): also the order in which deadlines fire."""
@@ -49,12 +50,12 @@ class WallDeadline(int):
 
 
 class Deadlines:
-    """One deadline per (resource, key).
+    """A table with at most one deadline per (resource, key).
 
-    - `_buckets` have exactly the deadlines of `_times`: bucket `i` those from `_starts[i]` on that
-      lie below `_starts[i + 1]`. The first start lies below all deadlines.
+    - `_buckets` hold exactly the deadlines of `_times`. Bucket `i` covers the range from
+      `_starts[i]` up to but excluding `_starts[i + 1]`. The first start precedes all deadlines.
     - A bucket has at most `_BUCKET_MAX` deadlines, and is not empty unless it is the only one.
-    - `_early` is a heap of all that is in the first bucket, and of some that was; or it is empty.
+    - `_early` is either empty, or a heap of the whole first bucket plus some removed deadlines.
     - An overflow is not empty, and has no key that is in `_times`.
     """
 
@@ -73,16 +74,17 @@ class Deadlines:
 
     def __init__(self) -> None:
         self.is_earlier = False
-        """One may be due before what `next` has said last: it was set since, or was left when those
-        fired that were due. Who asks sets it back.
+        """Whether the server must call `next` again, because a deadline may be due sooner.
+
+        Either an earlier one was set, or due ones may be left over. The multiplexer resets it.
         """
         self._next = TIME_MAX + 1
         self._times: dict[int, MutableMapping[str, int]] = {}
         self._overflows: dict[int, _Overflow] = {}
         self.count_all = 0
-        """How many there are."""
+        """The number of deadlines, including those in overflows."""
         self.unix_offset = 0
-        """Unix time less log time, in ms."""
+        """Unix time minus log time, in ms."""
         self.may_have_wall = False
         """False only if there is no wall-clock deadline."""
         self._begin()
@@ -96,14 +98,14 @@ class Deadlines:
         return self.count_all
 
     def set(self, resource_id: int, key: str, time: int) -> None:
-        """Set or move the deadline of a key. A time out of range is brought into it."""
+        """Set or move a key's deadline. A log time is clamped to the range 0 to `TIME_MAX`."""
         kind = type(time)
         if (kind is not int and kind is not WallDeadline) or type(key) is not str:
             raise TypeError(
                 f"deadline {key!r} at {time!r}: a key is a str, a time an int of milliseconds"
             )
         if not key.isascii():
-            key.encode()  # fails here for what no compaction could save
+            key.encode()  # fail now for a key that a snapshot could not encode
         if kind is WallDeadline:
             time, self.may_have_wall = int(time), True
             self.is_earlier |= time - WALL - self.unix_offset < self._next
@@ -129,7 +131,7 @@ class Deadlines:
         self._add((time, resource_id, key))
 
     def _set_in_overflow(self, resource_id: int, key: str, time: int) -> bool:
-        """Return False if the resource needs no overflow."""
+        """Set a deadline in the resource's overflow, or return False if it needs none."""
         overflow = self._overflows.get(resource_id)
         if overflow is None:
             if len(self._times.get(resource_id, ())) < _SHARED_MAX:
@@ -237,11 +239,10 @@ class Deadlines:
         return found
 
     def due(self, time: int, most: int) -> list[Due]:
-        """Return what is due at log time `time`, the first `most` in order, to be claimed one by
-        one.
+        """Return up to `most` deadlines that are due at log time `time`, in firing order.
 
-        What is set while these fire, even if it is due at once, is not among them: a machine that
-        always sets its deadline anew cannot keep the batch from going on.
+        The caller must `claim` each before firing it. Deadlines set in the meantime are not in the
+        list, so a machine that keeps setting a due deadline cannot stall the batch.
         """
         first = self.next()
         if first is None or first > time:
@@ -253,7 +254,7 @@ class Deadlines:
         return found[:most]
 
     def claim(self, item: Due) -> bool:
-        """Remove the deadline and say True, unless it was moved or cleared since `due`."""
+        """Remove a due deadline and return True, unless it was moved or cleared since `due`."""
         if self.get(item[1], item[2]) != item[0]:
             return False
         self.clear(item[1], item[2])
@@ -303,7 +304,7 @@ class Deadlines:
                 self._cut(at)
 
     def _remove_all(self, resource_id: int) -> None:
-        """Remove a resource's deadlines by looking at all that there are: 0.1 us each."""
+        """Remove a resource's deadlines by scanning all buckets, at about 0.1 µs per deadline."""
         before = zip(self._starts, self._buckets, strict=True)
         self._begin()
         for start, bucket in before:
@@ -315,7 +316,7 @@ class Deadlines:
                 self._buckets.append(left)
 
     def _cut(self, at: int) -> None:
-        """Make two buckets of one."""
+        """Split a bucket in half."""
         rising = sorted(self._buckets[at])
         half = len(rising) // 2
         self._buckets[at : at + 1] = dict.fromkeys(rising[:half]), dict.fromkeys(rising[half:])
@@ -325,7 +326,10 @@ class Deadlines:
 
 
 class _Overflow(Deadlines):
-    """Further deadlines of one resource. It caches the earliest, because every batch asks."""
+    """A resource's deadlines beyond `_SHARED_MAX`.
+
+    The earliest is cached, as every batch needs it.
+    """
 
     __slots__ = ("_is_current",)
 

@@ -1,26 +1,29 @@
-"""What has happened to resources lately, for people who ask why a grant was lost.
+"""The recent history of resources, which explains why a grant was lost.
 
-Pure: no I/O, no clock, no randomness. It is NOT replicated state: nothing is decided by it, and no
-snapshot has it. Each server makes it of the entries that it applies, so it begins where a server's
-log did when that was started. `folkmoot/api/explanation.py` puts it into words.
+Pure: no I/O, no clock, no randomness.
 
-A HAPPENING is about a session, where it is not about the resource itself:
+The journal is not replicated state: no decision depends on it, and snapshots omit it. Each server
+builds it from the entries that it applies, so it starts at the snapshot that the server loaded.
+`folkmoot/api/explanation.py` formats it for users.
 
-    granted     it holds from now on
-    released    it has given back what it held
-    lost        it held something as it ended
-    offered     it leaves what it holds to whoever takes it over
-    handed over, took over    it has left what it held to another session; that has it
-    unclaimed   it has taken something over, and no task has asked for it in time
-    asked       it is to give back what it holds
-    taken       its claim was ended, with which it held (token) or waited (token 0)
-    gave up     it has waited for as long as it wanted to
-    left        it has ended against its will, whatever it had here
-    deleted, broken     the resource
+Each note (`Happening`) has a kind, such as::
 
-Why a SESSION was lost, the cluster cannot know alone: it only hears nothing. So the server that had
-its connection says how that ended, and the client, should it come back, what it was like there. As
-LOSS_REPORT both go through the log, to be known to all.
+    granted           the session received a grant
+    released          the session released a grant
+    lost              the session ended while it held a grant
+    offered           the session offered its grants for a handover
+    handed over       the session's grant went to another session
+    took over         the session received a grant in a handover
+    unclaimed         no task acquired a handed-over grant in time
+    asked             the session was asked to release its grant
+    taken             the session's grant, or its wait (token 0), was ended by force
+    gave up           the session's wait timed out
+    left              the session was lost while it had the resource open
+    deleted, broken   the resource itself was deleted, or broke
+
+The log shows only that a lost session fell silent. To explain why, its server reports what happened
+to the connection, and its client reports its own view if it returns. Both reports reach all servers
+as LOSS_REPORT entries.
 """
 
 from __future__ import annotations
@@ -42,74 +45,77 @@ if TYPE_CHECKING:
     from folkmoot.core.state.sessions.table import Session
 
 ROUTINE = frozenset({"granted", "released"})
-"""What a busy lock does a hundred times a second: it is forgotten before anything else."""
+"""The kinds of notes that a busy lock produces constantly. They are discarded first."""
 LOSSES = frozenset({"lost", "taken", "unclaimed"})
-"""How a grant ends against the will of its holder."""
+"""The kinds of notes that record the involuntary end of a grant."""
 DROPPED = "folkmoot.dropped"
 """The note of a queue that has deleted a dead letter. It is counted instead of being kept."""
 NAME_MAX = 100
-"""Happenings that are told of one resource, with what is no routine of those before; up to twice as
-many are kept.
+"""The number of a resource's latest notes that `explain` returns, after older non-routine ones.
+
+Up to twice as many are stored.
 """
 HAPPENINGS_MAX = 50_000
-"""Happenings that are kept: some 10 MB. Those of the resource go first where the last one was
-longest ago.
-"""
+"""The limit on all notes, about 10 MB. The least recently active resource is evicted first."""
 ENDED_MAX = 10_000
-"""Sessions that have ended and are remembered."""
+"""The most ended sessions that the journal remembers."""
 UNTOLD_MAX = 10_000
-"""Resources that closed sessions have left, kept in case a client reports its close as a loss."""
+"""The limit on "left" notes held back in case a closed session is later reported as lost."""
 LEADERS_MAX = 100
 REPORTS_MAX = 8
-"""Reports that are kept of one session."""
+"""The most loss reports stored per session."""
 TEXT_MAX = 200
-"""Characters of what a report says in words."""
+"""The most characters in a loss report's text."""
 CLOSED = "closed"
 OFFERED = "offered"
-"""It had offered what it held to another one, and none came in time."""
+"""Why a session ended: it offered a handover, and no session took over in time."""
 REVOKED = "rights revoked"
-"""An administrator took a right away that it was using."""
+"""Why a session ended: an administrator revoked its token, or a right that it was using."""
 EVICTED = "ended by an operator"
 EXITED = "process exited"
 UNREAD = "unread"
-"""It ended early, as its client did not take its events."""
+"""Why a session ended: its client left too many events or results unacknowledged."""
 BY_CLIENTS = frozenset({STOOD_STILL, UNSERVED})
-"""What clients say: their process stood still for so many ms, or no server answered for so long."""
+"""The causes that a client can report: its process was paused, or no server responded."""
 DISCONNECTED = "disconnected"
 SILENT = "silent"
 BY_SERVERS = frozenset({DISCONNECTED, SILENT})
-"""What servers say: its connection had ended (ms before the session did), or was still there."""
+"""The causes that a server can report: the connection had closed, or was open but silent.
+
+For a closed connection, the duration is the time from its close to the end of the session.
+"""
 
 NOTE_MAX = 500
-"""Characters of what a machine says of a happening."""
+"""The most characters of text in a machine's note."""
 
 Happening = tuple[int, int, str, int, str, int, int, str, str]
-"""Log time (ms), index, what, session, its client's name, token, for how long (ms) it had waited,
-why, and the client that wanted it so, if that is another one.
+"""One note: (log time, index, kind, session, client name, token, wait, reason, initiator).
+
+Times are in ms. The initiator is the client that caused the event, if that is another client.
 """
 
 
 @lazy_attrs.frozen
 class LossReport:
-    """What a server, or its own client, says of a session that has ended against its will."""
+    """An account of why a session was lost, from a server or from the session's client."""
 
     session: int
     server: int
-    """The server's node id; 0: the client says so."""
+    """The reporting server's node ID, or 0 if the client reports."""
     what: str
-    """One of the words above."""
+    """The cause, from `BY_SERVERS` or `BY_CLIENTS`."""
     duration_ms: int
     text: str
-    """In the words of the one who was there: an error, mostly."""
+    """Details from the reporter, usually an error message."""
 
     def as_group(self) -> Group:
-        """Make the entry that tells it to all servers."""
+        """Encode the report as a log entry."""
         fields = (self.session, self.server, self.what, self.duration_ms, self.text[:TEXT_MAX])
         return Group(Kind.LOSS_REPORT, 1, pack(fields))
 
 
 def decode_loss_report(payload: bytes) -> LossReport:
-    """Read what `as_group` made. Raises RemoteProtocolError."""
+    """Decode a LOSS_REPORT payload. Raises RemoteProtocolError if it is malformed."""
     fields = unpack(payload)
     if type(fields) is not list or [*map(type, fields)] != [int, int, str, int, str]:
         raise RemoteProtocolError("a LOSS_REPORT is [session, server, what, ms, text]")
@@ -122,7 +128,7 @@ def decode_loss_report(payload: bytes) -> LossReport:
 
 @lazy_attrs.define
 class EndedSession:
-    """What is remembered of a session. Times are log time in ms."""
+    """The journal's record of an ended session. Times are log time in ms."""
 
     id: int
     secret_hash: bytes
@@ -132,21 +138,21 @@ class EndedSession:
     last_seen: int
     ended_at: int
     why: str
-    """CLOSED by its client, "expired", UNREAD, OFFERED, or "restored" with the cluster."""
+    """Why the session ended, such as `CLOSED`, `UNREAD`, `OFFERED`, "expired" or "restored"."""
     index: int = 0
-    """The entry at which it ended."""
+    """The index of the entry that ended the session."""
     reports: list[LossReport] = attrs.field(factory=list)
     untold: list[tuple[str, Happening]] = attrs.field(factory=list)
-    """What is to be noted of which resource, should it turn out to have been lost."""
+    """(resource name, note) pairs to record if the session turns out to have been lost."""
 
     @property
     def was_lost(self) -> bool:
-        """Whether it ended against its will. A client also closes one that it had to give up."""
+        """Whether the session ended involuntarily, or its client closed it and reported a loss."""
         return self.why != CLOSED or any(report.server == 0 for report in self.reports)
 
     @classmethod
     def of(cls, session: Session, time: int, why: str, index: int) -> EndedSession:
-        """Remember a session that ends now."""
+        """Return the record of a session that is ending."""
         return cls(
             *(session.id, session.secret_hash, session.client_name, session.origin),
             *(session.timeout_ms, session.last_seen, time, why),
@@ -154,8 +160,8 @@ class EndedSession:
         )
 
     def as_data(self, unix: Callable[[int, int], int]) -> list[Any]:
-        """Return it without the secret, and with the times of day."""
-        last_seen = unix(self.last_seen, self.id)  # its id is the entry that opened it
+        """Return the record as plain data, with Unix times and without the secret's hash."""
+        last_seen = unix(self.last_seen, self.id)  # a session's ID is the index that opened it
         reports = [[one.server, one.what, one.duration_ms, one.text] for one in self.reports]
         return [
             *(self.id, self.client_name, self.origin, self.timeout_ms),
@@ -164,30 +170,30 @@ class EndedSession:
 
 
 class Journal:
-    """What one server remembers.
+    """One server's bounded history of resources, ended sessions and leaders.
 
-    - `_count` is the number of all happenings in `_by_name`, where the name comes last to which
-      something has happened last.
+    - `_count` is the number of notes in `_by_name`, which is ordered from the least to the most
+      recently active resource.
     """
 
     def __init__(self) -> None:
         self._since = 0
-        """Log time (ms) from which on it has forgotten no resource."""
+        """The log time (ms) after which no resource's history has been evicted."""
         self._first_offset = 0
         self.ended: dict[int, EndedSession] = {}
         self._leaders: deque[tuple[int, int, int, int]] = deque(maxlen=LEADERS_MAX)
-        """(log time, index, node id, Unix time less log time) of those that began to lead."""
+        """(log time, index, node ID, Unix time minus log time) at the start of recent terms."""
         self._by_name: OrderedDict[str, list[Happening]] = OrderedDict()
         self._count = 0
         self._untold: deque[EndedSession] = deque()
         """A session for each item that was added to its `untold`, oldest first."""
         self.recently_lost: deque[str] = deque(maxlen=NAME_MAX)
-        """The names of the resources with the last losses."""
+        """The names of the resources whose grants were lost most recently."""
         self.dropped: list[str] = []
         """`Applied.dropped` of the current batch."""
 
     def note(self, name: str, happening: Happening) -> None:
-        """Take down what has happened to the resource of that name."""
+        """Add a note to the history of the named resource."""
         if happening[2] == DROPPED:
             self.dropped.append(name)
             return
@@ -210,18 +216,20 @@ class Journal:
             self._since = max(self._since, forgotten[-1][0])
 
     def begin(self, time: int, offset: int) -> None:
-        """Begin with a restored state, of this log time, and with so much less than Unix time."""
+        """Start from a snapshot at log time `time`. `offset` is Unix time minus log time."""
         self._since, self._first_offset = time, offset
 
     def leads(self, time: int, index: int, node_id: int, offset: int) -> None:
-        """Another server, or the same one anew, has begun to lead."""
+        """Record the start of a leader's term."""
         if len(self._leaders) == LEADERS_MAX:
             self._first_offset = self._leaders[0][3]
         self._leaders.append((time, index, node_id, offset))
 
     def unix(self, time: int, index: float = math.inf) -> int:
-        """Return the time of day (ms since the epoch) at a log time, which stands still while there
-        is no leader. So the entries on both sides of an outage have the same: `index` says which.
+        """Convert a log time to Unix time, in ms.
+
+        Log time pauses without a leader, so entries before and after an outage can have the same
+        log time. `index` tells them apart.
         """
         leaders = reversed(self._leaders)
         began = (offset for at, first, _, offset in leaders if (at, first) <= (time, index))
@@ -235,7 +243,7 @@ class Journal:
                 del self.ended[old]
 
     def left(self, name: str, session_id: int, time: int, index: int) -> None:
-        """Note that an ended session has left a resource, once it is known to have been lost."""
+        """Note that an ended session left a resource, or hold the note back if it was not lost."""
         session = self.ended.get(session_id)
         if session is None:
             return
@@ -246,10 +254,10 @@ class Journal:
         session.untold.append((name, happening))
         self._untold.append(session)
         if len(self._untold) > UNTOLD_MAX:
-            del self._untold.popleft().untold[-1:]  # of the oldest session, unless all was told
+            del self._untold.popleft().untold[-1:]  # drop a note of the oldest session, if any
 
     def report(self, report: LossReport) -> None:
-        """Add what somebody says of a session that has ended."""
+        """Attach a loss report to its ended session."""
         session = self.ended.get(report.session)
         if session is not None and len(session.reports) < REPORTS_MAX:
             session.reports.append(report)
@@ -257,9 +265,7 @@ class Journal:
                 self.note(*session.untold.pop())
 
     def explain(self, name: str, *, with_origins: bool = True) -> dict[str, Any]:
-        """Return what there is to tell of a resource, as plain data, oldest first. Times are ms
-        since the epoch.
-        """
+        """Return a resource's history as plain data, oldest first, with Unix times in ms."""
         found = self._by_name.get(name, [])
         happenings = [one for one in found[:-NAME_MAX] if one[2] not in ROUTINE]
         happenings += found[-NAME_MAX:]
@@ -282,7 +288,7 @@ class Journal:
 
 
 def _worth_keeping(old: list[Happening]) -> list[Happening]:
-    """Return at most half of them, in order: the last losses, and then other rare things."""
+    """Select up to `NAME_MAX // 2` non-routine notes, preferring losses and then recent notes."""
     rare = [at for at, one in enumerate(old) if one[2] not in ROUTINE]
     rare.sort(key=lambda at: old[at][2] in LOSSES)
     return [old[at] for at in sorted(rare[-NAME_MAX // 2 :])]

@@ -1,12 +1,10 @@
-"""The contract between a replicated state machine and the multiplexer that drives it.
+"""The base class of replicated state machines, both built-in and custom.
 
-Pure: no I/O, no clock, no randomness. This is what built-in primitives and users' own machines are
-written against.
+Pure: no I/O, no clock, no randomness.
 
-A machine is a plain class. Methods marked `@command` change the state and are reached only through
-the log; methods marked `@query` read it. The first argument after `self` is a context, the others
-are the operation's arguments, which are checked against the method's annotations before it is
-called:
+A machine is a plain class. Methods marked `@command` change the state and are called only through
+the log. Methods marked `@query` read the state. The first argument after `self` is a context. The
+others come from the client, and are checked against the method's annotations::
 
     class Greeter(Machine):
         type_name = "example.greeter"
@@ -26,18 +24,18 @@ called:
         def snapshot(self) -> Any: return self.names
         def restore(self, data: Any) -> None: self.names = list(data)
 
-What a machine may do while it applies: change its own state, return plain data (what msgpack can
-carry; a copy is taken, so it may go on changing what it returned), raise a `CommandError` BEFORE it
-has changed anything, publish events to sessions, set and clear deadlines. What it may not do: read
-clocks, randomness, the environment or the hash order of strings, or do I/O. Whatever else it raises
-is a bug on every replica at once: its resource is broken from that entry on
-(core/state/machine_faults/).
+Every server applies the same commands in the same order (core/state/multiplexer.py), so a machine
+must be deterministic. It must not do I/O, or depend on clocks, randomness, the environment or the
+hash order of strings.
 
-A machine hears of a session first by a command of it, and last by `session_ended`: when the session
-is closed or expires, or when its client closes this resource alone. Between the two the session has
-the resource OPEN. A resource that no session has open and that is `idle` is removed.
+A command may change its machine's state, publish events, and set or clear deadlines. It returns
+plain data that msgpack can encode, which the server copies. To reject a call, it raises
+`CommandError` before changing anything. Any other exception is a bug, and breaks the resource on
+every replica (core/state/machine_faults/).
 
-Who drives it: `core/state/multiplexer.py`, on every server alike, one entry after another.
+A session has the resource *open* from its first successful command until `session_ended`, which is
+called when the session ends or its client closes this resource. A resource is removed when it is
+`idle` and no session has it open.
 """
 
 from __future__ import annotations
@@ -94,7 +92,7 @@ __all__ = [
 ]
 
 ITEM_BYTES = 100
-"""What a key, a message or a job counts for in `stored_bytes` beside its own bytes."""
+"""The overhead that `stored_bytes` adds for each key, message or job."""
 
 
 class Retention(enum.Enum):
@@ -164,24 +162,24 @@ class Machine:
     action: ClassVar[Action] = "write"
     """The permission that commands require, unless they are marked with `needs()`."""
     folkmoot_actions: ClassVar[Mapping[str, str]] = {}
-    """The right that each operation needs, by name. Named so that no user's name collides."""
+    """The right that each operation needs, by name. The prefix avoids clashes in subclasses."""
     commands: Mapping[str, Operation] = {}
-    """By name, like `queries`. A resource's machine has both as its cluster's limits make them."""
+    """The commands by name. On an instance, these and `queries` use the cluster's limits."""
     queries: Mapping[str, Operation] = {}
     settings: ClassVar[Mapping[str, Rule]] = {}
-    """What `configuration` says, read once."""
+    """The validation rule for each setting, derived from `configuration`."""
     folkmoot_settings: ClassVar[Mapping[str, Rule]] = settings
-    """The same, even if a subclass uses the name `settings` for something else."""
+    """The rules of `settings`, available even if a subclass uses that name for something else."""
     folkmoot_setting_rules: ClassVar[Mapping[str, LevelRule]] = {}
     """The settings that need a feature level, as `needs_level` marks commands."""
     folkmoot_shadowed: ClassVar[Mapping[str, Any]] = {}
     """The defaults of the hooks whose names the class uses for something else."""
     folkmoot_shapes: ClassVar[Mapping[str, Sequence[Any]]] = {}
-    """How its commands and settings are called: each member that connects is told."""
+    """The signatures of the commands and settings, which members exchange when they connect."""
     folkmoot_is_configured: bool = False
     """Whether `folkmoot_config()` has replaced the settings that the resource was created with."""
     has_record: bool = True
-    """Whether something of the state is not owed to entries. Found out by `Registry`."""
+    """Whether snapshots must store state beyond retained entries. Set for each subclass."""
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
@@ -514,7 +512,7 @@ class Machine:
 
 @lazy_attrs.frozen
 class Registry:
-    """The machines by type name. Built-ins and users' own take the same road."""
+    """The machine classes by type name. Built-in and custom machines are registered alike."""
 
     machines: Mapping[str, type[Machine]]
     replaced: tuple[str, ...] = ()
@@ -522,13 +520,13 @@ class Registry:
 
     @property
     def levels(self) -> Levels:
-        """What a program with these machines knows (core/protocol/levels.py)."""
+        """The highest supported feature level and machine versions (core/protocol/levels.py)."""
         versions = {name: kind.type_version for name, kind in self.machines.items()}
         return {PROGRAM: PROGRAM_LEVEL, **versions, **{REPLACED + one: 2 for one in self.replaced}}
 
     @classmethod
     def of(cls, kinds: Iterable[type[Machine]]) -> Registry:
-        """Check and register machine classes. Raises UsageError naming class and fault."""
+        """Validate and register machine classes. Raises UsageError for an invalid class."""
         machines: dict[str, type[Machine]] = {}
         replaced = []
         for kind in kinds:
@@ -553,9 +551,7 @@ class Registry:
 
 
 def hooks_of(machine: Machine) -> Machine:
-    """Return the object on which to call a machine's optional hooks
-    (core/state/contract/hooks.py).
-    """
+    """Return the object on which to call a machine's optional hooks (see contract/hooks.py)."""
     return cast("Machine", Unshadowed(machine)) if machine.folkmoot_shadowed else machine
 
 
@@ -598,7 +594,7 @@ _FOREIGN = {
 
 
 def _check_actions(kind: type[Machine]) -> None:
-    """Raise UsageError for an operation of which it is not known who may do it."""
+    """Raise UsageError if an operation requires an unknown right."""
     action: object = kind.action
     if isinstance(action, str | None) and action not in ACTIONS:  # it may be a misspelled right
         loggers.server.warning(
@@ -614,9 +610,7 @@ def _check_actions(kind: type[Machine]) -> None:
 
 
 def _check_retention(kind: type[Machine]) -> None:
-    """Raise UsageError where a class lacks what its retention needs, or has a method that is never
-    called.
-    """
+    """Raise UsageError unless a class defines exactly the methods that suit its retention."""
     if not isinstance(kind.retention, Retention):
         raise UsageError(
             f"{kind.__name__}.retention is {kind.retention!r}; "
@@ -634,5 +628,8 @@ def _check_retention(kind: type[Machine]) -> None:
 
 
 def _defines(kind: type[Machine], method: str) -> bool:
-    """Say whether a class has a method of its own. (Class methods are made anew at each look.)"""
+    """Return whether a class overrides a method of `Machine`.
+
+    Comparing attributes would not work, because each access to a class method makes a new object.
+    """
     return any(method in vars(base) for base in kind.__mro__[: kind.__mro__.index(Machine)])

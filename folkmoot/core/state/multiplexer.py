@@ -1,24 +1,21 @@
-"""The whole replicated state of one server: sessions, directory, machines; and what changes it.
+"""The entry point to the replicated state, which routes log entries to sessions and machines.
 
-Pure: no I/O, no clock, no randomness. The server's loop hands it committed batches in order and
-gets back what it must tell its own clients (`Applied`), which is built for every batch alike on
-every server. It is not consensus, which knows nothing of what entries mean, nor the server's
-clients, which knows nothing of what machines do.
+Pure: no I/O, no clock, no randomness.
 
-ONE BATCH at log time t, which all its entries share: first the deadlines that are due (<= t), in
-order of (time, resource id, key), but no more of them than one turn bears; then entry by entry.
-What an entry leaves is settled behind it: sessions whose events overflowed are cut or expired, and
-resources that are not needed any more are collected.
+The server passes in committed batches in order, and uses each returned `Applied` to respond to its
+clients. Neither Raft nor the connection layer needs to know what machines do.
 
-FAULTS. A machine that raises what is no CommandError, that raises one after it has published,
-retained, superseded or touched a deadline, or that answers what msgpack cannot carry, has a bug on
-every replica. It costs its resource, which is broken from that entry on
-(core/state/machine_faults/). Only what may have failed on this server alone stops it:
-`MachineFault`.
+All entries of a batch share one log time. First the deadlines due by that time fire, up to a limit,
+in order of (time, resource ID, key). Then the entries are applied in order. After each entry,
+overflowed event queues are handled and unused resources are removed.
 
-COMPACTION. `freeze` begins to say, for the storage, what the state is at this index, and
-`restoring` makes the state anew of what the storage kept (core/state/snapshot_freeze.py,
-core/state/restore.py).
+A machine is faulty if it raises anything but CommandError, raises CommandError after causing an
+effect, or returns a value that msgpack cannot encode. Its resource is then broken on every replica
+(core/state/machine_faults/). The server stops, with `MachineFault`, only if other servers may not
+have had the same failure.
+
+For compaction, `freeze` captures the state at the current index (snapshot_freeze.py), and
+`restoring` rebuilds the state from a snapshot (restore.py).
 """
 
 from __future__ import annotations
@@ -86,9 +83,9 @@ latest entry, so this bounds the time that an election adds to a lease, beyond i
 class Multiplexer:
     """The replicated state of one server.
 
-    - `index` and `time` are those of the last applied entry; neither ever falls.
-    - A session is in `Resource.sessions` exactly where the resource is in `Session.opened`, and it
-      lives or is leaving.
+    - `index` and `time` are those of the last applied entry. Neither ever decreases.
+    - A live or leaving session is in `Resource.sessions` if and only if the resource is in its
+      `Session.opened`.
     - Equal batches give an equal `digest()`, and equal `Applied`, on every server.
     """
 
@@ -102,7 +99,7 @@ class Multiplexer:
         """Cached figures for monitoring. Not replicated."""
         self.directory = Directory(registry, limits, self.sessions, self._deadlines, self._changes)
         self.limits = limits
-        """Of the cluster: see core/snapshot/bootstrap.py."""
+        """The cluster-wide limits (see core/snapshot/bootstrap.py)."""
         self._registry = registry
         self._read_context = ListingContext(self.sessions)
         context = EntryContext(
@@ -115,9 +112,7 @@ class Multiplexer:
             self._frame, self.sessions, self.directory, self._changes, limits
         )
         self.known_faults: dict[tuple[int, int], Fault] = {}
-        """All that this server was told of, also of entries that are applied, by entry and
-        resource.
-        """
+        """All faults given to `add_known_faults`, even past ones, by (index, resource ID)."""
         self.replay_us = 0
         """The estimated time to replay all batches that this object has applied. Not replicated."""
         self.has_earlier_deadline = False
@@ -138,11 +133,11 @@ class Multiplexer:
         }
 
     def apply(self, batch: Batch) -> Applied:
-        """Apply the next batch: group by group, entry by entry.
+        """Apply the next committed batch, and return its output.
 
-        Decoded operations of its groups are handed over to the machines: a Batch object is applied
-        once. Raises MachineFault where a machine is at fault and StorageCorrupt for a kind of entry
-        that this program does not know; after either, this object must not be used again.
+        Machines take ownership of the decoded arguments, so a `Batch` object can be applied only
+        once. Raises MachineFault for a failure that may be local to this server, and StorageCorrupt
+        for an unknown kind of entry. After an exception, the multiplexer must not be used again.
         """
         assert self._usable, "used after a fault"
         assert batch.first_index == self.index + 1, (
@@ -189,25 +184,25 @@ class Multiplexer:
 
     @property
     def journal(self) -> Journal:
-        """What has happened lately."""
+        """The recent history of resources and sessions."""
         return self._frame.context.journal
 
     def explain(self, name: str) -> dict[str, object]:
-        """Return what has happened lately to the resource of that name."""
+        """Return the type and recent history of the named resource."""
         resource = self.directory.named(name)
         kind = None if resource is None else resource.type_name
-        # Under access rules, who may read a resource may not see where other clients are.
+        # The right to read a resource does not include seeing other clients' addresses.
         told = self.journal.explain(name, with_origins=not self.sessions.policy.is_on)
         return {"type": kind, **told}
 
     @property
     def epoch(self) -> int:
-        """How often a backup was restored to begin the cluster anew."""
+        """The number of times that the cluster was restored or recovered."""
         return self._frame.context.epoch
 
     @property
     def levels(self) -> Levels:
-        """What is in force (core/protocol/levels.py)."""
+        """The active feature level and machine versions (core/protocol/levels.py)."""
         return self._frame.context.levels
 
     @levels.setter
@@ -216,9 +211,9 @@ class Multiplexer:
 
     @property
     def unix_offset(self) -> int | None:
-        """Unix time less log time, in ms, as the leader last wrote it to the log.
+        """Unix time minus log time, in ms, as a leader last logged it.
 
-        None where that leader runs 0.1.0, which told no time. By this its entries are known.
+        None identifies the entries of a 0.1.0 leader, which did not log the time.
         """
         return None if self._frame.context.is_first_release else self._deadlines.unix_offset
 
@@ -233,10 +228,10 @@ class Multiplexer:
         self._frame.extra_work = 0 if enabled else 1 << 30
 
     def save_before(self, batch: Batch, is_late: Callable[[], bool]) -> bool:
-        """Serialise for the freeze under way what the next batch is going to change.
+        """Serialize, for the freeze in progress, the resources that the next batch will change.
 
-        Else that would happen within it: one frame may change a thousand resources, each with
-        thousands of claims. False once it `is_late`, before all of it is done: call it again.
+        Otherwise `apply` would do so without a pause, and one frame can change a thousand large
+        resources. Returns False if `is_late()` interrupted the work; call this again to continue.
         """
         freeze = self.freezing
         if freeze is None or not freeze.is_pending:
@@ -247,7 +242,7 @@ class Multiplexer:
         return True
 
     def _changed_by(self, batch: Batch) -> Iterator[int]:
-        """Name the resources that a batch is going to change, as far as that can be told."""
+        """Yield the IDs of the resources that a batch will change, as far as is predictable."""
         for _, resource_id, _ in self._deadlines.due(batch.log_time, DUE_MAX):
             yield resource_id
         for leaving in self.sessions.leaving.values():
@@ -255,7 +250,7 @@ class Multiplexer:
         for cut in self.sessions.cut.values():
             yield from list(cut.events.lost)
         for group in batch.groups:
-            with suppress(RemoteProtocolError, StorageCorrupt):  # applying it says what is wrong
+            with suppress(RemoteProtocolError, StorageCorrupt):  # `apply` handles malformed groups
                 if group.kind == Kind.COMMANDS:
                     if group.decoded is None:
                         group.decoded = decode_operations(group.payload)
@@ -272,17 +267,17 @@ class Multiplexer:
                     yield from [] if session is None else list(session.opened)
 
     def add_known_faults(self, faults: Iterable[Fault]) -> None:
-        """Have machines fail where they are known to have failed, in entries that are to come.
+        """Register faults to reproduce when their entries are applied.
 
-        Where that entry is applied already, and the resource is sound here, it breaks with the next
-        batch: a snapshot may have been made before this server heard of the fault.
+        If the entry is already applied and the resource is intact, it breaks with the next batch.
+        This happens if a snapshot was taken before this server learned of the fault.
         """
         by_key = {(one.index, one.resource_id): one for one in faults}
         self.known_faults.update(by_key)
         self._frame.context.faults.add_known(by_key)
 
     def expect(self, settled: int, reported: Collection[tuple[int, int]]) -> None:
-        """Raise MachineFault for a new failure up to the entry `settled`, and break nothing.
+        """Make a new failure up to the entry `settled` stop the server, not break a resource.
 
         `reported` has the log index and resource ID of the earlier failures. Those given to
         `add_known_faults` count too, so call that first.
@@ -290,12 +285,11 @@ class Multiplexer:
         self._frame.context.faults.expect(settled, EarlierFaults([*reported, *self.known_faults]))
 
     def query(self, session: int, operation: list[Any], identity: str = "") -> Any:
-        """Answer a read, `[resource, name, args]`, from the present state. Changes nothing. It has
-        the shape of an operation: see `check_operation`.
+        """Answer the query `[resource, name, args]` from the current state, without changing it.
 
-        A name that does not exist is answered by an empty machine. The answer is to be encoded
-        before the next `apply`: it may be a part of a machine. Raises CommandError for whatever is
-        wrong, a failing machine included: a read never stops a server.
+        The operation must have passed `check_operation`. A name that does not exist is read as an
+        empty machine. Encode the result before the next `apply`, because it may share objects with
+        the machine. Even a machine's failure raises CommandError, so a query never stops a server.
         """
         context = self._read_context
         context.index, context.time, context.session = self.index, self.time, session
@@ -309,13 +303,13 @@ class Multiplexer:
             resource = self._to_read(operation[0])
             answer = resource.ask(context, operation[1], operation[2])
             if not is_plain(answer):
-                pack([[answer]])  # fails here for what its frame could not carry, so deep
+                pack([[answer]])  # check that the result can be encoded at its depth in a frame
             if type(operation[0]) is list and CODEC_KEY in operation[0][3]:
                 answer = [answer, resource.codec]
         except CommandError as error:
             raise resource.refusal(error) from None
         except KeyboardInterrupt:
-            raise  # this process is to end
+            raise  # the process is being interrupted
         except BaseException as error:  # a machine may raise SystemExit, or CancelledError
             where, text = resource.describe(), text_of(error)
             what = f"{operation[1]!r} of {where} raised {type(error).__name__}: {text}"
@@ -323,9 +317,9 @@ class Multiplexer:
         return answer
 
     def next_deadline(self) -> int | None:
-        """Return the earliest deadline of all machines (ms of log time): a Tick is due then.
+        """Return the log time (ms) at which a Tick is next needed, if any.
 
-        So it is where a batch had no room for all that sessions left, or left it for later.
+        This covers machines' deadlines, leases, and the unfinished cleanup of sessions.
         """
         due = self._deadlines.next()
         sessions = self.sessions
@@ -342,9 +336,9 @@ class Multiplexer:
         return self._deadlines.first_in_log_time()
 
     def due_sessions(self, time: int) -> list[int]:
-        """Return the sessions that at log time `time` have been silent for their timeout.
+        """Return the IDs of the sessions that have timed out by `time`, most overdue first.
 
-        Longest due first. They live on until an EXPIRE_SESSION entry for them is applied.
+        They stay alive until an EXPIRE_SESSION entry for them is applied.
         """
         return self.sessions.due(time)
 
@@ -354,12 +348,12 @@ class Multiplexer:
 
     @property
     def entry(self) -> int:
-        """Index of the entry that was being applied last: after a fault, of the one at fault."""
+        """The index of the entry most recently started. After a fault, that entry caused it."""
         return self._frame.context.index
 
     @property
     def may_have_garbage(self) -> bool:
-        """Whether the next snapshot may be smaller: items have died, or records may have shrunk."""
+        """Whether items were superseded or records may have shrunk since the last freeze."""
         ledger = self._changes.ledger
         have_died = ledger.superseded or ledger.superseded_parts or ledger.deleted
         return bool(have_died or ledger.unbooked) or self._changes.may_have_shrunk
@@ -375,18 +369,18 @@ class Multiplexer:
 
     @property
     def has_custom_types(self) -> bool:
-        """Whether this server has a state machine of the application."""
+        """Whether any custom state machine is registered on this server."""
         return not all(map(is_built_in, self._registry.machines.values()))
 
     @property
     def freezing(self) -> Freeze | None:
-        """The freeze that is under way, until its result is taken."""
+        """The freeze in progress, until its result is taken or it is aborted."""
         return self._changes.freezing
 
     def freeze(self) -> Freeze:
-        """Freeze the state as it is now, for the storage. One at a time.
+        """Start capturing the current state for a snapshot. Only one freeze can run at a time.
 
-        O(1): what it serialises later, in steps, is as of now, whatever is applied meanwhile.
+        This is O(1). The freeze serializes the state in later steps, but always as of this index.
         """
         assert self._usable, "used after a fault"
         core = encode_core(
@@ -397,7 +391,7 @@ class Multiplexer:
         return freeze
 
     def abort_freeze(self) -> None:
-        """Give up the freeze that is under way; the next one has all that it had."""
+        """Abandon the freeze in progress. The next freeze will include its changes."""
         self._changes.abort_freeze()
         self._frame.context.begin_period()
 
@@ -409,12 +403,13 @@ class Multiplexer:
         source: SnapshotSource,
         known: Sequence[Fault] = (),
     ) -> Generator[int, None, Self]:
-        """Make the state that a snapshot holds: it goes on exactly as the old one would.
+        """Build a multiplexer from a snapshot. It behaves exactly like the one that was saved.
 
-        In steps, one per record and one per `Items`; yields the number of items so far. Raises
-        StorageCorrupt where bytes are no records, MachineMissing where a resource's type is not
-        registered, ConfigError where a later release wrote it, and MachineFault. `known` are faults
-        to heed, there and in what is applied next.
+        Yields the number of items restored so far, after each record and each `Items`. `known`
+        lists faults to reproduce, both in the snapshot and in later entries.
+
+        Raises StorageCorrupt for a malformed record, MachineMissing for an unregistered type,
+        ConfigError if the snapshot needs a later release, and MachineFault if a machine fails.
         """
         found = cls(registry, limits)
         restore = Restore(found.directory, found.sessions, found._deadlines, source, known)
@@ -436,14 +431,14 @@ class Multiplexer:
         return found
 
     def successor(self, source: SnapshotSource) -> Generator[int, None, Self]:
-        """Make one from a snapshot, with the same machines and limits (see `restoring`)."""
+        """Like `restoring`, with this multiplexer's machines, limits and known faults."""
         known = [*self.known_faults.values()]
         return (yield from self.restoring(self._registry, self.limits, source, known))
 
     def snapshot(self) -> bytes:
-        """Encode the whole state, to compare servers: equal states, equal bytes.
+        """Encode the whole state for comparing servers. Equal states give equal bytes.
 
-        Raises what a machine raises.
+        Exceptions from machines propagate.
         """
         assert self._usable, "used after a fault"
         return pack(
@@ -488,8 +483,8 @@ class Multiplexer:
             self._frame.expire_leases()
 
     def _configuration(self, group: Group, index: int) -> None:
-        """The members have changed; what matters here is what all of them know."""
-        with suppress(RemoteProtocolError):  # consensus has looked at it more closely
+        """Adopt a configuration's feature levels, and record its members in the audit log."""
+        with suppress(RemoteProtocolError):  # Raft has already validated the payload
             fields = unpack(group.payload)
             if type(fields) is dict:
                 self.levels = fields.get("levels", {})
@@ -510,7 +505,7 @@ class Multiplexer:
         try:
             fields = decode_open(group.payload)
         except RemoteProtocolError:
-            return  # it has no client to answer
+            return  # a malformed entry identifies no client to respond to
         secret_hash, timeout_ms, name, origin, identity, token_hash, witness = fields
         if witness and level_of(self.levels, PROGRAM) < PROCESS_LEVEL:
             return  # earlier releases cannot decode it
@@ -528,15 +523,15 @@ class Multiplexer:
             session.witness = witness
             self._changes.add_session(session)
             self.sessions.add(session)
-        elif session.is_of(identity, token_hash):  # another one's server does not hand it out
+        elif session.is_of(identity, token_hash):  # a retry; servers refuse any other identity
             self._changes.touch_session(session)
-            if session.is_unused:  # and still is
+            if session.is_unused:  # a repeated open does not count as use
                 session.opened_at = self.time
             session.last_seen = self.time
         self._frame.applied.opened.append(Opened(secret_hash, session.id, session.timeout_ms, None))
 
     def _make_place(self, origin: str, identity: str) -> None:
-        """See to it that there is room for one more session. Raises LimitExceeded."""
+        """Make room for a session, evicting an unused one if necessary, or raise LimitExceeded."""
         self.directory.quotas.check(identity, "sessions", self.sessions.count_charged_to(identity))
         refusal = self.sessions.places.refusal(origin)
         if refusal is not None:
@@ -602,13 +597,13 @@ class Multiplexer:
             self._frame.end(session, "expired")
 
     def _stop_waiting_for(self, left: Session) -> None:
-        """Let the grants of a session that ended early pass on, from the next batch."""
+        """Allow the grants of a session that ended early to be released from the next batch on."""
         self._changes.touch_session(left)
         left.early = False
         self.sessions.drop_witness(left)
 
     def _restored(self, group: Group, index: int) -> None:
-        """Begin a new cluster's life: no session of the old one goes on here."""
+        """Start a new epoch after a restore, ending all sessions and leases of the old cluster."""
         try:
             epoch = decode_restored(group.payload)
         except RemoteProtocolError:
@@ -625,7 +620,7 @@ class Multiplexer:
         self._frame.context.set_epoch(epoch)
 
     def _findings(self, group: Group, index: int) -> None:
-        """Pass on what a member found, and look at the machines that it could not save."""
+        """Output a member's findings, and check the machines that it could not serialize."""
         with suppress(RemoteProtocolError):
             found = decode_findings(group.payload)
             self._frame.applied.found.append(found)
@@ -645,7 +640,7 @@ class Multiplexer:
             return None
 
     def _to_read(self, reference: Any) -> Resource:
-        """Find what a read is for; a name that does not exist is read as an empty machine."""
+        """Return a query's resource. A name that does not exist gets a temporary empty machine."""
         if type(reference) is int:
             resource = (
                 self.directory.itself
@@ -656,7 +651,7 @@ class Multiplexer:
                 raise deleted(reference)
             return resource
         name, type_name, version, config = reference
-        version = max(version, 1)  # EXISTING is the servers' own word
+        version = max(version, 1)  # only servers may use the version EXISTING
         resource, _ = self.directory.resolve(name, type_name, version, config)
         if resource is None:
             machine = self.directory.types.try_machine(type_name, config)

@@ -1,16 +1,16 @@
-"""Making the state anew of a snapshot.
+"""Rebuilds the replicated state from a snapshot.
 
-Pure: no I/O, no clock, no randomness. The other half of core/state/snapshot_freeze.py: what that
-serialised, and the live entries that the storage kept (core/protocol/snapshot_data.py), become a
-state that goes on exactly as the old one would. Nothing is applied here: a live entry is handed to
-its machine as the items that it still owns, which publishes nothing, answers nothing and looks at
-no condition.
+Pure: no I/O, no clock, no randomness.
 
-The order matters: items go to resources, and sessions have resources open. So resources come first,
-each with what is not owed to entries; then sessions; then items, in order of index over all
-resources.
+A snapshot consists of the records that snapshot_freeze.py serialized, and the entries that still
+own items (core/protocol/snapshot_data.py). Those entries are not applied again. Each goes to its
+machine's `restore_item`, which checks no conditions and produces no events or results.
 
-`Multiplexer.restoring` drives it, in steps: at a start to the end at once, else a slice per turn.
+Sessions and items refer to resources, so the order matters: first the core record with the
+cluster-wide fields, then resources, then sessions, and finally all items in log order.
+
+`Multiplexer.restoring` runs the restore in steps. A starting server runs them all at once, and a
+running server spreads them over iterations of its loop.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ from folkmoot.core.state.sessions.table import Session, SessionTable
 from folkmoot.transport.codec import is_dict_of, pack, unpack
 
 _BROKEN_FIELDS = 9
-"""A broken resource's record has the fault behind the fields of the others, which are empty."""
+"""The length of a broken resource's record, which has no state and appends the fault."""
 _DISCARDED = "discarded"
 CORE_VERSION = 1
-"""Of all records: the core's comes first and says it."""
+"""The format version of all records. It is stored in the core record, which comes first."""
 
 
 class ItemContext:
@@ -66,7 +66,7 @@ class ItemContext:
 
 
 class Restore:
-    """One restore, into a state that is empty.
+    """Loads one snapshot into an empty state.
 
     - After `run`, `index`, `time` and `epoch` are those of the snapshot.
     """
@@ -79,7 +79,7 @@ class Restore:
         source: SnapshotSource,
         known: Iterable[Fault] = (),
     ) -> None:
-        """`known` are faults to heed: a resource that broke before the snapshot's end is broken."""
+        """A resource with a `known` fault up to the snapshot's index is restored as broken."""
         self.index = 0
         self.time = 0
         self.epoch = 0
@@ -91,15 +91,14 @@ class Restore:
         self._source = source
         self._known = {one.resource_id: one for one in known}
         self.broken: list[int] = []
-        """Resources that are sound in the snapshot and known to be broken."""
+        """The IDs of resources that are intact in the snapshot, but known to be broken."""
         self._events: dict[bytes, bytes] = {}
         self._constructor_error: BaseException | None = None
         self._missing: list[Unserved] = []
-        """Resources that there is no machine for: told together, before anything else is restored.
-        """
+        """Resources that lack a machine. They are reported together, before sessions are loaded."""
 
     def run(self) -> Iterator[int]:
-        """Restore all of it; yield after each step how many items there were so far."""
+        """Restore the whole state, yielding the number of items so far after each step."""
         yield from self.take_records()
         yield from self.take_items()
 
@@ -137,7 +136,7 @@ class Restore:
             raise StorageCorrupt("a snapshot without a record of the core")
 
     def take_items(self) -> Iterator[int]:
-        """Hand the live entries to their machines. Items of resources that are gone are dead."""
+        """Pass the retained entries to their machines, skipping deleted and broken resources."""
         count = 0
         for items in self._source.items():
             self._take(items)
@@ -158,7 +157,7 @@ class Restore:
         self.levels = more[0] if more else {}
         if not is_dict_of(int, self.levels):
             raise TypeError(f"levels {self.levels!r:.80}")
-        # Before any machine sees a state of a form that it does not know, and is blamed for it.
+        # Check first, so that no machine is blamed for failing to load a newer format.
         where = f"the snapshot up to entry {self.index}"
         check_known(self.levels, self._directory.types.levels, where)
         self.unix_offset = more[1] if len(more) > 1 else None
@@ -194,15 +193,15 @@ class Restore:
             data = unpack(state)
             try:
                 getattr(resource.machine, method)(data)
-            except BaseException as error:  # whatever it is, it is not to end the server in silence
+            except BaseException as error:  # even SystemExit must be reported as a fault
                 raise self._fault(resource, f"{method}()", error) from error
-            if resource.machine.has_record:  # the state may have just turned that on
+            if resource.machine.has_record:  # restoring may have just set `has_record`
                 resource.touched = 0
         for key, time in deadlines or ():
             self._deadlines.set(resource.id, key, time)
 
     def _revive(self, identity: list[Any]) -> Resource | None:
-        """Enter a resource, with an empty machine yet; None, and a note, where there is none."""
+        """Add a resource with an empty machine, or record it as missing and return None."""
         resource_id, name, type_name, version, config, _ = identity
         types = self._directory.types
         try:
@@ -219,7 +218,7 @@ class Restore:
         return resource
 
     def _revive_broken(self, identity: list[Any], fault: Fault) -> None:
-        """Enter a broken resource: this server need not know its type."""
+        """Add a broken resource, whose type this server need not know."""
         machine = BrokenMachine(fault)
         resource = Resource.restored(identity, machine)
         self._directory.add(resource, is_restored=True)
@@ -293,7 +292,7 @@ def encode_core(
     unix_offset: int | None,
     discarded: Sequence[list[int]] = (),
 ) -> bytes:
-    """Make the record of the core. A restore passes the revisions that it has `discarded`."""
+    """Encode the core record. A restore from a backup passes the revisions that it `discarded`."""
     fields = [CORE_VERSION, index, time, sessions.floor, epoch, levels, unix_offset]
     ranges = [*sessions.discarded, *discarded]
     restores = [_DISCARDED, ranges] if ranges else []

@@ -1,24 +1,27 @@
-"""Freezing the state at an index while it goes on changing.
+"""Copy-on-write capture of the state at one index, while later entries are being applied.
 
-Pure: no I/O, no clock, no randomness. It decides which records a snapshot needs (see
-core/protocol/snapshot_data.py) and serialises them. It is not the storage, which writes them, nor
-does it say when to freeze: that is the server's loop. The multiplexer drives it.
+Pure: no I/O, no clock, no randomness.
 
-A PERIOD lies between two freezes. What has a record, a session or a resource, is TOUCHED before it
-changes: the first time in a period it is noted as changed, which costs one comparison every other
-time. A freeze makes all that was noted PENDING and begins a new period; that takes no longer for a
-million sessions than for one. Pending records are then serialised a slice at a time, and whatever
-is touched while it is pending is serialised first; a session is only copied then, as one message
-may touch thousands. So the records are those of the index of the freeze, however long the slices
-take, and no entry pays for more than what it changes itself.
+This module selects and serializes the records that a snapshot needs
+(core/protocol/snapshot_data.py). The server decides when to freeze, and the storage layer writes
+the records.
 
-    1. freeze at 20; session 7 had changed, and is pending.
-    2. entry 21 is a command of session 7: it is serialised as of 20, then noted as changed.
-    3. the slices go on with the rest. The next freeze has session 7 again.
+A *period* is the interval between two freezes. Each session or resource is *touched* before it
+changes. The first touch in a period marks it as changed, and later touches cost one comparison. A
+freeze makes all marked objects *pending* and starts a new period, in constant time.
 
-A MACHINE THAT CANNOT SAY what its state is fails at an index that is this server's alone: so that
-breaks nothing here. The freeze is given up, what it had counts as changed again, and all members
-are asked to look at that machine at one entry (core/state/machine_faults/votes.py).
+Pending objects are then serialized in small steps. One that is touched while pending is serialized
+first. A session is only copied at that point, because one message may touch thousands of sessions.
+The records therefore reflect the index of the freeze however long the steps take, and an entry pays
+only for the objects that it changes. For example:
+
+1. The state is frozen at index 20. Session 7 had changed, so it is pending.
+2. Entry 21 is a command of session 7. The session is copied as of 20, and marked as changed again.
+3. Later steps serialize the copy and the other objects. The next freeze includes session 7 again.
+
+If a machine fails to serialize, its resource cannot be broken here, because other servers do not
+freeze at this index. The freeze is abandoned, its objects count as changed again, and all members
+check the machine at one log entry (core/state/machine_faults/votes.py).
 """
 
 from __future__ import annotations
@@ -37,32 +40,33 @@ from folkmoot.transport.codec import pack
 
 _BIN_32, _ARRAY_32 = b"\xc6", b"\xdd"
 _RECORD_BYTES = 64
-"""What a record counts for beside its bytes, so that a slice also ends among tiny ones."""
+"""The overhead charged per record, so that a step over many tiny records is also bounded."""
 
 
 class Changes:
     """The sessions and resources that have changed since the last freeze.
 
-    - Whatever has `touched` == `period` is in `_changed`, as is what came to be in this period.
-    - Whatever is touched for the first time in a period is not pending any more.
+    - `_changed` has every object whose `touched` equals `period`, or that is new in this period.
+    - An object that has been touched in this period is no longer pending in the freeze.
     """
 
     def __init__(self, deadlines: Deadlines) -> None:
         self.period = 1
         self.resources_added = 0
         self.ledger = Ledger()
-        """The items of this period."""
+        """The items that were retained or superseded in this period."""
         self.freezing: Freeze | None = None
         """The freeze whose records are being serialised."""
         self.clear_resource: Callable[[], None] = lambda: None
-        """Called before a machine may be asked for its state in the middle of an entry: were it to
-        use a context then, one that it has kept, it would change one server alone.
+        """Disables the context before a machine may be serialized in the middle of an entry.
+
+        A machine that used a saved context at that point would change only this server's state.
         """
         self.queues = QueueCensus()
         self._deadlines = deadlines
         self._frozen_index = 0
         self._changed: dict[RecordKey, Session | Resource | None] = {}
-        """None: there was a record at the last freeze, and what it described is gone."""
+        """The changed objects. None marks one that existed at the last freeze and was removed."""
 
     def touch_session(self, session: Session) -> None:
         """Note that a session is about to change."""
@@ -71,7 +75,7 @@ class Changes:
             self._note((RecordKind.SESSION, session.id), session)
 
     def touch_resource(self, resource: Resource) -> None:
-        """Note that a resource's machine, or a deadline of it, is about to change."""
+        """Note that a resource's machine or deadlines are about to change."""
         if resource.tallies:
             for tally, term in resource.tallies:
                 tally.invalidate(term)
@@ -84,13 +88,13 @@ class Changes:
                 self.queues.stale[resource.name] = resource
 
     def touch_record(self, resource: Resource) -> None:
-        """Note that a resource's record is about to change, though its machine may have none."""
+        """Note that a resource's metadata is about to change, even if it is `UNTRACKED`."""
         touched, resource.touched = resource.touched, 0
         self.touch_resource(resource)
         resource.touched = max(touched, resource.touched)
 
     def break_resource(self, resource: Resource, fault: Fault) -> None:
-        """Note that a resource breaks, whatever its machine is, and break it."""
+        """Break a resource, first marking it as changed even if it is `UNTRACKED`."""
         resource.touched = 0
         self.touch_resource(resource)
         resource.mark_broken(fault)
@@ -109,11 +113,11 @@ class Changes:
             self.queues.stale[resource.name] = resource
 
     def remove_session(self, session: Session) -> None:
-        """Note that a session is about to end."""
+        """Note that a session's record is to be removed."""
         self._remove((RecordKind.SESSION, session.id))
 
     def remove_resource(self, resource: Resource) -> None:
-        """Note that a resource is about to go, with all deadlines."""
+        """Note that a resource and its deadlines are about to be removed."""
         self.clear_resource()
         self._remove((RecordKind.RESOURCE, resource.id))
         if resource.type_name == "queue":
@@ -121,11 +125,11 @@ class Changes:
 
     @property
     def may_have_shrunk(self) -> bool:
-        """Whether the record of a resource is gone, or has changed: its size is not known."""
+        """Whether any resource's record has changed or been removed. Sizes are not tracked."""
         return any(kind == RecordKind.RESOURCE for kind, _ in self._changed)
 
     def freeze(self, index: int, log_time: int, core: bytes, trim: Trim) -> Freeze:
-        """Begin a new period behind the entry `index`. O(1)."""
+        """Freeze the changes up to the entry `index`, and start a new period. O(1)."""
         assert self.freezing is None, (
             f"a freeze at {index} while that at {self._frozen_index} is under way"
         )
@@ -136,7 +140,7 @@ class Changes:
         return self.freezing
 
     def abort_freeze(self) -> None:
-        """Give up the freeze: what had changed before it counts as changed since the last one."""
+        """Abandon the freeze, and merge its changes back into the current period."""
         freeze, self.freezing = self.freezing, None
         assert freeze is not None, "no freeze is under way"
         freeze.ledger.extend(self.ledger)
@@ -144,7 +148,8 @@ class Changes:
         self._frozen_index = freeze.after
         for key, thing in freeze.things().items():
             later = self._changed.setdefault(key, thing)
-            if later is None and key[1] > freeze.after:  # it came and went in between
+            # created and removed since the last snapshot
+            if later is None and key[1] > freeze.after:
                 del self._changed[key]
 
     def begin(self, index: int) -> None:
@@ -162,16 +167,16 @@ class Changes:
     def _remove(self, key: RecordKey) -> None:
         if self.freezing is not None:
             self.freezing.keep(key)
-        if key[1] > self._frozen_index:  # an id is the index at which it came to be
+        if key[1] > self._frozen_index:  # an ID is a creation index, so no snapshot has this object
             del self._changed[key]
         else:
             self._changed[key] = None
 
 
 class Freeze:
-    """A freeze whose records are being serialised.
+    """A snapshot capture whose records are being serialized.
 
-    - What is in `_pending` has not changed since the index of the freeze.
+    - The objects in `_pending` have not changed since the index of the freeze.
     """
 
     def __init__(
@@ -184,23 +189,23 @@ class Freeze:
     ) -> None:
         self.index = frozen.index
         self.after = after
-        """The index of the freeze before."""
+        """The index of the previous freeze."""
         self.ledger = frozen.ledger
         self.failed: list[NotSaved] = []
-        """Machines that could not say what their state is."""
+        """The machines that could not be serialized."""
         self._taken: dict[RecordKey, Session | Resource | None] = {}
         self._copies: dict[RecordKey, list[object]] = {}
-        """Sessions that were about to change, as they were: one message may go to thousands."""
+        """Copies of sessions taken before they changed, which `step` encodes later."""
         self._changes = changes
         self._frozen = frozen
         self._pending = pending
         self._deadlines = deadlines
 
     def step(self, bytes_max: int) -> bool:
-        """Serialise about so many bytes of records, one at least; say whether it has ended.
+        """Serialize about `bytes_max` bytes, at least one record. Return whether all are done.
 
-        Where something has `failed` it has no result, and is to be given up. It goes on to its end
-        all the same: else each machine that fails would cost a compaction of its own.
+        If `failed` is not empty, the freeze has no result and must be aborted. It still runs to the
+        end, so that one compaction finds all failing machines.
         """
         while self._pending and bytes_max > 0:
             bytes_max -= self._take(*self._pending.popitem())
@@ -213,16 +218,16 @@ class Freeze:
         return not (self._pending or self._copies or self.ledger.unbooked)
 
     def things(self) -> dict[RecordKey, Session | Resource | None]:
-        """Return all that had changed."""
+        """Return all objects in this freeze, whether already serialized or pending."""
         return {**self._taken, **self._pending}
 
     @property
     def is_pending(self) -> bool:
-        """Whether there is something that was neither serialised nor copied yet."""
+        """Whether any object has been neither serialized nor copied yet."""
         return bool(self._pending)
 
     def keep(self, key: RecordKey) -> bool:
-        """Serialise or copy what is about to change; False: it is not pending."""
+        """Serialize or copy an object before it changes. Return False if it was not pending."""
         if key not in self._pending:
             return False
         thing = self._pending.pop(key)
@@ -233,7 +238,7 @@ class Freeze:
         return True
 
     def result(self) -> Frozen:
-        """End the freeze, and return what it made. Raises MachineFault where something `failed`."""
+        """Finish the freeze and return its data. Raises MachineFault if a machine `failed`."""
         for one in self.failed:
             raise MachineFault(str(one)) from one.cause
         pending = len(self._pending) + len(self._copies) + len(self.ledger.unbooked)
@@ -243,11 +248,11 @@ class Freeze:
         return self._frozen
 
     def _take(self, key: RecordKey, thing: Session | Resource | None) -> int:
-        """Serialise one record; return what it counts for."""
+        """Serialize one record, and return the bytes to charge to the current step."""
         self._taken[key] = thing
         try:
             record = None if thing is None else record_of(thing, self._deadlines)
-        except BaseException as error:  # whatever its machine raises
+        except BaseException as error:  # a machine may raise anything
             if not isinstance(thing, Resource):
                 raise
             call, where = f"{thing.record_method}()", thing.describe()
@@ -259,7 +264,7 @@ class Freeze:
 
 
 def record_of(thing: Session | Resource, deadlines: Deadlines) -> bytes:
-    """Serialise a session or a resource. Raises what a machine raises."""
+    """Serialize a session or a resource. Exceptions from the machine propagate."""
     if isinstance(thing, Session):
         return Session.encode(thing.snapshot())
     if thing.fault is not None:
@@ -290,7 +295,7 @@ def _pieces(value: object) -> Iterator[bytes]:
 
 
 def _state(resource: Resource, deadlines: Deadlines) -> list[object]:
-    """What of a resource is not owed to entries: [packed state or None, deadlines or None]."""
+    """Return the state that no entry restores: [packed state or None, deadlines or None]."""
     method = resource.record_method
     state = resource.pack_state(method) if method else None
     return [state, None if resource.by_entries else deadlines.of(resource.id)]

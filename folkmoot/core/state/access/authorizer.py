@@ -1,14 +1,17 @@
-"""The one place that decides whether an identity may do an operation.
+"""Decides whether an identity may perform an operation.
 
-Pure: no I/O, no clock, no randomness. It sees decoded operations one by one, so those of a
-transaction are no special case. It is asked
+Pure: no I/O, no clock, no randomness.
 
-    when a command is proposed    serving/access_control.py    what is denied stays out of the log
-    when it is applied            core/state/applying/commands.py       by the rules as of that very
-    entry when a read is answered       core/state/multiplexer.py
+The authorizer checks one decoded operation at a time, so transactions need no special handling. It
+runs at three points:
 
-and `EntryContext.publish` asks the same policy for each event. A denial is the same whether the
-resource exists or not, and tells no name that the client has not said itself.
+- Before a command is proposed, to keep denied commands out of the log
+  (core/replica/serving/access_control.py).
+- When a command is applied, using the rules as of that entry (`Directory.admit`).
+- When a query is answered (`Multiplexer.query`).
+
+`EventOutbox` checks each event against the same policy. A denial does not reveal whether a name
+exists to a client without rights on it, nor does it reveal the name behind a resource ID.
 """
 
 from __future__ import annotations
@@ -26,13 +29,14 @@ if TYPE_CHECKING:
 
 _REMEMBERED_MAX = 50_000
 _NAME_MAX = 512
-"""Characters of a name in a denial."""
+"""The most characters of a resource name that a denial quotes."""
 
 
 class Authorizer:
-    """Holds operations against the rules.
+    """Checks operations against the access rules.
 
-    - `_allowed` has only what `_policy` allows; ids of resources are never used again.
+    - `_allowed` contains only operations that `_policy` allows. Caching by resource ID is safe
+      because IDs are never reused.
     """
 
     def __init__(self, directory: ResourceLookup, sessions: SessionTable) -> None:
@@ -40,12 +44,13 @@ class Authorizer:
         self._sessions = sessions
         self._policy = sessions.policy
         self._allowed: set[tuple[str, int, str]] = set()
-        """Identity, resource and operation of what was allowed lately."""
+        """A cache of recently allowed (identity, resource ID, operation name) triples."""
 
     def check(self, identity: str, operation: list[Any], may_create: bool = False) -> None:
-        """Raise PermissionDenied unless the identity may do it. Its arguments may be anything.
+        """Raise PermissionDenied unless the identity may perform the operation.
 
-        `may_create`: it is a command that is applied now, and makes its resource if there is none.
+        The operation's arguments need not be valid. With `may_create`, naming a resource that does
+        not exist also requires the right to create it.
         """
         if self._policy is not self._sessions.policy:
             self._policy, self._allowed = self._sessions.policy, set()
@@ -58,7 +63,7 @@ class Authorizer:
                 self._check_directory(identity, name, operation[2], may_create)
             else:
                 self._check_id(identity, reference, name)
-        if len(operation) == 4:  # whether a fence holds tells something of its lock
+        if len(operation) == 4:  # a fence reveals whether its lock is held
             self._check_resource(identity, "read", self._directory.resources.get(operation[3][0]))
 
     def _check_id(self, identity: str, resource_id: int, name: str) -> None:
@@ -71,7 +76,7 @@ class Authorizer:
             self._allowed.add((identity, resource_id, name))
 
     def _check_directory(self, identity: str, name: str, args: list[Any], may_create: bool) -> None:
-        """Most operations of the directory are about their first argument: a name, or an id."""
+        """Check a directory operation. Most take their target's name or ID as first argument."""
         action, first = (
             self._directory.folkmoot_actions.get(name, "admin"),
             args[0] if args else None,
@@ -86,8 +91,9 @@ class Authorizer:
             raise denied(identity, "admin", EVERYTHING)
 
     def _check_name(self, identity: str, action: str | None, name: str, may_create: bool) -> None:
-        """`action` is None where nothing is done to the resource: it is only looked up, or the
-        operation is unknown. Then any right will do.
+        """Check an action on a resource name.
+
+        `action` is None for a mere lookup or an unknown operation. Any right then suffices.
         """
         rights = self._policy.rights_of(identity).on(name)
         if not rights or (action is not None and action not in rights):
@@ -96,7 +102,10 @@ class Authorizer:
             raise denied(identity, "create", name)
 
     def _check_resource(self, identity: str, action: str | None, resource: Resource | None) -> None:
-        """Check what is named by id. One that is gone is answered as deleted."""
+        """Check an action on a resource given by ID.
+
+        A missing one passes, and fails later as deleted.
+        """
         if resource is None:
             return
         if not self._policy.rights_of(identity).on(resource.name):
@@ -106,7 +115,7 @@ class Authorizer:
 
 
 def denied(identity: str, action: str, name: str) -> PermissionDenied:
-    """Say that an identity lacks a right, and how it can be given."""
+    """Return the error for a missing right, including the command that grants it."""
     name = name[:_NAME_MAX] or "*"
     absent = ", which does not exist" if action == "create" else ""
     remedy = f"an administrator gives it by `folkmoot access allow {identity} {name!r} {action}`"

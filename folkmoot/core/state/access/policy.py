@@ -1,12 +1,13 @@
-"""The access policy: rules, tokens and quotas, and what follows from them for one identity.
+"""The access policy: rules, tokens and quotas, and the rights that they give an identity.
 
-Pure: no I/O, no clock, no randomness. Part of the replicated state. `policy_commands.py` changes
-it, and `authorizer.py` holds operations against it.
+Pure: no I/O, no clock, no randomness.
 
-An IDENTITY is what a client has proved to be, "client/billing"; it is empty without TLS. A RULE
-allows or denies an action to the identities that fit a pattern, on a name and all below it:
-"orders" covers "orders" and "orders/7", but not "orders2". What no rule allows is denied, and a
-rule that denies wins over all that allow, so their order does not matter.
+The policy is replicated state. `policy_commands.py` changes it, and `authorizer.py` enforces it.
+
+An identity is a client's authenticated name, such as "client/billing". It is empty without TLS. A
+rule allows or denies one action to the identities that match a pattern, on a name and all names
+below it: "orders" covers "orders" and "orders/7", but not "orders2". Access is denied by default,
+and a deny rule overrides all allow rules, so the order of rules does not matter.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from folkmoot.core.errors import PermissionDenied
 Action = Literal["read", "publish", "consume", "write", "lock", "create", "delete", "admin"]
 ACTIONS: tuple[str, ...] = get_args(Action)
 ANYBODY = "anybody"
-"""In the place of an action: the operation concerns only its caller, or filters its answer."""
+"""Marks an operation that needs no right, as it affects only its caller or filters its result."""
 
 Actions = frozenset[str]
 ALLOWS: Mapping[str, Actions] = {
@@ -36,8 +37,9 @@ ALLOWS: Mapping[str, Actions] = {
     "delete": Actions({"delete"}),
     "admin": Actions(ACTIONS),
 }
-"""What a rule allows with each action. Answers to most commands tell what is there, so they
-include "read".
+"""The rights that allowing each action grants.
+
+Most commands' results reveal state, so their actions include "read".
 """
 DENIES: Mapping[str, Actions] = {
     "read": Actions({"read", "consume", "write", "lock", "admin"}),
@@ -49,25 +51,27 @@ DENIES: Mapping[str, Actions] = {
     "delete": Actions({"delete"}),
     "admin": Actions({"admin"}),
 }
-"""What a rule denies with each."""
+"""The rights that denying each action removes."""
 
 EVERYTHING = ""
-"""As the name of a rule. "admin" on it is the right to operate the cluster."""
+"""The rule name that covers all resources. "admin" on it is the right to operate the cluster."""
 CLIENT, NODE = "client/", "node/"
-"""How identities begin."""
+"""The prefixes of client and server identities."""
 LOCAL = "local"
-"""The identity of the program in which a node is embedded. It has the files, so no rule binds it.
+"""The identity of a program that embeds a node.
+
+It is exempt from rules, because it can access the data files anyway.
 """
 QUOTAS = ("sessions", "resources", "bytes", "watches", "rate")
 """The quotas of every feature level. Error messages in old logs list exactly these."""
 ALL_QUOTAS = (*QUOTAS, "leases")
 """The quotas from the level that introduced leases."""
 _CACHED_MAX = 4096
-"""Identities whose rights are kept ready."""
+"""The most identities whose rights and quotas are cached."""
 
 
 class Rule(NamedTuple):
-    """One rule. `who` is an identity, or the beginning of some and a "*"."""
+    """One access rule. `who` is an identity, or an identity prefix followed by "*"."""
 
     who: str
     name: str
@@ -75,28 +79,28 @@ class Rule(NamedTuple):
     allows: bool
 
     def covers(self, name: str) -> bool:
-        """Whether it is about the resource of that name."""
+        """Return whether the rule applies to this resource name."""
         return self.name in (EVERYTHING, name) or name.startswith(self.name + "/")
 
 
 class Token(NamedTuple):
-    """What is known of a token, beside its hash."""
+    """The identity and expiry time of a token. The policy stores them under the token's hash."""
 
     identity: str
     ends_at: int
-    """Unix time in seconds."""
+    """The expiry time, in Unix seconds."""
 
 
 def fits(pattern: str, identity: str) -> bool:
-    """Whether an identity is one of those that a pattern stands for."""
+    """Return whether an identity matches a pattern."""
     return identity.startswith(pattern[:-1]) if pattern.endswith("*") else identity == pattern
 
 
 class Rights:
-    """What one identity may do, by name.
+    """The rights of one identity on each resource name.
 
-    In the order of names, rights change only at the BORDERS of its rules. So they are worked out
-    once for each stretch between two, and a listing can jump over what it may not see.
+    The rules divide the sorted names into ranges with equal rights. Rights are computed once per
+    range, and a listing can skip a whole range that the identity may not read.
     """
 
     def __init__(self, rules: Iterable[Rule]) -> None:
@@ -104,12 +108,12 @@ class Rights:
         denied = {one.action for one in self.rules if one.name == EVERYTHING and not one.allows}
         self.denies_everything = len(denied) == len(ACTIONS)
         names = {rule.name for rule in self.rules} - {EVERYTHING}
-        ends = ("", "\0", "/", "0")  # "0" is the character behind "/"
+        ends = ("", "\0", "/", "0")  # "0" is the character after "/"
         self._borders = sorted({name + end for name in names for end in ends})
         self._found: dict[int, Actions] = {}
 
     def on(self, name: str) -> Actions:
-        """Return what may be done to the resource of that name."""
+        """Return the actions that are allowed on this resource name."""
         stretch = bisect_right(self._borders, name)
         found = self._found.get(stretch)
         if found is None:
@@ -120,7 +124,7 @@ class Rights:
         return found
 
     def next_border(self, name: str) -> str | None:
-        """Return the first name behind this one for which rights may differ, if any."""
+        """Return the next name in sort order at which the rights may change, if any."""
         stretch = bisect_right(self._borders, name)
         return self._borders[stretch] if stretch < len(self._borders) else None
 
@@ -131,17 +135,17 @@ _UNRESTRICTED = Rights([_ALL])
 
 @lazy_attrs.frozen(eq=False)
 class Policy:
-    """All of it. A change makes a new one, so nothing that was worked out is ever out of date."""
+    """All rules, tokens and quotas. A policy is immutable, so its caches never become stale."""
 
     is_on: bool = False
-    """Whether the rules hold. Tokens and quotas always do."""
+    """Whether the rules are enforced. Tokens and quotas always are."""
     rules: tuple[Rule, ...] = ()
     tokens: Mapping[bytes, Token] = attrs.field(factory=dict, repr=False)
-    """By their hashes."""
+    """The issued tokens, by hash."""
     quotas: Mapping[str, Mapping[str, int]] = attrs.field(factory=dict)
-    """By pattern, and by what is limited: see ALL_QUOTAS."""
+    """The limits, by identity pattern and then by quota name (see `ALL_QUOTAS`)."""
     is_active: bool = attrs.field(init=False)
-    """Whether operations have to be looked at at all."""
+    """Whether operations must be checked, because rules are enforced or quotas exist."""
     _rights: dict[str, Rights] = attrs.field(init=False, factory=dict, repr=False)
     _quotas: dict[str, Mapping[str, int]] = attrs.field(init=False, factory=dict, repr=False)
 
@@ -150,7 +154,7 @@ class Policy:
         return self.is_on or bool(self.quotas)
 
     def rights_of(self, identity: str) -> Rights:
-        """Return what an identity may do now."""
+        """Return an identity's effective rights, which are unrestricted if rules are off."""
         if not self.is_on or identity == LOCAL:
             return _UNRESTRICTED
         found = self._rights.get(identity)
@@ -161,16 +165,16 @@ class Policy:
         return found
 
     def by_rules(self, identity: str) -> Rights:
-        """Return what the rules say of an identity. A server may join unless one forbids it."""
+        """Compute an identity's rights from the rules. Servers have all that are not denied."""
         rules = [rule for rule in self.rules if fits(rule.who, identity)]
         return Rights([_ALL, *rules] if identity.startswith(NODE) else rules)
 
     def allows(self, identity: str, action: str, name: str = EVERYTHING) -> bool:
-        """Whether an identity may do that to the resource of that name, or to the cluster."""
+        """Return whether an identity may perform an action on a name (default: the cluster)."""
         return action in self.rights_of(identity).on(name)
 
     def check_token(self, token_hash: bytes) -> None:
-        """Raise PermissionDenied for a token that was revoked. Empty: none was used."""
+        """Raise PermissionDenied if a token was revoked. An empty hash means no token."""
         if token_hash and token_hash not in self.tokens:
             raise PermissionDenied(
                 "this client's token was revoked: an administrator makes a new one by "
@@ -178,11 +182,11 @@ class Policy:
             )
 
     def shuts_out(self, identity: str) -> bool:
-        """Whether an identity is denied everything on everything: it may not even connect."""
+        """Return whether all actions are denied on all names, so the identity cannot connect."""
         return self.rights_of(identity).denies_everything
 
     def quota_of(self, identity: str) -> Mapping[str, int]:
-        """Return the limits of an identity: each from the narrowest pattern that has one."""
+        """Return an identity's limits, each from the most specific pattern that sets it."""
         found = self._quotas.get(identity)
         if found is None:
             if len(self._quotas) >= _CACHED_MAX:
@@ -194,7 +198,7 @@ class Policy:
         return found
 
     def as_data(self) -> list[Any]:
-        """Return it as plain data, for `of`; empty where nothing was ever set."""
+        """Return the policy as plain data. The default policy is an empty list."""
         rules = [list(rule) for rule in self.rules]
         tokens = [[digest, *token] for digest, token in self.tokens.items()]
         fields = [self.is_on, rules, tokens, self.quotas]
@@ -202,7 +206,7 @@ class Policy:
 
     @classmethod
     def of(cls, data: list[Any]) -> Policy:
-        """Make what `as_data` described."""
+        """Build a policy from the result of `as_data`."""
         if not data:
             return cls()
         is_on, rules, tokens, quotas = data

@@ -1,12 +1,15 @@
-"""The operations that change and show the access policy, or end a session. Said to the directory.
+"""The directory's operations that change or show the access policy, or end a session.
 
-Pure: no I/O, no clock, no randomness. All need the right to operate the cluster.
+Pure: no I/O, no clock, no randomness.
 
-TAKING A RIGHT AWAY ends each session that has a resource open for which it needed that right. So
-its watches end, events that wait for it are not delivered, and it is granted nothing that it waited
-for. It ends early, as sessions do that leave their events unread: its locks pass on only when its
-client must have noticed. That client goes on with a new session, and with the rights that are left.
-REVOKING A TOKEN ends the sessions that were opened with it, in the same way.
+All of them require the right to operate the cluster.
+
+Revoking a right ends every session that may be using it on an open resource. This cancels the
+session's watches, undelivered events and waits. The session ends early (`Session.early`): its locks
+are released only once its client must have noticed. The client can continue in a new session with
+its remaining rights.
+
+Revoking a token ends the sessions that were opened with it, in the same way.
 """
 
 from __future__ import annotations
@@ -38,25 +41,25 @@ if TYPE_CHECKING:
     from folkmoot.core.state.sessions.table import Session, SessionTable
 
 ENTRIES_MAX = 2000
-"""Rules, tokens and quotas: so many of each. They are written into every snapshot."""
+"""The maximum number of rules, of tokens and of quota patterns. Every snapshot stores them all."""
 TOKEN_ID_BYTES = 6
-"""So much of its hash names a token for operators."""
+"""The length of the hash prefix that serves as a token's public ID."""
 _LASTING = frozenset({"read", "lock", "consume"})
-"""Rights that a session goes on using after its command: it watches, waits or holds."""
+"""Rights that stay in use after a command returns, while a session watches, waits or holds."""
 _PATTERN = re.compile(r"(client|node)/([A-Za-z0-9][A-Za-z0-9._@-]{0,99}\*?|\*)")
 
 Word = Annotated[str, Size(128)]
 Name = Annotated[str, Size(512)]
 Amount = Annotated[int, Between(-1, INDEX_MAX)]
-"""Of a quota; -1 takes the limit away."""
+"""A quota's limit, or -1 to remove the limit."""
 
 
 class PolicyCommands(Machine):
-    """The part of the directory that is about access.
+    """The part of the directory that manages access control.
 
-    - Whoever changes the rules may still change them afterwards.
+    - No change may take the "admin" right from the identity that makes it.
 
-    All commands are taken while the disk is almost full: a right must be revocable then, too.
+    All commands are accepted while the disk is almost full, so rights can always be revoked.
     """
 
     _sessions: SessionTable
@@ -72,8 +75,9 @@ class PolicyCommands(Machine):
         actions: Annotated[list[Word], Count(len(ACTIONS))],
         allows: bool | None,
     ) -> int:
-        """Allow or deny actions, in the place of the rules that there were for them; None removes
-        those. Return how many there were.
+        """Replace the rules for these actions, and return how many existed before.
+
+        If `allows` is None, the rules are removed.
         """
         _check_pattern(who)
         _check_known(actions, ACTIONS, "action")
@@ -91,7 +95,7 @@ class PolicyCommands(Machine):
     @frees
     @operates
     def enforce_rules(self, context: EntryContext, is_on: bool) -> None:
-        """Let the rules hold, or let every client do everything."""
+        """Turn enforcement of the rules on or off."""
         self._adopt(context, attrs.evolve(self._sessions.policy, is_on=is_on))
         context.audit("authorization", on=is_on)
 
@@ -104,7 +108,7 @@ class PolicyCommands(Machine):
         who: Word,
         amounts: Annotated[dict[Word, Amount], Count(len(QUOTAS))],
     ) -> None:
-        """Set limits for each identity that fits a pattern."""
+        """Set limits that apply separately to each identity that matches a pattern."""
         _check_pattern(who)
         has_leases = level_of(context.levels, PROGRAM) >= LEASE_LEVEL
         _check_known(list(amounts), ALL_QUOTAS if has_leases else QUOTAS, "quota")
@@ -128,7 +132,7 @@ class PolicyCommands(Machine):
         digest: Annotated[bytes, Size(32, 32)],
         ends_at: Annotated[int, Between(0, 1 << 36)],
     ) -> str:
-        """Let whoever has the token with this hash be that client; return the token's id."""
+        """Register the hash of a token that authenticates a client, and return the token's ID."""
         _check_pattern(identity)
         if not identity.startswith(CLIENT) or identity.endswith("*"):
             raise BadCommand(f"a token is for one client, and {identity!r} is none")
@@ -143,7 +147,7 @@ class PolicyCommands(Machine):
     @frees
     @operates
     def revoke_tokens(self, context: EntryContext, which: Word) -> list[str]:
-        """Forget the token with this id, or all of this identity; return their ids."""
+        """Revoke the token with this ID, or all tokens of this identity. Return their IDs."""
         policy = self._sessions.policy
         kept = {
             digest: token
@@ -162,7 +166,10 @@ class PolicyCommands(Machine):
     @frees
     @operates
     def end_session(self, context: EntryContext, session_id: int) -> bool:
-        """End another session; False where there is none. Its locks pass on after its timeout."""
+        """End another session, and return whether it existed.
+
+        Its locks are released only once its client must have noticed (`Session.early`).
+        """
         if session_id == context.session:
             raise BadCommand(f"session {session_id} is the one that asks: close it instead")
         session = self._sessions.get(session_id)
@@ -174,7 +181,7 @@ class PolicyCommands(Machine):
     @query
     @operates
     def show_policy(self, context: ReadContext) -> dict[str, Any]:
-        """Return all of it, and who asks."""
+        """Return the whole policy and the caller's identity."""
         policy = self._sessions.policy
         return {
             "you": context.identity,
@@ -185,7 +192,7 @@ class PolicyCommands(Machine):
         }
 
     def _adopt(self, context: EntryContext, new: Policy) -> None:
-        """Put a policy in force, and end the sessions that rely on what it takes away."""
+        """Activate a policy, and end the sessions that rely on a right that it removes."""
         old, identity = self._sessions.policy, context.identity
         if not identity:
             raise BadCommand(
@@ -212,12 +219,12 @@ class PolicyCommands(Machine):
 
 
 def token_id(digest: bytes) -> str:
-    """Return what operators call the token with this hash."""
+    """Return the public ID of the token with this hash."""
     return digest[:TOKEN_ID_BYTES].hex()
 
 
 def _relies(session: Session, old: Policy, new: Policy) -> bool:
-    """Whether a session may be using a right that it has no more."""
+    """Return whether a session may be using a right that the new policy removes."""
     before, after = old.rights_of(session.identity), new.rights_of(session.identity)
     for resource in session.opened.values():
         lost = (before.on(resource.name) - after.on(resource.name)) & _LASTING

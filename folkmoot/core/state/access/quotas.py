@@ -1,18 +1,20 @@
-"""Quotas: what each identity uses of the replicated state, and what it is refused for that.
+"""Quotas on each identity's use of the replicated state.
 
-Pure: no I/O, no clock, no randomness. Asked while entries are applied, so all servers refuse the
-same. The rate of operations is each server's own matter (core/replica/serving/access_control.py).
+Pure: no I/O, no clock, no randomness.
 
-    sessions     those that it has open, and those that have ended and still hold something
-    leases       those that it has created, until they end
-    resources    those that it has created, while they exist
-    watches      filters of all those sessions, and their waits for a counter's value
-    bytes        what is stored in the resources that it has written to under a quota, and in
-                 those that it has created and may write to
+Quotas are checked while entries are applied, so all servers reject the same commands. The exception
+is the rate quota, which each server enforces locally (core/replica/serving/access_control.py). An
+identity is charged for:
+
+- sessions: its live sessions, and its ended sessions that still have resources open.
+- leases: the leases that it created, until they end.
+- resources: the resources that it created, while they exist.
+- watches: its sessions' subscription filters, and their waits for a counter's value.
+- bytes: the size of each resource that it wrote to under a quota, or created and may write to.
 
 Bytes and watches are running totals (usage.py). Releases before `TALLY_LEVEL` added them up for a
-check, and charged that work to the batch. The charge decides which commands are deferred, so it is
-the same here until that level is in force.
+check, and charged that work to the batch. The charge decides which commands are deferred, so this
+module reproduces it until that level is active.
 """
 
 from __future__ import annotations
@@ -58,10 +60,11 @@ class _FrameSum(NamedTuple):
 
 
 class Quotas:
-    """Which resources count for whom.
+    """Tracks the resources that are charged to each identity, and enforces its quotas.
 
-    - `created` and `_charged` follow from `Resource.creator` and `Resource.writers`.
-    - A tally in `_bytes` has those of its identity's `_charged` that count under its rights.
+    - `created` and `_charged` are derived from `Resource.creator` and `Resource.writers`.
+    - An identity's tally in `_bytes` covers the resources in its `_charged` set that count under
+      its rights (`ByteTally.counts`).
     """
 
     def __init__(self, directory: ResourceLookup, sessions: SessionTable, changes: Changes) -> None:
@@ -74,7 +77,7 @@ class Quotas:
         self._sum: _FrameSum | None = None
 
     def add(self, resource: Resource) -> None:
-        """Count a resource that is new, or restored."""
+        """Charge a new or restored resource to its creator and writers."""
         if isinstance(resource.creator, str):
             self.created[resource.creator] += 1
         for identity in resource.charged_to:
@@ -83,7 +86,7 @@ class Quotas:
                 self._bytes[identity].add(resource)
 
     def remove(self, resource: Resource) -> None:
-        """Count a resource no more."""
+        """Stop charging for a resource."""
         self._sum = resource.tallies = None
         if isinstance(resource.creator, str):
             self.created[resource.creator] -= 1
@@ -96,7 +99,7 @@ class Quotas:
                 del self._charged[identity], self.created[identity]
 
     def usage_of(self, identity: str) -> dict[str, int]:
-        """Return what an identity uses now."""
+        """Return an identity's current usage, by quota name."""
         return {
             "sessions": self._sessions.count_charged_to(identity),
             "resources": self.created[identity],
@@ -106,7 +109,7 @@ class Quotas:
         }
 
     def check(self, identity: str, what: str, used: int) -> None:
-        """Raise LimitExceeded where an identity that uses so much may not have more."""
+        """Raise LimitExceeded if `used` has reached the identity's quota named `what`."""
         most = self._sessions.policy.quota_of(identity).get(what)
         if most is not None and used >= most:
             raise LimitExceeded(
@@ -166,7 +169,7 @@ class Quotas:
         self.check(context.identity, "watches", tally.total() + pending)
 
     def _check_bytes(self, identity: str, resource: Resource | None, used: int) -> None:
-        """Refuse a write, or make its resource count for the writer. None is a new resource."""
+        """Check the bytes quota, and charge the resource (None if new) to the writer."""
         self.check(identity, "bytes", used)
         if resource is not None and resource not in (tally := self._bytes_of(identity)):
             self._changes.touch_record(resource)

@@ -77,7 +77,10 @@ class Tally(Generic[K]):
         return self._sum
 
     def catch_up(self) -> None:
-        """Keep stale terms from piling up for a later check. One may stay, as it is in use."""
+        """Measure stale terms now, so that they do not pile up for a later check.
+
+        A single stale term is left alone, because it is likely to change again.
+        """
         if len(self._stale) > 1:
             self.total()
 
@@ -95,7 +98,7 @@ class ByteTally(Tally["Resource"]):
         super().__init__(filter(self.counts, charged))
 
     def counts(self, resource: Resource) -> bool:
-        """Return whether a resource that the identity has created or written to counts."""
+        """Return whether the identity is charged for a resource that it created or wrote to."""
         return (
             resource.creator != self._identity
             or not _STORING.isdisjoint(self.rights.on(resource.name))
@@ -103,7 +106,7 @@ class ByteTally(Tally["Resource"]):
         )
 
     def adopt(self, rights: Rights, charged: Iterable[Resource]) -> None:
-        """Follow a change of the policy."""
+        """Update the set of charged resources after the identity's rights have changed."""
         before, self.rights = self.rights, rights
         if rights.rules != before.rules:
             for resource in charged:
@@ -156,9 +159,10 @@ class WatchTally(Tally[tuple[int, "Resource"]]):
 
 
 class WatchTallies:
-    """The watch totals of the identities for which one was needed. Leases do not count.
+    """The watch totals of identities, each built on first use. Leases do not count.
 
-    - Each has a term for every resource that a live or leaving session of its identity has open.
+    - Each total has a term for every resource that a live or leaving session of its identity has
+      open.
     """
 
     def __init__(self, sessions: _Sessions) -> None:

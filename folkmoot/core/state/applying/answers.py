@@ -1,4 +1,4 @@
-"""What machines answer, as it is kept and sent: a copy, which is plain data.
+"""Copies and validates machines' results, so that they can be cached and sent.
 
 Pure: no I/O, no clock, no randomness.
 """
@@ -13,23 +13,23 @@ from folkmoot.core.protocol.client_frames import error_fields
 from folkmoot.transport.codec import DEPTH_MAX, pack, unpack
 
 _ATOMS = frozenset({int, bool, type(None)})
-"""Answers that are neither copied nor counted in bytes."""
+"""Result types that need no copy, and count as a fixed size."""
 ANSWER_DEPTH_MAX = DEPTH_MAX - 3
-"""How deep an answer may nest: it stands three deep in a frame, if its command named the resource.
-"""
+"""The nesting limit of a result. A frame adds three levels if the command named its resource."""
 INT_MIN, INT_MAX = -(1 << 63), (1 << 64) - 1
-"""Integers that a frame can carry."""
+"""The range of integers that msgpack can encode."""
 
 
 class BadAnswer(Exception):
-    """A machine has answered what no frame can carry."""
+    """A machine returned a value that cannot be encoded in a frame."""
 
 
 def carry(value: Any, depth: int = ANSWER_DEPTH_MAX) -> tuple[object, int]:
-    """Copy an answer, as the machine may go on changing its own; say about how large it is.
+    """Return a copy of a result, and its approximate size in bytes.
 
-    Raises BadAnswer for what is no plain data, or nests deeper than `depth`. It checks on the way:
-    to encode each small answer by itself would cost more than most commands.
+    The copy lets the machine keep modifying the original. Raises BadAnswer if the value is not
+    plain data or nests deeper than `depth`. It is validated while it is copied, because encoding
+    each small result separately would cost more than most commands do.
     """
     kind = type(value)
     if kind is bytes or (kind is str and value.isascii()):
@@ -47,7 +47,7 @@ def carry(value: Any, depth: int = ANSWER_DEPTH_MAX) -> tuple[object, int]:
         (copy,) = unpack(data)
     except SERVERS_OWN:
         raise
-    except BaseException as error:  # also what a method of the machine's own class raises
+    except BaseException as error:  # encoding may call methods of a user-defined class
         raise BadAnswer(text_of(error)) from error
     return (copy, len(data)) if kind is str or kind is float else carry(copy, depth)
 
@@ -55,7 +55,7 @@ def carry(value: Any, depth: int = ANSWER_DEPTH_MAX) -> tuple[object, int]:
 def _carry_list(value: Sequence[Any], depth: int) -> tuple[list[object], int]:
     copy, total_bytes = list(value), 8
     for position, item in enumerate(copy):
-        kind = type(item)  # the common ones are handled as by `carry`, without the call
+        kind = type(item)  # inline the common cases of `carry`
         if (kind is int and INT_MIN <= item <= INT_MAX) or item is None:
             total_bytes += 8
         elif kind is bytes or (kind is str and item.isascii()):
@@ -75,7 +75,7 @@ def _carry_dict(value: dict[object, object], depth: int) -> tuple[dict[object, A
 
 
 def carry_error(error: CommandError) -> tuple[list[object], int]:
-    """Make an error's fields; say about how large they are. Raises BadAnswer as `carry` does."""
+    """Return an error's [code, message, data] and its approximate size. May raise BadAnswer."""
     code, message, data = error_fields(error)
     message, message_bytes = carry(message)
     data, data_bytes = carry(data)

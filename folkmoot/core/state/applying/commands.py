@@ -1,22 +1,24 @@
-"""Commands of sessions: exactly once, in order, each to its machine.
+"""Applies each session's commands exactly once and in order.
 
-Pure: no I/O, no clock, no randomness. The multiplexer hands over each COMMANDS group: one client's
-frame.
+Pure: no I/O, no clock, no randomness.
 
-COUNTED OR REFUSED. A command is counted when it is exactly the session's next: it reaches its
-machine, or fails to find it, and whatever the answer is, it is kept. Refused, without any effect
-and without being counted, is one that is ahead of its turn (SequenceGap, naming the sequence that
-is expected), one beyond the window of kept answers (Overloaded), one in a batch that has told very
-many before it (SequenceGap; it comes again), one of a session that is gone (session_expired), and
-every one of a group that does not decode or does not add up (BadCommand).
-One that was counted before gets the answer that was kept.
+The multiplexer passes in one COMMANDS group at a time, which holds one client frame. A command is
+applied only if it has the session's next sequence number. Its result is then cached, even if it is
+an error, and a duplicate receives the cached result.
 
-A MACHINE THAT FAILS breaks its resource (core/state/machine_faults/). Each answer is checked
-before the next command is applied, so that the resource breaks at the very entry that failed.
+A command is refused, without effect and without consuming its sequence number, if:
 
-THE HOT PATH is the loop of `_run`. A command by id on a resource that the session has open takes
-the short way through it; everything else (the first command, fences, the directory) goes through
-`_reach`.
+- an earlier command is missing (SequenceGap, with the expected sequence number);
+- the session has too many unacknowledged results (Overloaded);
+- the batch has used up its work budget (SequenceGap; the command is resent);
+- the session has ended (SessionExpired);
+- its group cannot be decoded, or has the wrong number of operations (BadCommand).
+
+A machine that fails breaks its resource (core/state/machine_faults/). Each result is validated
+before the next command runs, so the resource breaks at exactly the entry that failed.
+
+The loop in `_run` is the hot path. It inlines unfenced commands that address an open resource by
+ID. All other commands go through `_do`.
 """
 
 from __future__ import annotations
@@ -68,16 +70,16 @@ from folkmoot.core.state.snapshot_freeze import Changes
 from folkmoot.core.state.work_budget import BATCH_WORK_MAX
 
 _SMALL = frozenset({bool, type(None)})
-"""Types of answers that nobody has to look at."""
+"""Result types that need no validation or copy."""
 CHANGED = "published, retained, superseded or touched a deadline"
-"""What a command that is refused may not have done before."""
+"""The effects that must not precede a CommandError, as worded in a replicated fault."""
 
 
 class CommandRunner:
     """Applies COMMANDS groups.
 
-    - What an entry leaves to settle is settled before the next one.
-    - What is kept as an answer is a copy: machines may go on changing what they returned.
+    - The deferred consequences of a command or transaction are settled before the next one.
+    - Cached results are copies, so a machine may keep modifying a value that it returned.
     """
 
     def __init__(
@@ -102,7 +104,7 @@ class CommandRunner:
         """Apply a group whose first entry is `index`."""
         payload, count = group.payload, group.count
         if len(payload) < COMMANDS_HEADER.size or count > GROUP_ENTRIES_MAX:
-            self._frame.leave()  # no client's, so there is no answer
+            self._frame.leave()  # no client can have sent this group, so none awaits a result
             return
         session_id, sequence, low_water, event_index = COMMANDS_HEADER.unpack_from(payload)
         session = self._sessions.get(session_id)
@@ -139,7 +141,10 @@ class CommandRunner:
             self._run(session, operations, index + repeated, is_checked=group.is_checked)
 
     def _with_known_faults(self, operations: list[Any], index: int) -> list[object]:
-        """Have those of the commands fail, the first at the entry `index`, that are known to."""
+        """Return the operations with a `FailingName` for each command that is known to fail.
+
+        `index` is the log index of the first operation.
+        """
         operations = list(operations)
         for (entry, _), fault in self._context.faults.known.items():
             if entry >= index + len(operations):
@@ -147,14 +152,14 @@ class CommandRunner:
             if fault.is_command and index <= entry:
                 reference, name, *rest = operations[entry - index]
                 if name == TOGETHER or fault.error.startswith(TRANSACTION_FAULT_PREFIX):
-                    continue  # another resource's: see core/state/applying/transactions.py
+                    continue  # transactions.py reproduces these faults
                 operations[entry - index] = [reference, FailingName(fault, name), *rest]
         return operations
 
     def _run(
         self, session: Session, operations: list[Any], index: int, *, is_checked: bool
     ) -> None:
-        """Apply the session's next commands, as far as the bounds on kept answers let them."""
+        """Apply the session's next commands, within the result cache's and the batch's limits."""
         context, opened = self._context, session.opened
         context.session, context.identity = session.id, session.identity
         machine_context, time = context.machine_context, context.time
@@ -227,10 +232,11 @@ class CommandRunner:
         values: list[object],
         errors: list[list[Any]],
     ) -> tuple[object, int]:
-        """Apply a command that has no short way, or a marker with as many of those `behind` it as
-        it says: all, or none.
+        """Apply a command that cannot take the fast path, or a whole transaction.
 
-        Notes all answers but the last; returns that, and about how large all are.
+        A transaction marker consumes its commands from `following`. Errors, and all results but the
+        last, are appended to the given lists. Returns the last result, and the approximate size of
+        all of them.
         """
         if operation[0] != DIRECTORY or operation[1] != TOGETHER:
             if type(operation[0]) is list and CODEC_KEY in operation[0][3]:
@@ -261,7 +267,7 @@ class CommandRunner:
         return values.pop(), size_bytes
 
     def _fail(self, operation: list[Any], error: BaseException) -> CommandError:
-        """Break the resource of a command that was accepted and failed."""
+        """Break the resource of a transaction's command that failed after passing its dry run."""
         if isinstance(error, MachineFault):
             raise error
         what = ""
@@ -270,7 +276,7 @@ class CommandRunner:
         return self._break(operation, error, what)
 
     def _refuse_rest(self, session: Session, index: int, count: int) -> None:
-        """Say of the session's next commands, from the entry `index` on, why they must wait."""
+        """Refuse the `count` commands from the entry `index` on that `_run` did not apply."""
         first = session.sequence + 1
         if session.ended:
             self._refuse(session.id, first, index, count, _gone(session.id))
@@ -282,15 +288,18 @@ class CommandRunner:
             self._refuse(session.id, first, index, count, overload, Untaken.FULL)
 
     def _room(self, session: Session) -> int:
-        """Return how many answers may still be kept; 0 where the batch has done very much."""
+        """Return how many more results the session's window can hold.
+
+        Returns 0 if the session has ended, or the batch has exceeded twice its work budget.
+        """
         if session.ended or self._context.budget.used > 2 * BATCH_WORK_MAX:
             return 0
         return max(0, self._limits.session_window - (session.sequence - session.low_water))
 
     def _reach(self, session: Session, operation: list[Any]) -> tuple[object, int]:
-        """Apply a command that is fenced, by name, to the directory, or to what is not open yet.
+        """Resolve a command's resource and apply it. Return the result and its approximate size.
 
-        Returns the answer, and about how large it is.
+        This handles fences, leases, names, the directory, and resources that are not yet open.
         """
         context, directory = self._context, self._directory
         context.enter(directory.itself)
@@ -313,7 +322,7 @@ class CommandRunner:
         return answer
 
     def _apply_accepted(self, session: Session, operation: list[Any]) -> tuple[object, int]:
-        """Apply a command of a transaction, whose fence and lease were checked in its trial."""
+        """Apply a command of a transaction, whose dry run has checked its fence and lease."""
         if acts_for_lease(operation):
             lease = self._sessions.leases.by_number[operation[3][LEASE_AT]]
             return self._act_for(lease, session, operation)
@@ -330,7 +339,7 @@ class CommandRunner:
             directory.follow_lease(lease, session.id)
         context.enter_lease(lease, attempt, as_owner=operation[0] != DIRECTORY)
         try:
-            if operation[0] == DIRECTORY:  # its own commands remain the session's
+            if operation[0] == DIRECTORY:  # directory commands still run as the session
                 return carry(directory.itself.call(context, operation[1], operation[2]))
             answer = self._reach(session, operation[:3])
         finally:
@@ -344,11 +353,14 @@ class CommandRunner:
     def _open_and_do(
         self, session: Session, reference: list[Any], name: str, args: list[object]
     ) -> tuple[object, int]:
-        """Open or create by [name, type, version, configuration], and do: both or neither."""
+        """Open or create a resource by [name, type, version, configuration], and run a command.
+
+        If the machine rejects the command, the resource is neither opened nor created.
+        """
         context, directory = self._context, self._directory
         if isinstance(name, FailingName) and name.fault.resource_id == context.index:
             context.enter(directory.make_broken(context, *reference, fault=name.fault))
-            raise KnownFault(name.fault)  # it was to be created, and its type may be unknown here
+            raise KnownFault(name.fault)  # skip the constructor: this server may not know the type
         resource, note = directory.resolve(*reference)
         directory.check_open(resource, session)
         existing, record = resource is not None, None
@@ -372,9 +384,10 @@ class CommandRunner:
         return answer, size_bytes + 24
 
     def _failed(self, error: BaseException, operation: list[object]) -> tuple[list[object], int]:
-        """Make the answer of a command that raised: a machine's refusal, or its resource's end.
+        """Return the error fields, and their size, for a command that raised.
 
-        One who refuses has changed nothing. Where it is seen to have, the resource breaks.
+        A CommandError is an ordinary rejection, provided that it can be encoded and the command had
+        no effect through its context. Any other failure of the machine breaks the resource.
         """
         context, what = self._context, ""
         is_missing = isinstance(error, MachineMissing) and context.resource.id == DIRECTORY
@@ -395,10 +408,10 @@ class CommandRunner:
         return carry_error(self._break(operation, error, what))
 
     def _miss(self, error: UnknownType, operation: list[Any]) -> MachineMissing:
-        """Say that this server stops at a type that it does not know.
+        """Return the error that stops this server at a resource type that it does not know.
 
-        The server that took the command knows the type (core/replica/serving/admission.py), and so
-        may others: a refusal would let the state here differ from theirs in silence.
+        The server that admitted the command knows the type (core/replica/serving/admission.py).
+        Rejecting the command here would silently make the replicas diverge.
         """
         index, (reference, _, args, *_) = self._context.index, operation
         name, type_name, *_ = args if reference == DIRECTORY else reference
@@ -406,7 +419,7 @@ class CommandRunner:
         return MachineMissing([Unserved(name, type_name, error.here, fault)])
 
     def _break(self, operation: list[object], error: BaseException, what: str) -> CommandError:
-        """Break the resource whose command failed; one that it was to create is created broken."""
+        """Break the resource whose command failed. A new resource is created as broken."""
         context, (reference, name, *_) = self._context, operation
         resource = context.resource
         if resource.id == DIRECTORY:
@@ -433,7 +446,7 @@ class CommandRunner:
         error: FolkmootError,
         untaken: Untaken | None = None,
     ) -> None:
-        """Answer commands without applying, counting or keeping anything."""
+        """Fail commands without applying them, consuming sequence numbers or caching results."""
         fields = error_fields(error)
         errors = [[offset, *fields] for offset in range(count)]
         last = index + count - 1
@@ -453,7 +466,7 @@ class CommandRunner:
 
 
 def _operations(group: Group) -> list[object]:
-    """Return a group's operations. Raises BadCommand where they do not decode or do not add up."""
+    """Decode a group's operations. Raises BadCommand if they are malformed or miscounted."""
     operations: list[Any] | None = group.decoded
     if operations is None:
         try:

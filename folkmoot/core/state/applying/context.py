@@ -80,7 +80,7 @@ class ReadContext:
         self.time = 0
         self.session = 0
         self.unix_offset = 0
-        """Unix time less log time, in ms."""
+        """Unix time minus log time, in ms."""
         self.identity = ""
         """The identity of the client that sent the query or command."""
         self._sessions = sessions
@@ -186,7 +186,10 @@ class EntryContext(ReadContext):
         """
         self.unsettled = False
         self.ending: list[tuple[Session, str]] = []
-        """Sessions and leases that end with this entry, and why. Their grants pass on at once."""
+        """Sessions and leases that end with this entry, and why.
+
+        Their grants are released without waiting for a timeout.
+        """
         self.lease: Lease | None = None
         """The lease in the scope of the current command."""
         self.folkmoot_attempt: int | None = None
@@ -217,7 +220,7 @@ class EntryContext(ReadContext):
 
     @property
     def _is_level_1(self) -> bool:
-        """Whether the restrictions apply that came after 0.1.0 and that level 2 lifts."""
+        """Whether the restrictions of feature level 1 apply. 0.1.0 and level 2 lack them."""
         return level_of(self.levels, PROGRAM) == 1 and not self.is_first_release
 
     def cleanup_work_max(self, *, is_continuation: bool = False) -> int:
@@ -327,7 +330,7 @@ class EntryContext(ReadContext):
         self.audited.append(Audited(event, self.identity, details, self.index))
 
     def is_overdue(self, session: int) -> bool:
-        """Whether a session has been silent for long (see `Context.is_overdue`)."""
+        """Return whether a session's client may be dead (see `Context.is_overdue`)."""
         found = self._sessions.get(session)
         if found is None:
             return True
@@ -341,7 +344,7 @@ class EntryContext(ReadContext):
         return 2 * (self.time - found.last_seen) > found.timeout_ms
 
     def fulfilled(self, session: int, request: int) -> None:
-        """Remember which choice was made (see `Context.fulfilled`)."""
+        """Record that the request's `wait_any` call is decided (see `Context.fulfilled`)."""
         choice, found = request >> NUMBER_BITS, self._sessions.get(session)
         if choice and found is not None and not found.is_lease:
             self._changes.touch_session(found)
@@ -367,7 +370,7 @@ class EntryContext(ReadContext):
         self.unsettled = True
 
     def revoke_later(self, sessions: Iterable[Session], why: str) -> None:
-        """Like `end_later`, but the sessions keep their grants until their clients must know."""
+        """Like `end_later`, but grants stay held until the clients must have noticed the end."""
         self.revoked += [(session, why) for session in sessions]
         self.unsettled = True
 
@@ -474,7 +477,7 @@ class EntryContext(ReadContext):
             self._changes.ledger.superseded_parts.extend(parts)
 
     def record_retaining_resource(self) -> None:
-        """Record the resource ID for an entry that retains items but has only the name."""
+        """Record the resource's ID if this entry retains items, as the entry has only its name."""
         if self.retained == self.index:
             self._changes.ledger.named[self.index] = self.resource.id
 
@@ -605,9 +608,10 @@ def call_of(method: str, args: tuple[object, ...]) -> str:
 
 
 class MachineContext:
-    """The part of `EntryContext` that machines receive (see `Context`).
+    """The implementation of `Context` that servers pass to machines.
 
-    Its fields are reset before each call, so a machine that assigns to them affects only itself.
+    It exposes a subset of `EntryContext`. `index`, `time` and `session` are reset before each call,
+    so a machine that assigns to them affects only itself.
     """
 
     __slots__ = (
@@ -665,12 +669,12 @@ class MachineContext:
 
     @property
     def version(self) -> int:
-        """The version of the machine that all members know (see `Context.version`)."""
+        """The machine version that all members support (see `Context.version`)."""
         return self._entry.version
 
     @property
     def epoch(self) -> int:
-        """How often the cluster was made anew (see `Context.epoch`)."""
+        """The number of times that the cluster was restored or recovered."""
         return self._entry.epoch
 
     @property
@@ -680,5 +684,5 @@ class MachineContext:
 
     @property
     def unix_offset(self) -> int:
-        """Unix time less log time, in ms. For built-in machines."""
+        """Unix time minus log time, in ms. For built-in machines."""
         return self._entry.unix_offset

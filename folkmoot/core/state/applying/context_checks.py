@@ -39,7 +39,7 @@ def check_item_count(count: int, count_max: int) -> None:
 
 
 def pack_event(source: int, kind: str, payload: object, bytes_max: int, *, keep: bool) -> bytes:
-    """Check and encode an event of the resource `source`. Only kept events have a size limit."""
+    """Encode an event of the resource `source`. `bytes_max` applies only with `keep`."""
     event = pack((source, kind, payload))
     if keep and len(event) > bytes_max:
         raise UsageError(

@@ -1,18 +1,19 @@
-"""The frame around entries: deadlines before a batch, and after each entry what it left to settle.
+"""The work that surrounds entries: deadlines before a batch, and cleanup after each entry.
 
-Pure: no I/O, no clock, no randomness. Shared by all kinds of entries; the multiplexer drives it.
+Pure: no I/O, no clock, no randomness.
 
-    begin(...)      fire the deadlines that are due, as part of the batch's first entry
-    ...             an entry itself
-    leave()         cut or expire sessions whose events overflowed; collect what is not needed
+`begin` fires due deadlines as part of the batch's first entry. After an entry of any kind, `leave`
+settles its deferred consequences: it ends sessions, handles overflowed event queues, and removes
+unused resources.
 
-A BATCH FIRES A PART of what is due, where that is very much: it is applied in one turn of a
-server's loop, and all clients wait for that. The next batch goes on, and the leader proposes a Tick
-where nothing else comes. Which part follows from the state alone, so all servers fire the same.
+A batch is applied in one iteration of the server's loop, during which all clients wait. It
+therefore fires a limited number of deadlines, and leaves the rest to later batches. The leader
+proposes a Tick if there is no other traffic. The selection depends only on replicated state, so all
+servers fire the same deadlines.
 
-Settling comes last because a machine that publishes may be walking over its own subscribers:
-nothing calls it back before it is done. It ends: a session is cut, and is then within its bounds or
-ends, and sessions are finite.
+Settling is deferred because a publishing machine may be iterating over its subscribers, and must
+not be reentered. It terminates because each of the finitely many sessions either is within its
+limits after its events are dropped, or ends.
 """
 
 from __future__ import annotations
@@ -31,23 +32,24 @@ from folkmoot.core.state.snapshot_freeze import Changes
 from folkmoot.core.state.work_budget import HOOK_WORK
 
 DUE_MAX = 800
-"""Deadlines that a batch fires: some 10 ms of work."""
+"""The base limit on deadlines fired per batch, about 10 ms of work."""
 FIRST_RELEASE_DUE_MAX = 2000
-"""The same in entries of 0.1.0."""
+"""`DUE_MAX` for entries that a 0.1.0 leader wrote."""
 DUE_SHARE = 256
-"""It fires one in so many of all that there are on top. Else a client that goes on setting more
-than DUE_MAX in each batch would make what is overdue grow for as long as it does.
+"""A batch may also fire 1/DUE_SHARE of all deadlines.
+
+Otherwise a client that sets more than `DUE_MAX` per batch would grow the backlog without bound.
 """
 OLDEST_SHARE = 8
-"""One in so many parts of what a batch tells of ended sessions is kept for the oldest of them."""
+"""The oldest ended session gets 1/OLDEST_SHARE of a batch's cleanup budget first."""
 
 
 class EntryFrame:
-    """The entry that is being applied.
+    """Runs the steps that precede a batch and follow each of its entries.
 
-    - Deadlines fire once per batch, all of whose entries have one time. What they set, even if it
-      is due at once, waits for the next batch.
-    - After `leave` no session is over its bounds, and `context` has nothing to settle.
+    - Log-time deadlines fire once per batch. A deadline set by their handlers waits for the next
+      batch, even if it is already due.
+    - After `leave`, no session exceeds its event limits, and `context` has nothing to settle.
     """
 
     def __init__(
@@ -69,7 +71,7 @@ class EntryFrame:
         self._ends = SessionEnd(context, sessions, changes, directory.itself)
 
     def begin(self, first_index: int, time: int) -> Applied:
-        """Start a batch with this log time; return what its entries will be noted in."""
+        """Start a batch at this log time, and return the object that collects its output."""
         context = self.context
         self.applied = Applied()
         context.begin_batch(first_index, time, self.applied, self.extra_work)
@@ -94,10 +96,11 @@ class EntryFrame:
             context.budget.count_work(HOOK_WORK)
 
     def shed_unread(self) -> None:
-        """Make room where clients leave much unread: those that leave most are cut first.
+        """Free memory by dropping unacknowledged events, starting with the largest backlog.
 
-        What cannot be dropped, grants and answers, may take a quarter of all. Beyond it the
-        sessions with most of it end; those that keep less than their share never do.
+        Results and events such as grants cannot be dropped. If large backlogs of those exceed a
+        quarter of the total limit, the sessions with the largest end. A session within its share of
+        the limit is never ended for this reason.
         """
         context, kept = self.context, self._sessions.kept
         large = [one for one in self._sessions if 4 * one.kept_bytes > 3 * kept.share]
@@ -119,11 +122,12 @@ class EntryFrame:
         context.forget_effects()
 
     def _go_on(self) -> None:
-        """Go on with sessions that have ended or were cut before, as far as one batch goes.
+        """Continue the cleanup of ended sessions, and send pending `resync` events.
 
-        Deadlines came first, and leave some room. The session with the least left is next: a client
-        may wait for its one lock. But the oldest that has ended gets a share first, or a stream of
-        smaller ones would keep its locks held for as long as it lasts.
+        This has its own budget, on top of the work that deadlines did. Sessions with the least
+        remaining work go first, because a client may be waiting for their only lock. The oldest
+        ended session gets a share before them, or a stream of smaller sessions could keep its locks
+        held indefinitely.
         """
         context, sessions, time = self.context, self._sessions, self.context.time
         leaving = sessions.leaving.values() if time >= sessions.leave_at else ()
@@ -137,7 +141,7 @@ class EntryFrame:
             self._ends.notify_resources(oldest, context.budget.used + share)
             if not oldest.opened:
                 work.remove(oldest)
-            work_max = max(work_max, context.budget.used + 1)  # the next has its turn in any case
+            work_max = max(work_max, context.budget.used + 1)  # let the next one progress too
         work += sessions.cut.values()
         for session in sorted(work, key=_what_is_left):
             tell = self._ends.notify_resources if session.ended else self._send_resyncs
@@ -148,8 +152,10 @@ class EntryFrame:
             sessions.leave_at = min(map(sessions.release_time, leaving), default=0)
 
     def pause_blocked_resyncs(self) -> None:
-        """Pass over sessions that were cut and have no room, until they acknowledge something: so
-        those are left who can be told more, on each server alike, and also behind a restore.
+        """Suspend resyncs for sessions whose queues lack room, until they acknowledge events.
+
+        `SessionTable.cut` then holds exactly the sessions that can receive a resync, and so is the
+        same on every server, including one that has just loaded a snapshot.
         """
         cut = self._sessions.cut
         for session in [*cut.values()]:
@@ -163,12 +169,12 @@ class EntryFrame:
             self._fire(self._deadlines.due_by_wall)
 
     def _fire(self, find: Callable[[int, int], list[Due]]) -> None:
-        """Fire what is due, as far as one batch goes."""
+        """Fire the deadlines that `find` returns, within the batch's limits."""
         context, deadlines = self.context, self._deadlines
         due_max = self.extra_work + (FIRST_RELEASE_DUE_MAX if context.is_first_release else DUE_MAX)
         for due in find(context.time, due_max + len(deadlines) // DUE_SHARE):
             if context.budget.is_half_full:
-                break  # the batch's own commands may tell as much again
+                break  # leave half of the budget for the batch's commands
             resource = self._directory.resources[due[1]]
             self._changes.touch_resource(resource)
             if deadlines.claim(due):
@@ -177,7 +183,7 @@ class EntryFrame:
                     context.collect_later(resource)
 
     def leave(self) -> None:
-        """Settle what the entry left."""
+        """Settle the entry's deferred session ends, event overflows and resource removals."""
         context = self.context
         while context.ending:
             self.end(*context.ending.pop())
@@ -197,22 +203,21 @@ class EntryFrame:
         context.mark_settled()
 
     def _settle(self, session_id: int) -> None:
-        """Cut a session that overflowed, unless it or others made room in the meantime."""
+        """Drop an overflowed session's events, unless it lost none and is within limits again."""
         context = self.context
         overflowing = context.outbox.overflowed.pop(session_id, None)
         session = self._sessions.get(session_id)
         if overflowing is None or session is None:
-            return  # it has ended, or who told it too much has failed
+            return  # the session has ended, or the events that overflowed were retracted
         discarded = [one for one, is_gone in overflowing.items() if is_gone]
         if discarded or context.outbox.over_share(session.events):
             self._cut(session, discarded)
 
     def apply_known_faults(self, last_index: int) -> None:
-        """Break what is known to have broken up to the end of a batch, if it did not by itself.
+        """Enforce the known faults up to `last_index` that replaying did not reproduce.
 
-        A machine that was mended may not come to the call that failed; and what failed may have
-        been no call of an entry, but to restore it. A resource that was restored as broken is told
-        of here.
+        Corrected code may never reach the call that failed, or the fault may have occurred while
+        loading a snapshot. Resources that were restored as broken are also reported here.
         """
         context = self.context
         due = list(takewhile(lambda key: key[0] <= last_index, context.faults.known))
@@ -237,8 +242,9 @@ class EntryFrame:
         self._ends.end(session, reason, self.applied, early=early)
 
     def _send_resyncs(self, session: Session, work_max: int) -> None:
-        """Tell a session of which resources it has lost events, as far as the batch has room, and
-        the session: it cannot lose what it is told here.
+        """Send a session a `resync` for each resource whose events it lost.
+
+        Stop at `work_max`, or when its queue lacks room, because a `resync` cannot be dropped.
         """
         context, lost = self.context, session.events.lost
         self._changes.touch_session(session)
@@ -249,18 +255,18 @@ class EntryFrame:
             if resource is not None:
                 context.resync(resource, session)
                 self.applied.resyncs += 1
-            del lost[resource_id]  # not before, or the machine could go on telling it something
+            del lost[resource_id]  # only now, or the machine's hook could queue more events
         if session.events.last < context.outbox.first_index:
-            context.outbox.dirty.pop(
-                session.id, None
-            )  # those of this batch came from what is deleted
+            # No event of this batch is left to deliver.
+            context.outbox.dirty.pop(session.id, None)
         if not (lost and context.outbox.has_room(session.events)):
-            self._sessions.cut.pop(session.id, None)  # until it acknowledges something
+            self._sessions.cut.pop(session.id, None)  # an acknowledgement resumes the resyncs
 
     def _cut(self, session: Session, discarded: Iterable[int] = ()) -> None:
-        """Drop what may be dropped of a session's events, and tell it what to look at anew.
+        """Drop a session's droppable events, and start sending it `resync` events.
 
-        `discarded` are resources whose events it never got.
+        The session ends if it still exceeds its limits. `discarded` lists resources whose events
+        were discarded before they reached the queue.
         """
         context = self.context
         self._changes.touch_session(session)
@@ -279,5 +285,5 @@ def _most_unread(session: Session) -> tuple[int, int]:
 
 
 def _what_is_left(session: Session) -> tuple[int, int]:
-    """Order sessions by how much there is to tell of them."""
+    """Sort sessions by the number of resources that still need a notification or resync."""
     return len(session.opened if session.ended else session.events.lost), session.id

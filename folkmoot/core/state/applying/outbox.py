@@ -243,9 +243,9 @@ class EventOutbox:
         return events.count > self._count_max or events.size_bytes > self._bytes_max
 
     def over_share(self, events: PendingEvents) -> bool:
-        """Return whether a queue exceeds its limits, or its share of an exhausted total.
+        """Return whether a queue exceeds its limits, or its share of an exceeded total limit.
 
-        The share applies only to droppable events, so other sessions' backlogs cost no grant here.
+        Only droppable events trigger this check, so other sessions' backlogs cannot cost a grant.
         """
         kept = events.kept
         if kept.size_bytes > kept.bytes_max and events.size_bytes > kept.share:

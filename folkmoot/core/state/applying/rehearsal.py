@@ -38,7 +38,7 @@ class _DetachedContext(EntryContext):
 
 
 class Rehearsal(Trials):
-    """Tries the admitted commands of one session as if `levels` were in force."""
+    """Dry-runs the admitted commands of one session as if `levels` were active."""
 
     def __init__(self, state: Multiplexer, session: Session, levels: Levels) -> None:
         deadlines = Deadlines()

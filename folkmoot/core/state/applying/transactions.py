@@ -57,30 +57,30 @@ if TYPE_CHECKING:
     from folkmoot.core.state.snapshot_freeze import Changes
 
 TRANSACTION_FAULT_PREFIX = "was done together with"
-"""How the fault begins of a resource that only shared the entries of one that failed."""
+"""Starts the fault text of a resource that broke because another failed in its transaction."""
 EVENTS_MAX = 100_000
-"""What all of them may tell who watches or waits: they cannot be cut short as a frame can."""
+"""The most events that a transaction may publish. Unlike a frame, it cannot stop partway."""
 PART = 100
-"""As how many events it counts that a command is tried: some look at a thousand keys for that."""
+"""The work charged for each command's dry run, which may examine a thousand keys."""
 
 
 @lazy_attrs.define
 class Answers:
-    """What became of a marker, and of each command behind it."""
+    """The results of a transaction: first the marker's, then one for each command."""
 
     values: list[object]
     errors: dict[int, CommandError] = attrs.field(factory=dict)
-    """By position in `values`, in order."""
+    """The errors, keyed and ordered by position in `values`."""
     size_bytes: int = 0
-    """About how large the values are."""
+    """The approximate size of `values`."""
 
 
 class _Accepted(BaseException):
-    """A command that is tried has come to its `accept`."""
+    """Stops a command's dry run when it calls `Context.accept`."""
 
 
 class _TrialContext:
-    """The context of a command that is tried. Before `accept` it may only look."""
+    """The read-only context of a command's dry run, which ends at `accept`."""
 
     folkmoot_provisional = None
 
@@ -90,7 +90,10 @@ class _TrialContext:
         self.is_overdue = entry.is_overdue
         self.folkmoot_attempt: int | None = None
         self.work = 0
-        """Counted only for what is refused: a server that knows of a fault tries less."""
+        """The work reported during the dry run, charged only if the transaction is rejected.
+
+        It is not charged after a fault, because a server that knows of the fault skips calls.
+        """
         self._entry = entry
 
     def act_as_in(self, session: Session, operation: list[Any]) -> None:
@@ -123,7 +126,7 @@ class _TrialContext:
 
 
 class _DraftContext(_TrialContext):
-    """The context of a command that is done on a draft. Nothing that it says has any effect."""
+    """The context of a command that runs on a draft. Effects after `accept` are ignored."""
 
     is_accepted = False
 
@@ -135,25 +138,25 @@ class _DraftContext(_TrialContext):
 
 
 def _ignore(*args: object, **options: object) -> None:
-    """Stand for all that a command tells its context."""
+    """Stand in for any context method that would have an effect."""
 
 
 @lazy_attrs.define
 class Plan:
-    """What the commands that were tried so far will do, besides what the state says."""
+    """The expected effects of the commands that have passed their dry run so far."""
 
     session: Session
     operations: Sequence[list[Any]]
     tried: dict[str, Resource | None] = attrs.field(factory=dict)
-    """The resources by name, each with its draft once a second command has come for it."""
+    """The names of the resources used, each mapped to its draft once a second command uses it."""
     made: dict[str, Resource] = attrs.field(factory=dict)
-    """Those that will be new."""
+    """The resources that the transaction will create, by name."""
     opened: set[str] = attrs.field(factory=set)
-    """Those that the session will have open, and has not yet."""
+    """The names of the resources that the transaction will open for the session."""
     codecs: dict[str, str] = attrs.field(factory=dict)
-    """The codec records that they will leave, by resource name."""
+    """The codec records that the transaction will leave, by resource name."""
     events: int = 0
-    """What they may tell watchers."""
+    """The estimated number of events that the transaction will publish."""
 
 
 _Plain = tuple[Resource, Callable[..., object], str, list[Any]]
@@ -161,8 +164,10 @@ _Plain = tuple[Resource, Callable[..., object], str, list[Any]]
 
 
 def _plain(session: Session, operations: Sequence[list[Any]]) -> list[_Plain] | None:
-    """Look the commands up, if they are the usual: without a fence, with arguments that need no
-    check, and each to another resource that is open.
+    """Resolve the commands for the fast path, or return None if any is not eligible.
+
+    Each must address a different open resource by ID, have no fence, and have arguments that need
+    no further check.
     """
     found: dict[Resource, _Plain] = {}
     for operation in operations:
@@ -188,12 +193,12 @@ class Trials:
         self._trial = _TrialContext(context)
 
     def _is_accepted(self, plan: Plan, resource: Resource, position: int) -> bool:
-        """Ask a command's machine. False: it has nothing to do. Raises what the machine raises."""
+        """Dry-run a command, and return whether it calls `accept`. Its exceptions propagate."""
         context, operation = self._context, plan.operations[position]
         name, args = operation[1], operation[2]
         if context.faults.known:
             if any(type(one[1]) is FailingName for one in plan.operations):
-                return True  # all were, and one failed when it was done
+                return True  # originally all were accepted, and one failed when applied
             context.faults.raise_if_known(context.index, resource, _call(name, position))
         if resource.name not in plan.tried:
             plan.events = _checked_events(plan.events + resource.hooks.count_claims())
@@ -210,7 +215,7 @@ class Trials:
         return False
 
     def _do_on_draft(self, plan: Plan, resource: Resource, position: int) -> bool:
-        """Do a command that is not the first for its resource; say whether it was accepted."""
+        """Run a second or later command on its resource's draft. Return whether it accepts."""
         draft, positions = plan.tried[resource.name], [position]
         if draft is None:
             commands = {
@@ -237,14 +242,14 @@ class Trials:
         return context.is_accepted
 
     def _resource_of(self, plan: Plan, position: int) -> Resource:
-        """Find what a command is for; where it is to be made, one that nobody will see."""
+        """Return a command's resource. A new one is constructed outside the directory."""
         context, directory, session = self._context, self._directory, plan.session
         reference, name, _, *fence = plan.operations[position]
         if type(reference) is int and not fence and reference in session.opened:
             return session.opened[reference]
         context.enter(directory.itself)
         if type(name) is FailingName:
-            return directory.itself  # it is not tried, and its type may be unknown here
+            return directory.itself  # the dry run is skipped, and the type may be unknown here
         if fence:
             check_scope(context, directory, plan.operations[position])
         if reference == DIRECTORY:
@@ -276,7 +281,7 @@ class Trials:
 
 
 class TransactionRunner(Trials):
-    """Does several commands, or none."""
+    """Applies either all commands of a transaction or none."""
 
     def __init__(
         self,
@@ -287,8 +292,10 @@ class TransactionRunner(Trials):
         fail: Callable[[list[Any], BaseException], CommandError],
         miss: Callable[[UnknownType, list[Any]], Exception],
     ) -> None:
-        """`apply` does one command, `fail` breaks the resource of one whose machine failed, and
-        `miss` says that this server stops at a type that it does not know.
+        """Take the callbacks of `CommandRunner`.
+
+        `apply` applies one command, `fail` breaks the resource of a command that failed, and `miss`
+        returns the error that stops this server at an unknown type.
         """
         super().__init__(context, directory)
         self._changes = changes
@@ -297,9 +304,9 @@ class TransactionRunner(Trials):
         self._miss = miss
 
     def do(self, session: Session, operations: Sequence[list[Any]], *, has_policy: bool) -> Answers:
-        """Do the commands behind a marker, whose entry the context is at.
+        """Run a transaction. The context must be at the entry of its marker.
 
-        `has_policy`: there are rules or quotas to keep to.
+        `has_policy` is whether access rules or quotas must be checked.
         """
         context, count, trial = self._context, len(operations), self._trial
         context.budget.count_work(PART * count)
@@ -318,7 +325,7 @@ class TransactionRunner(Trials):
     def _apply_all(
         self, session: Session, operations: Sequence[list[Any]], plain: list[_Plain] | None
     ) -> Answers:
-        """Do commands that have all been accepted."""
+        """Apply the commands, all of which have passed their dry run."""
         context, answers = self._context, Answers([None])
         done: dict[Resource, str] = {}
         for position, operation in enumerate(operations):
@@ -337,7 +344,7 @@ class TransactionRunner(Trials):
                         value = resource.call(context.for_machine(), name, args)
                     else:
                         value = plain[position][1](resource.machine, context.for_machine(), *args)
-                    if value is not context.index:  # the usual answer needs no look
+                    if value is not context.index:  # the most common result needs no validation
                         value, size_bytes = carry(value)
             except BaseException as error:  # noqa: BLE001 - it was accepted, so it is a fault
                 rest = _not_done(position, range(position + 1, len(operations)))
@@ -352,7 +359,7 @@ class TransactionRunner(Trials):
         return answers
 
     def _try_plain(self, commands: list[_Plain]) -> tuple[int, CommandError] | None:
-        """Do what `_try_all` does, for commands that need no plan."""
+        """The fast path of `_try_all`, for commands that need no `Plan`."""
         context, trial, events = self._context, self._trial, 0
         for position, (resource, function, name, args) in enumerate(commands):
             context.enter(resource)
@@ -369,7 +376,7 @@ class TransactionRunner(Trials):
         return None
 
     def _try_all(self, plan: Plan) -> tuple[int, CommandError] | None:
-        """Try each command. Return the first that keeps all from being done, and why."""
+        """Dry-run each command. Return the position and error of the first rejection, if any."""
         context = self._context
         for position, operation in enumerate(plan.operations):
             resource = self._directory.itself
@@ -389,7 +396,7 @@ class TransactionRunner(Trials):
     def _refusal(
         self, resource: Resource, name: str, position: int, error: BaseException
     ) -> CommandError:
-        """Return the answer of a command that raised when it was tried."""
+        """Return the error for a command whose dry run raised. A fault breaks its resource."""
         if isinstance(error, CommandError):
             refusal = resource.refusal(error)
             try:
@@ -399,11 +406,11 @@ class TransactionRunner(Trials):
             else:
                 return refusal
         if resource.id not in self._directory.resources:
-            self._directory.add(resource)  # it was to be made, and is made broken
+            self._directory.add(resource)  # a new resource is created as broken
         return self._context.quarantine(resource, _call(name, position), error)
 
     def _break(self, done: dict[Resource, str], failed: str, error: BaseException) -> None:
-        """Break what has done its part beside a command that failed."""
+        """Break the resources that had applied their commands before a later command failed."""
         context = self._context
         for resource, name in done.items():
             if resource.fault is None:
@@ -414,7 +421,7 @@ class TransactionRunner(Trials):
 
 
 def _checked_events(count: int) -> int:
-    """Return how many events all commands may tell watchers. Raises LimitExceeded for too many."""
+    """Return a transaction's event count, or raise LimitExceeded if it is too high."""
     if count > EVENTS_MAX:
         raise LimitExceeded(
             f"this transaction may be more than {EVENTS_MAX} events for those who watch or "
@@ -435,11 +442,11 @@ def _refers_to(reference: int | list[Any], resource: Resource) -> bool:
 
 
 def _call(name: str, position: int) -> str:
-    """Name a trial in a fault. All have the marker's index, so the position tells them apart."""
+    """Name a dry run in a fault. All share the marker's index, so the name has the position."""
     return f"{name!r} at position {position}"
 
 
 def _not_done(refused: int, positions: range) -> dict[int, CommandError]:
-    """Return the errors of commands beside one that was refused, as `Answers` has them."""
+    """Return `NotDone` errors for the commands at `positions`, keyed as in `Answers.errors`."""
     error = NotDone(f"not done, as the command at position {refused} beside it was refused")
     return {1 + position: error for position in positions}

@@ -1,20 +1,24 @@
-"""Signatures of operations: the types, ranges and sizes that their annotations declare.
+"""Argument checks derived from the annotations of a machine's operations.
 
-Pure: no I/O, no clock, no randomness. A machine's annotations are read once; then the server that a
-client is connected to checks by them what it proposes. BOUNDS ARE LOOKED AT THERE ALONE: so they
-may change from one release to the next, and an entry that was taken does what it did. Of what is in
-the log every server checks only that its machine can be called so: the types (`Operation.bare`).
+Pure: no I/O, no clock, no randomness.
 
-    int | None                                   one of these types, exactly: True is no int
-    Annotated[int, Between(0, 100)]              a number in a range
-    Annotated[bytes, Size(100)]                  a number of bytes; of a str, those of its UTF-8
-    Annotated[str, Size("key_bytes_max")]        the same, as a limit of the cluster has it
-    list[str], dict[str, bytes]                  the elements are checked, too
-    Annotated[list[str], Count(100)]             a number of elements
-    Any                                          whatever a frame can carry
+Annotations are read once, when the class is defined. The server that receives a command checks its
+types and bounds before proposing it. When the entry is applied, only the types are checked
+(`Operation.bare`). Bounds can therefore change between releases without changing the effect of
+entries that are already in the log.
 
-What a machine adds up must stay within the 64 bits that a snapshot can carry: so durations and
-indexes have types of their own here, which leave room for a sum.
+The supported annotations are::
+
+    int | None                              exactly one of these types: True is not an int
+    Annotated[int, Between(0, 100)]         a number in a range
+    Annotated[bytes, Size(100)]             a size limit in bytes (UTF-8 for a str)
+    Annotated[str, Size("key_bytes_max")]   a size limit from the cluster's configuration
+    list[str], dict[str, bytes]             containers whose elements are also checked
+    Annotated[list[str], Count(100)]        a limit on the number of elements
+    Any                                     any value that a frame can carry
+
+Snapshots can encode only 64-bit integers. The bounds of `Milliseconds` and `Index` leave enough
+headroom for a machine to add such values.
 """
 
 from __future__ import annotations
@@ -32,24 +36,24 @@ from folkmoot.core.diagnostics.internal_members import internal
 from folkmoot.core.errors import BadCommand, UsageError, text_of
 
 DURATION_MAX_MS = 1 << 50
-"""35,000 years."""
+"""The longest duration, about 35,000 years."""
 INDEX_MAX = 1 << 62
 
 Check = Callable[[Any], str | None]
-"""Says what is wrong with a value of the right type; None: nothing."""
+"""Takes a value of the right type, and returns why it is invalid, or None if it is valid."""
 
 _PLAIN = frozenset({str, bytes, int, float, bool, list, dict, type(None)})
 _BOUNDED = _PLAIN - {type(None)}
 
 
 class Bound(Protocol):
-    """A further condition on a value of the right type. `None` has none.
+    """A constraint on a value beyond its type. It never applies to `None`.
 
-    One that has `kinds` is for values of these types alone.
+    A bound with a `kinds` attribute applies only to values of those types.
     """
 
     def under(self, limits: LimitsConfig) -> Check:
-        """Make the check that holds in a cluster with these limits."""
+        """Return the check for a cluster with these limits."""
         ...
 
 
@@ -63,7 +67,7 @@ class Between:
     kinds: ClassVar[frozenset[type]] = frozenset({int, float, bool})
 
     def under(self, limits: LimitsConfig) -> Check:
-        """Make the check that holds in a cluster with these limits."""
+        """Return the check for a cluster with these limits."""
         return RangeCheck(self.least, self.most)
 
 
@@ -80,7 +84,7 @@ class Size:
     kinds: ClassVar[frozenset[type]] = frozenset({str, bytes})
 
     def under(self, limits: LimitsConfig) -> Check:
-        """Make the check that holds in a cluster with these limits."""
+        """Return the check for a cluster with these limits."""
         if isinstance(self.most, str):
             return SizeCheck(self.least, getattr(limits, self.most), f" ({self.most})")
         return SizeCheck(self.least, self.most)
@@ -95,7 +99,7 @@ class Count:
     kinds: ClassVar[frozenset[type]] = frozenset({list, dict})
 
     def under(self, limits: LimitsConfig) -> Check:
-        """Make the check that holds in a cluster with these limits."""
+        """Return the check for a cluster with these limits."""
         most = self.most
 
         def check(value: list[object] | dict[object, object]) -> str | None:
@@ -106,13 +110,13 @@ class Count:
 
 @lazy_attrs.frozen
 class RangeCheck:
-    """Compares a number with two bounds."""
+    """Checks that a number lies in an inclusive range."""
 
     least: int
     most: int
 
     def __call__(self, value: int) -> str | None:
-        """Say what is wrong with a value; None: nothing."""
+        """Return why the value is invalid, or None if it is valid."""
         if self.least <= value <= self.most:
             return None
         return f"is {value}: it must lie between {self.least} and {self.most}"
@@ -120,29 +124,29 @@ class RangeCheck:
 
 @lazy_attrs.frozen
 class SizeCheck:
-    """Counts the bytes of a value."""
+    """Checks the size in bytes of a string or byte string."""
 
     least: int
     most: int
     origin: str = ""
 
     def __call__(self, value: str | bytes) -> str | None:
-        """Say what is wrong with a value; None: nothing."""
+        """Return why the value is invalid, or None if it is valid."""
         size_bytes = len(value.encode() if isinstance(value, str) else value)
         if self.least <= size_bytes <= self.most:
             return None
         return f"has {size_bytes} bytes: {self.least} to {self.most} are allowed{self.origin}"
 
     def short(self, kind: type) -> int:
-        """Return up to which length there is nothing to count; below 0 where there always is."""
+        """Return the `len()` up to which a value is certainly valid, or -1 if there is none."""
         if self.least:
             return -1
-        return self.most if kind is bytes else self.most // 4  # the most bytes of a character
+        return self.most if kind is bytes else self.most // 4  # UTF-8 needs up to 4 bytes
 
 
 @lazy_attrs.frozen
 class _Elements:
-    """All elements of a list, or all keys and values of a dict, are as their rules say."""
+    """A bound that applies rules to a list's elements, or to a dict's keys and values."""
 
     rules: tuple[Rule, ...]
 
@@ -168,12 +172,12 @@ class Rule:
     """The type and the bounds of one value."""
 
     kinds: dict[type, tuple[Bound, ...]] | None
-    """The types that are taken, with the bounds of each; None takes anything."""
+    """The accepted types, each with its bounds. None accepts any value."""
     checks: dict[type, tuple[Check, ...]] = attrs.field(factory=dict, eq=False, repr=False)
-    """The same with checks in the place of bounds, once it is `under` some limits."""
+    """The checks for each type, which `under` compiles from the bounds."""
 
     def under(self, limits: LimitsConfig) -> Rule:
-        """Return the rule as it holds in a cluster with these limits."""
+        """Return the rule with its checks compiled for a cluster with these limits."""
         kinds = self.kinds or {}
         checks = {
             kind: tuple(bound.under(limits) for bound in bounds) for kind, bounds in kinds.items()
@@ -181,7 +185,7 @@ class Rule:
         return Rule(self.kinds, checks)
 
     def without_bounds(self) -> Rule:
-        """Return what is left where only types are looked at, those of elements too."""
+        """Return a rule that checks only types, including those of elements."""
         if self.kinds is None:
             return self
         kinds: dict[type, tuple[Bound, ...]] = {
@@ -195,7 +199,7 @@ class Rule:
         return Rule(kinds)
 
     def __str__(self) -> str:
-        """Write the types as an annotation has them."""
+        """Format the types as an annotation."""
         if self.kinds is None:
             return "Any"
         names = (
@@ -205,19 +209,20 @@ class Rule:
         return " | ".join(sorted(names)).replace("NoneType", "None")
 
     def of(self, kind: type) -> tuple[Check, ...]:
-        """Return the checks of values of a type that is taken."""
+        """Return the checks for values of an accepted type."""
         return self.checks.get(kind, ())
 
     def fault(self, value: object) -> str | None:
-        """Say what is wrong with a value; None: nothing."""
+        """Return why the value is invalid, or None if it is valid."""
         if self.kinds is not None and type(value) not in self.kinds:
             return self._misfit(type(value))
         return _first_fault(self.of(type(value)), value)
 
     def fault_among(self, values: Collection[object]) -> str | None:
-        """Say what is wrong with one of many values; None: with none.
+        """Return why one of the values is invalid, or None if all are valid.
 
-        Also where the last one is wrong a million are looked at in some 20 ms, not in a second.
+        Checking in bulk takes about 20 ms for a million values instead of a second, even if only
+        the last one is invalid.
         """
         kinds = set(map(type, values))
         if self.kinds is None:
@@ -256,7 +261,7 @@ def _name(kind: type) -> str:
 
 
 def rule_of(annotation: object) -> Rule:
-    """Read an annotation. Raises UsageError where it names what is not plain data."""
+    """Convert an annotation to a rule. Raises UsageError if it does not describe plain data."""
     if annotation in (Any, object):
         return Rule(None)
     kinds: dict[type, tuple[Bound, ...]] = {}
@@ -280,7 +285,7 @@ def rule_of(annotation: object) -> Rule:
 
 
 def _parts(annotation: Any, bounds: tuple[Bound, ...]) -> Iterator[tuple[Any, tuple[Bound, ...]]]:
-    """The members of a union, each with what `Annotated` says of it."""
+    """Yield each member of a union, with the `Annotated` bounds that apply to it."""
     origin = typing.get_origin(annotation)
     if origin is Annotated:
         yield from _parts(annotation.__origin__, (*bounds, *annotation.__metadata__))
@@ -292,14 +297,16 @@ def _parts(annotation: Any, bounds: tuple[Bound, ...]) -> Iterator[tuple[Any, tu
 
 
 _FITTING_MAX = 64
-"""Signatures that are remembered per operation; beyond it each call is checked in full."""
+"""The most combinations of argument types cached per operation. Others get the full check."""
 _LIMITS = LimitsConfig()
 
 _Checks = tuple[
     tuple[tuple[int, int], ...], tuple[tuple[int, int, int], ...], tuple[tuple[int, Check], ...]
 ]
-"""What is left to check: (position, length up to which it fits), (position, least, most), and
-(position, check).
+"""The value checks that remain once the argument types are known to be valid.
+
+They are (position, longest certainly valid length), (position, minimum, maximum) and (position,
+other check).
 """
 
 
@@ -310,31 +317,34 @@ class Operation:
     name: str
     function: Callable[..., Any]
     parameters: tuple[tuple[str, Rule], ...]
-    """What each argument is called, and must be."""
+    """The name and rule of each parameter."""
     required: int
     frees: Callable[..., bool] | None = None
-    """Says of its arguments whether it is taken even while the disk is almost full (see `frees`);
-    None: it never is.
+    """A predicate on the arguments: whether the call is accepted while space is low.
+
+    None means never. See the `frees` decorator.
     """
     bare: Operation | None = attrs.field(default=None, eq=False, repr=False)
-    """The same without bounds: what is left to check of a call that stands in the log."""
+    """This operation without bounds, used to check calls that are already in the log."""
     plain: set[tuple[type, ...]] = attrs.field(factory=set, eq=False, repr=False)
-    """Types of arguments with which a call that stands in the log has nothing left to check."""
+    """Combinations of argument types for which a logged call needs no further check."""
     fitting: dict[tuple[type, ...], _Checks] = attrs.field(
         factory=dict, init=False, eq=False, repr=False
     )
-    """Types of arguments that were found to fit, with what is left to check of their values: so
-    most calls cost one look-up, and a comparison for each argument that has a bound.
+    """A cache from valid combinations of argument types to their remaining value checks.
+
+    Most calls therefore cost one lookup, and one comparison for each bounded argument.
     """
     made: list[tuple[LimitsConfig, Operation]] = attrs.field(
         factory=list, init=False, eq=False, repr=False
     )
-    """What `under` returned last. A server makes its state anew for each snapshot that it is sent,
-    and tests do so all the time.
+    """The cached last result of `under`, which is called whenever the state is rebuilt.
+
+    That happens for every snapshot that a server receives, and very often in tests.
     """
 
     def under(self, limits: LimitsConfig) -> Operation:
-        """Return the operation as it is in a cluster with these limits."""
+        """Return the operation with its checks compiled for a cluster with these limits."""
         for known, operation in self.made:
             if known is limits or known == limits:
                 return operation
@@ -344,9 +354,7 @@ class Operation:
         return found
 
     def check(self, args: list[Any]) -> None:
-        """Raise BadCommand unless `args` fits the signature, or where a user's own bound
-        cannot say so.
-        """
+        """Raise BadCommand if `args` violates the signature, or if a custom bound raises."""
         try:
             found = self.fitting.get(tuple(map(type, args)))
             if found is None:
@@ -363,11 +371,11 @@ class Operation:
                     self._check_value(position, args[position])
         except (BadCommand, KeyboardInterrupt):
             raise
-        except BaseException as error:  # also a MemoryError: nothing is in the log yet
+        except BaseException as error:  # even MemoryError is safe: nothing is in the log yet
             raise BadCommand(f"{self.name}: a bound has raised {text_of(error)}") from error
 
     def is_freeing(self, args: list[object]) -> bool:
-        """Say whether a call is taken even while the disk is almost full (see `frees`)."""
+        """Return whether a call is accepted while the disk is almost full (see `frees`)."""
         try:
             return self.frees is not None and bool(self.frees(*args))
         except KeyboardInterrupt:
@@ -376,13 +384,13 @@ class Operation:
             return False
 
     def shape(self) -> list[Any]:
-        """Return [how many arguments it needs, the types of each], to compare machines by."""
+        """Return [required argument count, *argument types], by which members compare machines."""
         return [self.required, *(str(rule) for _, rule in self.parameters)]
 
     def fits_all(self, calls: Sequence[list[object]]) -> bool:
-        """Say of many calls together that `check` takes each; False: ask it one by one.
+        """Return True if all calls certainly pass `check`. Otherwise each must be checked.
 
-        An argument of all calls is looked at in one go, at a tenth of the price.
+        Checking one argument across all calls at a time costs about a tenth as much.
         """
         if len(set(map(len, calls))) > 1:
             return False
@@ -430,9 +438,9 @@ class Operation:
 
 
 def operation_of(owner: str, function: Callable[..., object]) -> Operation:
-    """Read an operation's signature, which begins behind what it is called on and a context.
+    """Build an `Operation` from a method's parameters after `self` and the context.
 
-    Raises UsageError where it cannot be checked.
+    Raises UsageError if the signature is not supported.
     """
     code = function.__code__
     if code.co_flags & 0x0C or code.co_kwonlyargcount:
@@ -454,7 +462,7 @@ def operation_of(owner: str, function: Callable[..., object]) -> Operation:
                 f"{owner}.{function.__name__}: the default of {name} is a {type(value).__name__}, "
                 "which could change and be another on each server: write None, or a plain value"
             )
-    # These alone are evaluated: the context's type may be imported for type checkers only.
+    # Evaluate only these annotations: the context's type may be imported only for type checkers.
     relevant = types.SimpleNamespace(__annotations__={name: annotations[name] for name in names})
     hints = typing.get_type_hints(relevant, function.__globals__, include_extras=True)
     try:

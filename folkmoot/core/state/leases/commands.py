@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from folkmoot.core.state.snapshot_freeze import Changes
 
 LISTED_MAX = 500
-"""Leases on one page of `list_leases`."""
+"""The most leases on one page of `list_leases`."""
 
 Ttl = Annotated[int, Between(LEASE_TTL_MIN_MS, LEASE_TTL_MAX_MS)]
 Terms = tuple[int, int, str]
@@ -91,7 +91,7 @@ class LeaseCommands(PolicyCommands):
         table.promise(lease, context.time)
         self._changes.add_session(lease)
         self._sessions.add(lease)
-        self._deadlines.is_earlier = True  # the leader has to plan for its expiry
+        self._deadlines.is_earlier = True  # the leader must schedule the lease's expiry
         context.audit("lease created", lease=lease.id, label=label, ttl_ms=ttl_ms)
         return lease.id
 
@@ -109,7 +109,10 @@ class LeaseCommands(PolicyCommands):
     @frees
     @for_anybody
     def inspect_lease(self, context: EntryContext) -> Terms:
-        """Return the terms of the scope's lease. A query could overstate the remaining time."""
+        """Return the scope's lease's remaining time, TTL and label.
+
+        This is a command because a query could overstate the remaining time.
+        """
         lease = _in_scope(context)
         return self._sessions.leases.promise(lease, context.time), lease.timeout_ms, lease.label
 
@@ -124,9 +127,9 @@ class LeaseCommands(PolicyCommands):
     @frees
     @operates
     def revoke_lease(self, context: EntryContext, number: int) -> bool:
-        """End a lease at once, as a lost holder. Return whether it existed.
+        """End a lease at once, so that its grants count as lost. Return whether it existed.
 
-        That includes one which has ended early and keeps its grants until its deadline.
+        This also releases the grants that a lease which ended early holds until its deadline.
         """
         sessions = self._sessions
         lease = sessions.get(number) or sessions.leaving.get(number)
@@ -170,7 +173,7 @@ class LeaseCommands(PolicyCommands):
         if (
             lease is None
             or not hmac.compare_digest(lease.secret_hash, proof)
-            or table.expiry(lease) <= context.time  # one of many that are waiting to be removed
+            or table.expiry(lease) <= context.time  # expired, but not yet removed
         ):
             raise _Lost(
                 f"lease {number} has expired or was revoked, or its ID is not from this "

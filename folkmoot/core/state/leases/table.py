@@ -29,14 +29,14 @@ from folkmoot.core.state.sessions.session_state import LEASE_RECORD, Session
 from folkmoot.core.util.sorted_keys import SortedKeys
 
 LEASES_MAX = 250_000
-"""Leases in one cluster. They do not count against `limits.sessions_max`."""
+"""The most leases in a cluster. They do not count against `limits.sessions_max`."""
 FOLLOWERS_MAX = 1000
-"""Open sessions that hold or await grants of one lease."""
+"""The most live sessions that may hold or await grants on behalf of one lease."""
 BOOT_TICK = struct.Struct(">16sq")
-"""The payload of a TICK that anchors the lease clock: a boot ID, and boot time less log time."""
+"""The payload of a TICK that anchors the lease clock: boot ID, and boot time minus log time."""
 _ROUNDING_MS = 2
 _NO_RESULTS: deque[Results] = deque(maxlen=0)
-"""Shared by all leases: an empty deque is half the size of a lease."""
+"""An empty result cache shared by all leases, since a deque is half the size of a lease."""
 _SMALL = 64
 
 
@@ -52,7 +52,7 @@ class Lease(Session):
 
     label: str = ""
     expires_at: int = 0
-    """On the lease clock, in ms."""
+    """The expiry time on the lease clock, in ms."""
     followers: tuple[int, ...] = ()
     """The sessions that receive its events. Some may have ended."""
     is_released: bool = False
@@ -95,10 +95,10 @@ class LeaseClock:
 
     offset_ms: int = 0
     boot_id: bytes = b""
-    """Of the latest anchor. Empty if there is none that may be used."""
+    """The boot ID of the latest anchor, or empty if there is no usable anchor."""
     anchor_ms: int = 0
     is_anchored: bool = False
-    """Whether the anchor is of the current term."""
+    """Whether the latest anchor was logged in the current term."""
 
     def begin_term(self) -> None:
         """Note that log time has paused for an unknown duration."""

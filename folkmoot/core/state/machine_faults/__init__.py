@@ -39,12 +39,11 @@ from folkmoot.core.state.machine import Machine
 
 
 class MachineFault(Exception):
-    """A machine failed in a way in which it may not have failed elsewhere: this server stops.
+    """A machine failed in a way that other servers may not share, so this server must stop.
 
-    The message names the index, the resource, its type and the operation; `__cause__` is what the
-    machine raised. `fault` is what to give to `known_faults`
-    (core/storage/metadata/known_faults.py), on all members alike, to have the resource broken there
-    instead.
+    The message names the index, the resource, its type and the operation. `__cause__` is the
+    machine's exception. Adding `fault` to the known faults of all members
+    (core/storage/metadata/known_faults.py) makes them break the resource instead of stopping.
     """
 
     def __init__(self, message: str, fault: Fault | None = None) -> None:
@@ -53,9 +52,10 @@ class MachineFault(Exception):
 
 
 class Outvoted(MachineFault):
-    """A majority of the members found otherwise than this one, at an entry of the log.
+    """A majority of members reported a different outcome for an entry than this member had.
 
-    `fault` is what was found here. If it was only marked, the mark is void: see `Server.run`.
+    `fault` is this member's outcome. If it came from an operator's mark, the server removes that
+    mark (see `Server.run`).
     """
 
     fault: Fault
@@ -69,13 +69,13 @@ class Unserved:
     type_name: str
     why: str
     fault: Fault
-    """What to add to the known faults to go on without this resource, where its machine is lost."""
+    """The known fault to add in order to run without this resource, if its code is lost."""
 
 
 class MachineMissing(ConfigError):
-    """The snapshot or the log has resources for which this server was given no machine.
+    """The snapshot or log contains resources whose machine is not registered on this server.
 
-    The others have it, so nothing is broken: the server stops, until it is started with it.
+    Other servers may have the machine, so this server stops instead of breaking the resources.
     """
 
     def __init__(self, resources: Sequence[Unserved]) -> None:
@@ -109,7 +109,7 @@ class EarlierFaults:
 
 
 class KnownFault(Exception):
-    """A machine is not called where it is known to have failed."""
+    """Raised instead of making a machine call that is known to have failed."""
 
     def __init__(self, fault: Fault) -> None:
         super().__init__("known from the log, or marked by an operator")
@@ -117,14 +117,14 @@ class KnownFault(Exception):
 
 
 class FailingName(str):
-    """Takes the place of a command's name where the command is known to fail: no machine has it."""
+    """Replaces the name of a command that is known to fail. Its lookup raises KnownFault."""
 
     fault: Fault
     command: str
-    """The name that it stands for."""
+    """The command's real name."""
 
     def __new__(cls, fault: Fault, command: str) -> FailingName:
-        """Make one that is no command's name."""
+        """Build a name that cannot match any command."""
         name = super().__new__(cls, f"{fault.call} at entry {fault.index}")
         name.fault, name.command = fault, command
         return name
@@ -132,7 +132,7 @@ class FailingName(str):
 
 @lazy_attrs.frozen
 class ResourceFailed(TraceEvent):
-    """A resource is broken from now on."""
+    """Reports that a machine has failed, and its resource is now broken."""
 
     severity: ClassVar[str] = "error"
     resource: str
@@ -150,7 +150,10 @@ class ResourceFailed(TraceEvent):
 
 @lazy_attrs.frozen
 class NotSaved(TraceEvent):
-    """A machine could not say what its state is, so a compaction was given up: all members look."""
+    """A compaction was abandoned because a machine could not be serialized.
+
+    All members will then try to serialize that machine at the same entry.
+    """
 
     severity: ClassVar[str] = "warning"
     resource_id: int
@@ -160,7 +163,7 @@ class NotSaved(TraceEvent):
 
 
 class BrokenMachine(Machine):
-    """Stands in for a machine that failed: it takes no commands, owns nothing, and says why."""
+    """Replaces a machine that failed. It has no operations, and stores only the fault."""
 
     def __init__(self, fault: Fault) -> None:
         self.fault = fault
@@ -171,7 +174,7 @@ class BrokenMachine(Machine):
 
 
 def broken(where: str, fault: Fault) -> ResourceBroken:
-    """Make the answer to an operation on a broken resource."""
+    """Return the error for an operation on a broken resource."""
     return ResourceBroken(
         f"{where} is broken, as its machine has failed: {fault}. "
         "The servers' logs say more. To use its name again, delete it: folkmoot resource delete"
@@ -179,7 +182,7 @@ def broken(where: str, fault: Fault) -> ResourceBroken:
 
 
 def changed(where: str, fault: Fault, error: BaseException) -> MachineFault:
-    """Make what stops a server whose machine fails where it did not fail before."""
+    """Return the error that stops a server when an entry that once succeeded fails on replay."""
     return MachineFault(
         f"{where}: {fault}: {text_of(error)}. This did not fail before, so its machine has "
         "changed. Nothing is lost: correct the machine, or go back to its previous code",
@@ -188,7 +191,7 @@ def changed(where: str, fault: Fault, error: BaseException) -> MachineFault:
 
 
 def check_cause(index: int, resource_id: int, where: str, call: str, error: BaseException) -> None:
-    """Raise MachineFault where an error may have come up on this server alone."""
+    """Raise MachineFault if an error may be local to this server."""
     if isinstance(error, MachineFault):
         raise error
     if isinstance(error, SERVERS_OWN):

@@ -1,52 +1,48 @@
-"""Findings of members about machines that fail, told in the log, so that none goes its own way.
+"""Majority votes on machine faults, which keep replicas from diverging unnoticed.
 
-Pure: no I/O, no clock, no randomness. Equal machines fail alike, and then the state is the same
-everywhere (core/state/machine_faults/). They are not always equal: one member may run another
-version of a machine. So what a member FINDS at an entry, a fault or none, goes into the log.
+Pure: no I/O, no clock, no randomness.
 
-    1. entry 17 breaks a resource on A and B. Both say so in the log; C was down.
-    2. two of three are a majority: that 17 broke it is the VERDICT, for each member that reads the
-       log.
-    3. the machine is mended. A starts again, reads the verdict in its log before it applies
-       17, and does not call the machine there: it comes to the state that B is in.
-    4. C comes back, with the old machine, and finds the same. Or with the new one, and finds
-       nothing at 17: it hears of the verdict, and stops. At its next start it is as in 3.
+Identical machines fail identically, but members may run different versions of a machine. A member
+therefore logs its *finding* for an entry: the fault that it saw, or that it saw none. It reports
+the absence of a fault only after another member has reported one. A finding changes no state. The
+first finding on which a majority agrees is the *verdict*, and later votes cannot change it.
 
-A member that finds nothing speaks only when another has found something. A finding is no command:
-it changes no state.
+1. Entry 17 breaks a resource on A and B, and both log that finding. C is down.
+2. Two of three are a majority, so the verdict is that entry 17 broke the resource.
+3. A restarts with corrected code. It reads the verdict from its log before applying entry 17, skips
+   the call, and reaches the same state as B.
+4. C returns. With the old code it has the same fault. With the new code entry 17 succeeds, so C
+   stops when it reaches the verdict. Its next start proceeds as in step 3.
 
-WHOSE FINDINGS COUNT. Members change, and each server learns of it at another time. So a verdict
-follows from the log alone: a finding is counted with the voters of the last configuration before it
-in the log, and as in any decision there must be a majority of both sets while voters change. The
-first finding with which a majority has found the same makes the verdict. It stands, whoever votes
-later.
+Servers learn of membership changes at different times, so a verdict must follow from the log alone.
+Each finding is counted against the last configuration that precedes it in the log. A joint
+configuration needs a majority of both sets.
 
-    1. A, B and C vote. Entry 17 breaks a resource on A, which says so at 20. B has another version,
-       and says at 21 that it found nothing. C is lost, and without it there is no majority.
-    2. entry 30 puts D in the place of C.
-    3. A still awaits a verdict, so at 40 it says again what it found. D hears of it, though it may
-       have begun with a snapshot of entry 25, and says at 41 what its own state is: broken, too.
-    4. these are two of A, B and D. Whoever reads entry 41 has the verdict, and B stops.
+1. A, B and C are voters. Entry 17 breaks a resource on A, which reports that at 20. B runs other
+   code, and reports no fault at 21. C is lost, so there is no majority.
+2. Entry 30 replaces C with D.
+3. A repeats its finding at 40. D sees that even if it started from a snapshot at 25, and reports at
+   41 that its copy is broken too.
+4. A and D are a majority of A, B and D. Entry 41 establishes the verdict, and B stops.
 
-With the voters of the moment, a server that counts before the change and one that counts after it
-would come to different verdicts. With the voters of entry 17, all would wait for C for ever.
+If each server used its current voters, counts before and after the change could disagree. If they
+used the voters as of entry 17, they would wait for C forever.
 
-A server that starts needs the verdicts about what lies BEHIND ITS SNAPSHOT. All findings about that
-lie there, too, and so does every configuration but the first, which the snapshot has: it counts as
-all others do. Of older entries the snapshot has the outcome, as none is made while a verdict is
-awaited, except on a low disk. If it has the wrong one, its server says otherwise than the verdict
-once it hears of the entry; whoever has the verdict then says it again.
+A starting server needs the verdicts for the entries after its snapshot. Its log has all their
+findings, and the snapshot has the initial configuration, so it counts as every other server does.
+For older entries the snapshot has the outcome, because no snapshot is taken while a verdict is
+pending, unless disk space is low. If that outcome is wrong, the server contradicts the verdict when
+it next sees a finding for the entry, and the members that know the verdict repeat theirs.
 
-At a start the log is read TO ITS END, which may not be committed. If other entries take its place,
-a verdict was heeded that never was. So what is applied is counted anew, and a server that went by a
-wrong verdict stops like B.
+At startup the whole log is read, including an uncommitted tail. If that tail is overwritten, the
+server may have followed a verdict that never committed. Findings are therefore counted again as
+they are applied, and a server that followed a wrong verdict stops, as B does.
 
-A machine may also fail to say what its state is, when a server compacts: at an index of its own.
-So it names the resource here, and all members have the machine try it at this entry, where it fails
-on all of them or on none.
+A machine can also fail to serialize during compaction, which each server runs at a different index.
+The server then names the resource in a FINDINGS entry, and all members try to serialize the machine
+at that entry, so that they reach the same outcome.
 
-`core/replica/replica.py` drives it: it hands over what applying brought up, and proposes what there
-is to say.
+`core/replica/replica.py` passes in the output of applied batches, and proposes the reports.
 """
 
 from __future__ import annotations
@@ -78,33 +74,34 @@ from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack, unpack
 
 KEYS_MAX = 1024
-"""Entries about which findings are remembered while a server runs, beside those that await a
-verdict; the oldest are forgotten. A start takes all that its log has.
+"""The most cases that a running server remembers, besides those that await a verdict.
+
+The oldest are dropped first. The scan of the log at startup has no limit.
 """
 SETTLED_MS = 1000
-"""A leader has applied what is so much older than the batch it proposes, and told what failed.
+"""A batch implies that its leader has applied entries this much older, and reported any faults.
 
-One that has not, after a stall say, gives the batch FLAG_UNSETTLED.
+A leader that has not, for example after a stall, sets FLAG_UNSETTLED on the batch.
 """
 FAULTS_MAX = 128
-"""Faults in one group: some 64 KiB."""
+"""The most faults in one FINDINGS entry, about 64 KiB."""
 REMIND = 10
-"""Who awaits a verdict says again what it found, after so many times `Findings.retry_s`."""
+"""A member that awaits a verdict repeats its finding after this multiple of `Findings.retry_s`."""
 
 Key = tuple[int, int]
-"""(entry, resource)"""
+"""Identifies a case: (log index, resource ID)."""
 Quorums = Sequence[Collection[NodeId]]
 """One set of voters, or the two of a joint configuration: a majority of each must agree."""
 
 
 def encode_findings(node_id: int, faults: Sequence[Fault], unsaved: Sequence[int] = ()) -> Group:
-    """Make the entry in which a member says what it found. A fault without an error is none."""
+    """Encode a member's findings as an entry. A `Fault` with an empty error means no fault."""
     found = [node_id, [fault.pack() for fault in faults], list(unsaved)]
     return Group(Kind.FINDINGS, 1, pack(found))
 
 
 def decode_findings(payload: bytes) -> Found:
-    """Return who found what. Raises RemoteProtocolError."""
+    """Decode a FINDINGS payload. Raises RemoteProtocolError if it is malformed."""
     fields = unpack(payload)
     try:
         node_id, faults, unsaved = fields
@@ -118,24 +115,24 @@ def decode_findings(payload: bytes) -> Found:
 
 @lazy_attrs.define
 class Case:
-    """What members have found of one resource at one entry."""
+    """The members' findings about one resource at one entry."""
 
     said: dict[int, Fault] = attrs.field(factory=dict)
-    """By member: its last word."""
+    """Each member's latest finding, by node ID."""
     verdict: Fault | None = None
-    """What a majority has found first."""
+    """The first finding on which a majority agreed, if any."""
 
 
 class Reports:
-    """The findings of all members, as far as a log was read, and the verdicts that they make."""
+    """The findings in the part of the log read so far, and the resulting verdicts."""
 
     def __init__(self) -> None:
         self.cases: dict[Key, Case] = {}
         self.settled = 0
-        """Where the log tells of no fault up to this entry, there was none: see SETTLED_MS."""
+        """The index up to which the log reports every fault that occurred (see `SETTLED_MS`)."""
 
     def take(self, found: Found, quorums: Quorums) -> None:
-        """Count what one member says, with the voters of the configuration before it."""
+        """Count a member's findings against the configuration that precedes them in the log."""
         for fault in found.faults:
             case = self.cases.setdefault((fault.index, fault.resource_id), Case())
             case.said[found.node_id] = fault
@@ -145,16 +142,17 @@ class Reports:
     def reading(
         self, batches: Iterable[Batch], quorums: Quorums, quorums_of: Callable[[Batch], Quorums]
     ) -> Iterator[Batch]:
-        """Pass the batches of a log on, and count what they say.
+        """Yield the batches of a log, counting the findings in them.
 
-        `quorums` are the voters that the log begins with, `quorums_of` says which a batch brings
-        that holds a configuration.
+        `quorums` are the voters at the start of the log. `quorums_of` extracts the new voters from
+        a batch that contains a configuration.
         """
         recent: deque[tuple[int, int]] = deque()
         term = 0
         for batch in batches:
             recent.append((batch.log_time, batch.last_index))
-            # Consensus makes configurations and the first batch of a term, whatever is applied.
+            # Raft creates configurations and a term's first batch regardless of what has been
+            # applied, so they settle nothing.
             if batch.term == term and not batch.flags & (FLAG_UNSETTLED | FLAG_CONFIGURATION):
                 while batch.log_time - recent[0][0] >= SETTLED_MS:
                     self.settled = recent.popleft()[1]
@@ -164,13 +162,13 @@ class Reports:
             if batch.flags & FLAG_FINDINGS:
                 for group in batch.groups:
                     if group.kind == Kind.FINDINGS:
-                        with suppress(RemoteProtocolError):  # nor does apply heed it
+                        with suppress(RemoteProtocolError):  # applying ignores it too
                             self.take(decode_findings(group.payload), quorums)
                 batch.release()
             yield batch
 
     def reported(self, node_id: int | None = None) -> set[Key]:
-        """Return where that member has found a fault; by default, where any member has."""
+        """Return the cases in which a member, by default any member, reported a fault."""
         return {
             key
             for key, case in self.cases.items()
@@ -178,66 +176,64 @@ class Reports:
         }
 
     def faults(self) -> list[Fault]:
-        """Return the faults that are verdicts."""
+        """Return the faults that a majority has confirmed."""
         verdicts = (case.verdict for case in self.cases.values())
         return [fault for fault in verdicts if fault is not None and fault.error]
 
 
 @lazy_attrs.define
 class Findings:
-    """One member's part.
+    """Reports one member's findings, and compares them with the verdicts.
 
-    - What is in `_unsaid` is not in the log yet, as far as was applied here, or is to be said
-      again. What of it is in `_new`, too, was not proposed either.
-    - A key is in `_open` while voters that have not spoken could still make a verdict. What lies at
-      or below `base` is not: a snapshot was made of it, so there was one.
-    - What was found here of a key in `_open` is in `_unsaid`, or this member's last word.
+    - `_unreported` holds findings that this member has not yet seen applied, or must repeat. Those
+      also in `_new` have yet to be proposed.
+    - A case is in `_open` while it has no verdict and some voter has not reported. Cases at or
+      below `base` count as decided by the snapshot, unless an operator marked the fault.
+    - This member's finding for an open case is in `_unreported`, or is its latest in the log.
     """
 
     node_id: NodeId
     retry_s: float
     base: int
-    """The index of the state that this member began with."""
+    """The index of the snapshot from which this member started."""
     known: Collection[Key] = ()
-    """Where it was told of faults before it applied the entries, so that it came to them, too."""
+    """The faults that this member knew before it applied their entries, and so reproduced."""
     reports: Reports = attrs.field(factory=Reports)
-    """Of what was applied here."""
+    """The findings in the entries that this member has applied."""
     is_quiet: bool = True
-    """There is nothing to say and no verdict to await: so turns need not ask."""
+    """Whether nothing is to be reported or awaited, so the main loop can skip this object."""
     _own: dict[Key, Fault] = attrs.field(factory=dict)
-    """Faults found here since the start."""
+    """The faults that this member has found since it started."""
     _unsaid: dict[Key, Fault] = attrs.field(factory=dict)
     _new: dict[Key, None] = attrs.field(factory=dict)
     _unsaved: dict[int, None] = attrs.field(factory=dict)
-    """Resources that could not be saved here, until all have looked at them."""
+    """Resources that this member could not serialize, until an entry naming them is applied."""
     _open: set[Key] = attrs.field(factory=set)
     _say_at: float = 0.0
     _remind_at: float = 0.0
-    """When to say again what is awaited."""
+    """When to repeat the findings that still await a verdict."""
     _forgotten: int = 0
-    """The last entry of which a fault may have been forgotten from `_own`."""
+    """The highest log index of a fault that was evicted from `_own`."""
 
     @property
     def is_open(self) -> bool:
-        """Whether a verdict is awaited: the state here may turn out to differ from the others', or
-        not to be saved at all.
-        """
+        """Whether a verdict is pending, or the check of a machine that could not be serialized."""
         return bool(self._open or self._unsaved)
 
     def found_after(self, index: int) -> tuple[Key, ...]:
-        """Return where this member has found a fault after an entry."""
+        """Return the cases after `index` in which this member found a fault."""
         return tuple(key for key in self._own if key[0] > index)
 
     def forbids_freeze(self, *, is_disk_low: bool) -> bool:
-        """Whether the state here is not to be frozen for a compaction yet.
+        """Return whether a compaction must wait before it freezes the state.
 
-        A low disk does not wait for a verdict, which a member that is away may delay. It does wait
-        for a machine that could not be saved: the next freeze would fail like the last.
+        When disk space is low, it does not wait for a verdict, which an absent member could delay.
+        It always waits after a serialization failure, because another freeze would fail too.
         """
         return bool(self._unsaved) if is_disk_low else self.is_open
 
     def could_not_save(self, resource_id: int) -> None:
-        """Have all members look at a resource whose machine could not say what its state is."""
+        """Ask all members to check a resource whose machine could not be serialized here."""
         self._unsaved[resource_id] = None
         self._say_at = 0.0
         self._note_quiet()
@@ -245,8 +241,9 @@ class Findings:
     def applied(
         self, applied: Applied, resources: Mapping[int, Resource], quorums: Quorums
     ) -> None:
-        """Take what a batch brought up, at which `quorums` vote. Raises Outvoted where this member
-        found otherwise than a majority.
+        """Process the faults and findings of an applied batch, whose voters are `quorums`.
+
+        Raises Outvoted if this member's outcome differs from a verdict.
         """
         for failed in applied.failed:
             fault = failed.fault
@@ -262,13 +259,13 @@ class Findings:
                 own = self._finding(fault, resources)
                 self._compare(key, own, quorums)
                 if self.reports.cases[key].verdict not in (None, fault):
-                    self._tell(key, own)  # for who began behind what the others have said
+                    self._tell(key, own)  # the dissenter's log may start after our vote
         _forget_oldest(self.reports.cases, self._open)
         self._forgotten = max(self._forgotten, _forget_oldest(self._own))
         self._note_quiet()
 
     def begin_from(self, index: int) -> None:
-        """Go on with a state that another member's snapshot brought."""
+        """Continue from a snapshot at `index` that another member sent."""
         self.base = index
         self._open = {key for key in self._open if key[0] > index}
         self._note_quiet()
@@ -277,10 +274,11 @@ class Findings:
         self.is_quiet = not (self._unsaid or self.is_open)
 
     def _finding(self, theirs: Fault, resources: Mapping[int, Resource]) -> Fault:
-        """Return what this member found where another one found something.
+        """Return this member's finding for the case that `theirs` reports.
 
-        Where there is no such resource, it may have been deleted, and then it failed here, too, or
-        is in `known`. Or the command that created it elsewhere was refused here: it never was.
+        A missing resource does not imply agreement. If it broke here and was deleted, the fault is
+        in `_own` or `known`, unless it is too old. Otherwise there was no fault here: for example,
+        this member rejected the command that created the resource elsewhere.
         """
         own = self._own.get((theirs.index, theirs.resource_id))
         if own is not None:
@@ -290,7 +288,7 @@ class Findings:
             is_old = theirs.index <= max(self.base, self._forgotten)
             if is_old or (theirs.index, theirs.resource_id) in self.known:
                 verdict = self.reports.cases[theirs.index, theirs.resource_id].verdict
-                return verdict or theirs  # there is nothing left that could differ
+                return verdict or theirs  # no state remains that could differ
         elif resource.fault is not None and resource.fault.index == theirs.index:
             return resource.fault
         return Fault(theirs.index, theirs.resource_id, "", "")
@@ -325,11 +323,11 @@ class Findings:
         self._say_at = 0.0
 
     def leader_changed(self) -> None:
-        """Say at once what is not in the log yet: it may have been lost with the last leader."""
+        """Resend unlogged findings at once, because the previous leader may have lost them."""
         self._say_at = 0.0
 
     def next_report(self, now: float) -> Group | None:
-        """Return what is to go into the log now; it comes again until it is there."""
+        """Return the entry to propose now, if any. Findings are retried until they are applied."""
         if now < self.deadline():
             return None
         if not (self._unsaid or self._unsaved):
@@ -346,20 +344,21 @@ class Findings:
         return encode_findings(self.node_id, faults, unsaved[:FAULTS_MAX])
 
     def deadline(self) -> float:
-        """When `next_report` has something to say."""
+        """Return the time at which `next_report` will next return an entry."""
         if self._unsaid or self._unsaved:
             return self._say_at
         return self._remind_at if self._open else math.inf
 
 
 def _agrees(said: Mapping[int, Fault], fault: Fault, quorums: Quorums) -> bool:
-    """Whether a majority of each set of voters has found this."""
+    """Return whether a majority of each set of voters has reported this finding."""
     return all(2 * sum(said.get(i) == fault for i in voters) > len(voters) for voters in quorums)
 
 
 def _forget_oldest(table: dict[Key, Any], needed: Collection[Key] = ()) -> int:
-    """Keep a table within its bound, but for what is needed; return the last entry of which
-    something was forgotten.
+    """Evict the oldest keys beyond `KEYS_MAX`, sparing those in `needed`.
+
+    Returns the highest log index among the evicted keys, or 0.
     """
     last, count = 0, len(table) - len(needed) - KEYS_MAX
     if count > 0:

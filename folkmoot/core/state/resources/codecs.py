@@ -1,7 +1,8 @@
-"""The servers' side of the codec record: checking claims and changing records.
+"""Records which codec a resource's values use, and checks the codec that a client claims.
 
-Pure: no I/O, no clock, no randomness. Below its feature level, admission keeps claims out of the
-log.
+Pure: no I/O, no clock, no randomness.
+
+Until the required feature level is active, admission keeps codec claims out of the log.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class CodecRecords:
 
     @staticmethod
     def check(name: str, record: str, claim: CodecClaim) -> None:
-        """Raise CodecMismatch if a client follows the record but assumed a different one."""
+        """Raise CodecMismatch if a client wants the recorded codec but has assumed another."""
         if claim.follows and claim.codec != followed(record):
             text = f"{name!r} uses codec {followed(record)}, not {claim.codec}: repeat the call"
             raise CodecMismatch(text, record)
@@ -57,7 +58,7 @@ class CodecRecords:
 
 
 def _has_values(resource: Resource) -> bool:
-    """A machine whose `stored_bytes` counts more than values has `folkmoot_has_values`."""
+    """Return whether a resource stores values, by `folkmoot_has_values` or else by its size."""
     try:
         return bool(getattr(resource.machine, "folkmoot_has_values", resource.hooks.stored_bytes))
     except Exception:  # noqa: BLE001 - a user's machine must not stop the server here

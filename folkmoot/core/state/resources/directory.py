@@ -1,19 +1,18 @@
-"""The directory: which names there are, and the machine behind each.
+"""The directory, which maps names to resources. It is itself a machine, with the resource ID 0.
 
-Pure: no I/O, no clock, no randomness. Part of the replicated state, and itself a machine: what is
-said to the resource id 0 is said to the directory.
+Pure: no I/O, no clock, no randomness.
 
-Opening. An operation may name its resource by `[name, type, type version, configuration]`: that
-opens it, or creates it with this entry's index as its id, and does the operation, in one entry.
-`open` does so without an operation. A name has one type for as long as it exists; another type is
-refused, naming both. Another configuration is no error: the first one holds, and the answer's note
-says where they differ.
+A command can address its resource as `[name, type, type version, configuration]`. One entry then
+opens the resource and runs the command. If the resource is new, that entry's index becomes its ID.
+`open` does the same without a command. Requesting another type than the resource has is an error.
+Requesting another configuration is not: the existing one stays, and a note in the result lists the
+differences.
 
-AN OPERATION THAT FAILS CHANGES NOTHING: it neither creates nor opens its resource, so its error
-tells no id; the client names the resource by name again next time.
+A rejected command neither creates nor opens its resource. Its error carries no ID, so the client
+uses the name again next time.
 
-Leaving. `close` gives up what the session has in a resource, as if the session had ended there.
-`delete` ends the resource for all clients; those that have it open are told by a "deleted" event.
+`close` releases everything that the session owns in a resource, as if the session had ended.
+`delete` removes the resource, and sends a "deleted" event to the sessions that have it open.
 """
 
 from __future__ import annotations
@@ -70,28 +69,29 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 LISTED_CHARACTERS_MAX = 100_000
-"""In the answer of `blocked_tasks`."""
+"""The approximate size limit of the result of `blocked_tasks`."""
 LIST_MAX = 1000
-"""Resources on one page of `list`."""
+"""The most resources on one page of `list`."""
 TOGETHER = "together"
-"""The command that marks several others."""
+"""The name of the marker command that starts a transaction."""
 REFUSALS = frozenset({"refuse", "no_room", "deny"})
-"""Commands that stand in the log for others, and raise why those were not taken."""
+"""Placeholders that are logged instead of rejected commands, and raise the rejection's error."""
 _NONE: Mapping[int, Resource] = {}
 FREEING_MAX = 1000
-"""Resources that a session may have open and open a further one while there is no room."""
+"""While space is low, even a command that frees space cannot open more resources than this."""
 OFFERED_MAX = 1000
-"""Resources in which a session may leave what it holds to another one."""
+"""The most resources that a session can list in a handover offer."""
 OFFERED_MAX_MS = 600_000
-"""It waits no longer for that one."""
+"""The longest time that a session can request for a handover."""
 AHEAD_MAX = 100_000
-"""A deletion waits for so many entries at most: a machine may want to stay for ever."""
+"""`delete` ignores a `stays_until` more than this many entries ahead, which may mean forever."""
 
 Row = tuple[str, int, str, int, dict[str, Any], int, *tuple[str, ...]]
-"""A resource: name, id, type, version, configuration, and how many sessions have it open. For a
-broken one it says behind these why it is.
+"""A listed resource: name, ID, type, version, configuration and number of open sessions.
+
+A broken resource has its fault as an additional field.
 """
-# Spelt out here, because inside the class `list` is the query.
+# These aliases are needed because the query `list` shadows the built-in inside the class.
 _Rows = list[Row]
 _Ids = list[int]
 _Plain = list[Any]
@@ -101,10 +101,10 @@ _BlockedRows = list[tuple[int, str, _Names, _Names]]
 
 
 class Directory(ResourceTable, LeaseCommands):
-    """All named resources, by id and by name.
+    """The resource table, with the commands and queries that clients send to it.
 
-    - `resources` and `_by_name` hold the same objects; ids rise in the order of creation.
-    - `_names` are the names in order.
+    - `resources` and `_by_name` hold the same objects. IDs increase in order of creation.
+    - `_names` holds their names in sorted order.
     """
 
     type_name = "directory"
@@ -145,8 +145,9 @@ class Directory(ResourceTable, LeaseCommands):
     @frees
     @for_anybody
     def close(self, context: EntryContext, ids: Annotated[_Ids, Count(1)]) -> _Ids | None:
-        """Leave the resources with these ids; passes over what the session has not open. Return
-        those that stay open, if any, as there is something in them that goes with the session.
+        """Close resources for the session, skipping any that it does not have open.
+
+        Returns the IDs that stay open because of `Machine.keeps_open`, or None if there are none.
         """
         session, kept = self._session(context), _Ids()
         self._changes.touch_session(session)
@@ -164,10 +165,10 @@ class Directory(ResourceTable, LeaseCommands):
     @frees
     @needs("delete")
     def delete(self, context: EntryContext, resource_id: int) -> int | None:
-        """Delete a resource and all that is in it; tell the sessions that have it open.
+        """Delete a resource and its contents, and notify the sessions that have it open.
 
-        While its fencing tokens are ahead of the log, the next resource of that name would draw
-        lower ones. Then nothing is done, and the answer is how many more entries it takes.
+        If its fencing tokens are ahead of the log index, a new resource of that name would issue
+        lower ones. Nothing is deleted then, and the result is the number of entries to wait for.
         """
         resource = self.resources.get(resource_id)
         if resource is None:
@@ -214,8 +215,9 @@ class Directory(ResourceTable, LeaseCommands):
     @frees
     @for_anybody
     def choice_over(self, context: EntryContext, choice: Request) -> None:
-        """Forget a choice: the session has withdrawn all other requests (see
-        core/protocol/choice.py).
+        """Forget a decided `wait_any` call, once the client has withdrawn its other requests.
+
+        See core/protocol/choice.py.
         """
         session = self._session(context)
         session.choices.pop(choice, None)
@@ -230,8 +232,10 @@ class Directory(ResourceTable, LeaseCommands):
         within_ms: Milliseconds,
         ids: Annotated[_Ids, Count(OFFERED_MAX)],
     ) -> None:
-        """Let whoever knows a secret take over what the session holds in these resources. It lives
-        for so long without a sign of life, and leaves all others: up to a thousand now.
+        """Offer the session's grants in these resources to a session that knows the secret.
+
+        The session's timeout is extended to cover `within_ms`. Its other resources are closed now,
+        as far as `OFFERED_MAX` and the work budget allow.
         """
         session = self._session(context)
         self._changes.touch_session(session)
@@ -256,10 +260,10 @@ class Directory(ResourceTable, LeaseCommands):
         secret: Annotated[bytes, Size(64)],
         within_ms: Milliseconds,
     ) -> _Names:
-        """Give the session what another one has offered, which ends; return the resources' names.
+        """Take over another session's offered grants and end it. Return the resources' names.
 
-        What no task asks for within that time is free then. Nothing happens where nothing is
-        offered, or not for this secret.
+        Grants that no task acquires within `within_ms` are released. Nothing happens if there is no
+        offer, or if the secret is wrong.
         """
         session, old = self._session(context), self._sessions.get(session_id)
         if old is None or old is session or old.heir is None or old.heir[0] != hash_secret(secret):
@@ -277,9 +281,8 @@ class Directory(ResourceTable, LeaseCommands):
             self.mark_open(resource, session.id)
             session.taken = (*session.taken[-OFFERED_MAX:], resource.id)
             context.call_hook(resource, "hand_over", old.id, session.id, until)
-        context.budget.count_work(
-            HOOK_WORK * len(names)
-        )  # only now: it is no reason to leave one out
+        # Charge this last, so that it excludes no resource from the handover.
+        context.budget.count_work(HOOK_WORK * len(names))
         context.end_later(old, "closed")
         return names
 
@@ -293,9 +296,10 @@ class Directory(ResourceTable, LeaseCommands):
         waits: Annotated[_Claims, Count(NAMED_MAX)],
         holds: Annotated[_Claims, Count(NAMED_MAX)],
     ) -> None:
-        """Note that a task of the session, a number of its choice, waits for some claims while it
-        holds others: [resource id, request] each. Raises Deadlock, which says why, where it would
-        never go on (see core/state/sessions/deadlock.py).
+        """Record that one of the session's tasks waits for some claims while it holds others.
+
+        The client chooses `number` to identify the task. Each claim is [resource ID, request].
+        Raises Deadlock if the task could never proceed (core/state/sessions/deadlock.py).
         """
         session, tasks = self._session(context), self._sessions.blocked
         waits, holds = (
@@ -322,22 +326,23 @@ class Directory(ResourceTable, LeaseCommands):
     @frees
     @for_anybody
     def unblocked(self, context: EntryContext, number: Request) -> None:
-        """Note that a task of the session waits no more."""
+        """Record that one of the session's tasks has stopped waiting."""
         session = self._session(context)
         self._changes.touch_session(session)
         self._sessions.blocked.remove(session, number)
 
     @command
-    @frees  # so that it stays in the log: else those behind it would be done one by one
+    @frees  # if the marker were refused, its commands would be applied separately
     @for_anybody
     def together(
         self,
         context: EntryContext,
         count: Annotated[int, Between(1, TOGETHER_MAX)],
     ) -> int | None:
-        """Do as many commands that follow in the same frame, or none (see
-        core/state/applying/transactions.py). Returns None, or the position of the one that was
-        refused.
+        """Mark the next `count` commands of the frame as a transaction.
+
+        The result is None, or the position of the rejected command. A valid marker is handled by
+        core/state/applying/transactions.py, and never reaches this method.
         """
         raise BadCommand(f"together: no {count} commands follow in its frame")
 
@@ -358,8 +363,9 @@ class Directory(ResourceTable, LeaseCommands):
         reserve_bytes: int,
         supply: Annotated[int, Between(Supply.DISK, Supply.MEMORY)] = Supply.DISK,
     ) -> None:
-        """Answer for a command that was refused for want of room (see
-        core/replica/storage_full.py).
+        """Fail in place of a command that was refused because disk space or memory is low.
+
+        See core/replica/storage_full.py.
         """
         shortage = Shortage(node_id, free_bytes, reserve_bytes, Supply(supply))
         raise NoRoom(shortage.message())
@@ -368,24 +374,23 @@ class Directory(ResourceTable, LeaseCommands):
     @frees
     @for_anybody
     def refuse(self, context: EntryContext, reason: str) -> None:
-        """Answer for a command that could never have been right (see
-        core/replica/serving/admission.py).
-        """
+        """Fail in place of an invalid command (see core/replica/serving/admission.py)."""
         raise BadCommand(reason)
 
     @command
     @frees
     @for_anybody
     def deny(self, context: EntryContext, reason: str, is_over_quota: bool) -> None:
-        """Answer for a command that its client may not give (see
-        core/replica/serving/access_control.py).
+        """Fail in place of a command that an access rule or a quota forbids.
+
+        See core/replica/serving/access_control.py.
         """
         raise LimitExceeded(reason) if is_over_quota else PermissionDenied(reason)
 
     @query
     @operates
     def usage(self, context: ReadContext, identity: str) -> dict[str, int]:
-        """Return how much an identity uses of what quotas limit."""
+        """Return an identity's current usage, by quota name."""
         return self.quotas.usage_of(identity)
 
     @query
@@ -405,7 +410,7 @@ class Directory(ResourceTable, LeaseCommands):
     @query
     @for_anybody
     def list(self, context: ReadContext, prefix: str, after: str, limit: int) -> _Rows:
-        """Return the resources whose names have the prefix and lie behind `after`, in order."""
+        """List the readable resources whose names have the prefix and sort after `after`."""
         if not 1 <= limit <= LIST_MAX:
             raise BadCommand(f"list: a limit of {limit}; it must lie between 1 and {LIST_MAX}")
         rows: _Rows = []
@@ -419,7 +424,7 @@ class Directory(ResourceTable, LeaseCommands):
     @query
     @for_anybody
     def count(self, context: ReadContext) -> int:
-        """Return how many resources there are; to who is no administrator, how many it has made."""
+        """Count all resources for an administrator, or else those that the caller created."""
         if self._sessions.policy.allows(context.identity, "admin"):
             return len(self.resources)
         return self.quotas.created[context.identity]
@@ -427,15 +432,16 @@ class Directory(ResourceTable, LeaseCommands):
     @query
     @for_anybody
     def owes_resync(self, context: ReadContext, name: str) -> bool:
-        """Say whether the session has missed events of a resource, and was not told so yet."""
+        """Return whether the session has lost a resource's events and has no `resync` yet."""
         session, resource = self._sessions.get(context.session), self._by_name.get(name)
         return session is not None and resource is not None and resource.id in session.events.lost
 
     @query
     @for_anybody
     def blocked_tasks(self, context: ReadContext) -> _BlockedRows:
-        """Return the tasks that hold something while they wait: [session, client's name, names of
-        what it waits for, names of what it holds] each: the first of them.
+        """List the blocked tasks, up to a size limit.
+
+        Each row is [session, client name, names of awaited resources, names of held resources].
         """
 
         def names(claims: Sequence[Place]) -> _Names:
@@ -453,8 +459,9 @@ class Directory(ResourceTable, LeaseCommands):
         return rows
 
     def admit(self, context: EntryContext, operation: _Plain, pending: int = 0) -> None:
-        """Raise where the rules or a quota forbid a command that is to be applied now, behind so
-        many others `pending` it in its transaction.
+        """Raise if an access rule or a quota forbids the command that is about to be applied.
+
+        `pending` is the number of earlier commands in its transaction.
         """
         policy = self._sessions.policy
         if type(operation[1]) is FailingName:
@@ -478,12 +485,12 @@ class Directory(ResourceTable, LeaseCommands):
         *,
         may_come: bool = False,
     ) -> bool:
-        """Say whether a command frees something, of a session that has these resources `opened`.
+        """Return whether a command may be admitted while space is low (see `frees`).
 
-        So does, in effect, one for a resource that is gone or broken: it changes nothing, and must
-        hear so. But to open one after another takes room, whatever for: `opening` are those that
-        commands before this one open. `may_come`: what does not exist may be made by a command that
-        is on its way (see `room.sift`).
+        A command for a deleted ID or a broken resource qualifies: it changes nothing, and its
+        client needs the real error. Opening resources takes space, so `FREEING_MAX` limits the
+        session's `opened` resources plus those that earlier commands are `opening`. `may_come`
+        means that a command in flight may create a resource that does not exist yet.
         """
         reference, name = operation[:2]
         if type(reference) is list:
@@ -506,20 +513,20 @@ class Directory(ResourceTable, LeaseCommands):
         return found is not None and found.is_freeing(operation[2])
 
     def calls(self) -> Shapes:
-        """Say how the commands of each type are called here, the directory's own among them."""
+        """Return the signatures of this server's machine types, including the directory."""
         return shapes_of(self.types.machines)
 
     def machines(self) -> dict[str, object]:
-        """Say which types are known here, and how their commands are called: for other members."""
+        """Describe this server's machine versions and signatures, for other members."""
         return {"types": dict(self.types.levels), "calls": self.calls()}
 
     def _readable_name(self, context: ReadContext, resource_id: int) -> str:
-        """Return the name of a resource; empty where the caller may not read it, or it is gone."""
+        """Return a resource's name, or "" if it is gone or the caller may not read it."""
         found, policy = self.resources.get(resource_id), self._sessions.policy
         return found.name if found and policy.allows(context.identity, "read", found.name) else ""
 
     def _readable_names(self, context: ReadContext, first: str) -> Iterator[str]:
-        """Go through the names that the caller may read, and jump over the others."""
+        """Yield the names from `first` on that the caller may read, skipping denied ranges."""
         rights = self._sessions.policy.rights_of(context.identity)
         start: str | None = first
         while start is not None:
@@ -543,7 +550,7 @@ Directory.folkmoot_actions = {
 
 
 def _within_budget(context: EntryContext, things: Sequence[T]) -> Iterator[T]:
-    """Go through things until what is done with them is as much work as a batch may be."""
+    """Yield elements until processing them has cost more than `BATCH_WORK_MAX`."""
     work_max = context.budget.used + BATCH_WORK_MAX
     return takewhile(lambda _: context.budget.used <= work_max, things)
 
@@ -564,6 +571,6 @@ def _row(resource: Resource) -> Row:
 
 
 def shapes_of(machines: Mapping[str, type[Machine]]) -> Shapes:
-    """Say how the commands of these types are called, those of the directory, and settings."""
+    """Return the command and setting signatures of these types and of the directory."""
     kinds: dict[str, type[Machine]] = {**machines, Directory.type_name: Directory}
     return {type_name: kind.folkmoot_shapes for type_name, kind in kinds.items()}

@@ -16,7 +16,7 @@ _REFERENCE, _NAME = itemgetter(0), itemgetter(1)
 
 
 class LevelRules:
-    """The rules of a server's machines and of its directory."""
+    """The feature levels that the commands and settings of a server's machines require."""
 
     def __init__(self, machines: Mapping[str, type[Machine]]) -> None:
         self._machines = machines
@@ -26,7 +26,7 @@ class LevelRules:
             for name, operation in kind.commands.items()
             if (rule := getattr(operation.function, "folkmoot_level", None))
         }
-        """By type name and command name. A setting's name has the prefix SETTING."""
+        """The rules by (type name, command name). A setting's name has the prefix `SETTING`."""
         for type_name, kind in machines.items():
             for name in kind.folkmoot_setting_rules.keys() & kind.folkmoot_settings.keys():
                 self.by_command[type_name, SETTING + name] = kind.folkmoot_setting_rules[name]

@@ -1,10 +1,12 @@
-"""The items that a machine owns, kept to hold it to its word.
+"""Tracks the items that a machine owns, to validate its calls of `supersede`.
 
-Pure: no I/O, no clock, no randomness. All items lie in one log, and an entry's index names them. So
-a machine that superseded a wrong index would take away what another resource owns, silently, with
-the next compaction. `EntryContext` asks here first: who is wrong breaks its resource.
+Pure: no I/O, no clock, no randomness.
 
-It follows from the log alone, so it is the same on every server, restored or not.
+The items of all resources share one log, and are identified by entry index. A machine that
+superseded a wrong index would make the next compaction silently delete another resource's data.
+`EntryContext` therefore checks ownership first, and a wrong call breaks the caller's resource.
+
+Ownership follows from the log alone, so it is the same on every server, even after a restore.
 """
 
 from __future__ import annotations
@@ -15,26 +17,26 @@ from folkmoot.core.errors import UsageError
 
 
 class OwnedItems:
-    """The items of one resource that live.
+    """The live items of one resource.
 
-    - An entry is in `_ones` or in `_several`, for as long as one of its items lives.
-    - `_left` has how many of them live, of each entry in `_several`.
+    - An entry is in either `_ones` or `_several` for as long as it has a live item.
+    - `_left` counts the live items of each entry in `_several`.
     """
 
     __slots__ = ("_left", "_ones", "_several")
 
     def __init__(self) -> None:
         self._ones: set[int] = set()
-        """Entries of which the item 0 lives, and no other."""
+        """The indexes of entries whose only live item has the ordinal 0."""
         self._several: dict[int, bytearray] = {}
-        """Other entries -> a byte per ordinal: 1 for an item that lives."""
+        """For each other entry, one byte per ordinal, which is 1 if that item is live."""
         self._left: dict[int, int] = {}
 
     def __bool__(self) -> bool:
         return bool(self._ones or self._several)
 
     def add(self, index: int, count: int) -> None:
-        """Note that the entry `index` has come to own so many items."""
+        """Record that the entry `index` owns `count` new items."""
         if count == 1:
             self._ones.add(index)
         else:
@@ -42,7 +44,7 @@ class OwnedItems:
             self._left[index] = count
 
     def restore(self, index: int, ordinals: Sequence[int]) -> None:
-        """Note what the entry `index` owns still; `ordinals` rise."""
+        """Record an entry's live items from a snapshot. `ordinals` must be ascending."""
         if ordinals[-1] == 0:
             self._ones.add(index)
             return
@@ -70,7 +72,7 @@ class OwnedItems:
         )
 
     def remove_all(self, indexes: Iterable[int], parts: Iterable[tuple[int, int]]) -> None:
-        """Note that the items 0 of these entries are gone, and `parts`. Raises as `remove` does."""
+        """Call `remove` for item 0 of each of `indexes`, and each (index, ordinal) in `parts`."""
         for index in indexes:
             self.remove(index, 0)
         for index, ordinal in parts:
@@ -78,4 +80,4 @@ class OwnedItems:
 
 
 NOTHING = OwnedItems()
-"""What a machine owns whose retention is STATE."""
+"""The empty set of items, shared by all machines with `Retention.STATE`."""

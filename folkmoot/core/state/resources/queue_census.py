@@ -18,7 +18,10 @@ from folkmoot.core.state.resources.resource import Resource
 
 COUNTS = "ready", "running", "delayed", "dead"
 AGES = "ready_age", "running_age", "blocked_age"
-"""In seconds, or `None` if unknown or there is no such job. See `_blocked_ms` for the last."""
+"""The names of the age figures. Each is in seconds, or None if unknown or there is no such job.
+
+`_blocked_ms` defines "blocked_age".
+"""
 _TALLIES = *COUNTS, "dropped"
 
 

@@ -1,7 +1,6 @@
-"""One named resource: its machine, what the directory knows of it, and how it is called.
+"""One named resource: its metadata, its machine, and the dispatch of operations to the machine.
 
-Pure: no I/O, no clock, no randomness. Resources are made and kept by
-`core/state/resources/directory.py`; the multiplexer calls them.
+Pure: no I/O, no clock, no randomness.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ from folkmoot.core.state.resources.owned_items import NOTHING, OwnedItems
 from folkmoot.transport.codec import pack
 
 UNTRACKED = 1 << 63
-"""A period that never begins: what was touched in it is not noted as changed."""
+"""A value of `Resource.touched` above every period, so touching never marks it as changed."""
 
 
 class CachedTotal(Protocol):
@@ -46,16 +45,15 @@ class CachedTotal(Protocol):
 
 @lazy_attrs.define(eq=False)
 class Resource:
-    """A machine with its name.
+    """A named instance of a state machine.
 
-    - `id` is the index of the entry that created it: a name that is deleted and made anew has
-      another id.
-    - `sessions` are those that have it open, alive or leaving; each of them has it in
-      `Session.opened`. A session opens a resource by its first command that succeeds, so a machine
-      knows of no session that has not.
-    - `touched` is UNTRACKED where all that changes of the machine is owed to entries.
-    - Where it is broken, `machine` is a `BrokenMachine`: calls by name find nothing, and only then
-      is `fault` looked at, so that the others do not pay for it.
+    - `id` is the index of the entry that created the resource. A name that is deleted and recreated
+      gets a new ID.
+    - `sessions` has the live and leaving sessions that have the resource in `Session.opened`. A
+      successful command opens the resource, so this includes every session that the machine knows.
+    - `touched` is `UNTRACKED` if all the machine's state is restored from retained entries.
+    - A broken resource has a `BrokenMachine`, which has no operations. Calls check `fault` only
+      after a lookup fails, so the check costs intact resources nothing.
     """
 
     id: int
@@ -64,20 +62,20 @@ class Resource:
     version: int
     config: dict[str, object]
     creator: int | str
-    """The identity of the client that made it; the session of one that has none."""
+    """The creator's client identity, or its session ID if it has no such identity."""
     machine: Machine = attrs.field(repr=False)
     sessions: set[int] = attrs.field(factory=set, repr=False)
     writers: tuple[str, ...] = ()
-    """The other identities for whose quotas its bytes count."""
+    """The identities that are charged for the resource's bytes because they wrote to it."""
     codec: str = ""
     """The recorded codec of its values, if any (core/protocol/codec_record.py)."""
     commands: Mapping[str, Operation] = attrs.field(init=False, repr=False)
     by_entries: bool = attrs.field(init=False, repr=False)
     """Whether the machine's retention is ENTRIES."""
     owned: OwnedItems | None = attrs.field(init=False, repr=False)
-    """What the machine may supersede; None: its word is taken for it (see `Machine.is_proven`)."""
+    """The items that the machine may supersede, or None if unchecked (`Machine.is_proven`)."""
     touched: int = attrs.field(init=False, repr=False)
-    """The period (see core/state/snapshot_freeze.py) in which it changed last."""
+    """The snapshot period in which the resource last changed (core/state/snapshot_freeze.py)."""
     tallies: list[tuple[CachedTotal, object]] | None = attrs.field(
         init=False, default=None, repr=False
     )
@@ -85,7 +83,7 @@ class Resource:
 
     @property
     def fault(self) -> Fault | None:
-        """Why it is broken; None: it is not."""
+        """The fault that broke the resource, or None if it is intact."""
         return self.machine.fault if isinstance(self.machine, BrokenMachine) else None
 
     @property
@@ -95,12 +93,12 @@ class Resource:
 
     @property
     def charged_to(self) -> tuple[str, ...]:
-        """The identities for whose quotas its bytes count."""
+        """The identities whose quotas the resource may count towards: its creator and writers."""
         return (self.creator, *self.writers) if isinstance(self.creator, str) else self.writers
 
     @classmethod
     def restored(cls, identity: list[Any], machine: Machine) -> Resource:
-        """Make the one that `identity` described."""
+        """Build a resource from the fields that `identity()` returned."""
         resource_id, name, type_name, version, config, users = identity
         codec = ""
         if type(users) is dict:
@@ -119,7 +117,7 @@ class Resource:
             self.tallies.append((tally, term))
 
     def mark_broken(self, fault: Fault) -> None:
-        """Be broken from now on."""
+        """Replace the machine with a `BrokenMachine`."""
         self.machine = BrokenMachine(fault)
         self.__attrs_post_init__()
 
@@ -132,11 +130,11 @@ class Resource:
         self.touched = 0 if self.machine.has_record else UNTRACKED
 
     def call(self, context: Context, name: str, args: list[object]) -> object:
-        """Apply a command that is in the log. Raises ResourceBroken, and what the machine raises.
+        """Apply a logged command. Raises ResourceBroken, or the machine's own exception.
 
-        The server that took it has checked it (core/replica/serving/admission.py). So where the
-        machine here cannot be called like that it is another version of it: that raises
-        MachineFault, as a refusal would let the state here differ from the others' in silence.
+        The admitting server has validated the call (core/replica/serving/admission.py). If it does
+        not match the signature here, this server runs different code. That raises MachineFault,
+        because rejecting the command would silently make the replicas diverge.
         """
         known = self.commands.get(name)
         if known is not None and tuple(map(type, args)) in known.plain:
@@ -150,14 +148,14 @@ class Resource:
         return operation.function(self.machine, context, *args)
 
     def command(self, name: str) -> Operation:
-        """Find a command. Raises BadCommand for an unknown one, and ResourceBroken."""
+        """Look up a command. Raises BadCommand if it is unknown, or ResourceBroken."""
         found = self.commands.get(name)
         if found is None:
             raise self._unknown(name, "command")
         return found
 
     def ask(self, context: QueryContext, name: str, args: list[object]) -> object:
-        """Answer a query. Raises as `call` does."""
+        """Run a query. Raises BadCommand, ResourceBroken, or the machine's own exception."""
         operation = self.machine.queries.get(name)
         if operation is None:
             raise self._unknown(name, "query")
@@ -165,27 +163,28 @@ class Resource:
         return operation.function(self.machine, context, *args)
 
     def refusal(self, error: CommandError) -> CommandError:
-        """Return what a call that raised `error` is answered with."""
+        """Return the error to send to the client, keeping machines from using reserved codes."""
         is_by_machine = self.name and self.fault is None
         return by_machine(error) if is_by_machine else error
 
     def identity(self) -> list[object]:
-        """Return what it is and whose, as a record begins with it."""
+        """Return the metadata fields with which the resource's snapshot record begins."""
         users: object = [self.creator, *self.writers] if self.writers else self.creator
-        if self.codec:  # a further field would make it the record of a broken resource
+        if self.codec:  # nested, because an extra field identifies a broken resource's record
             users = {"users": users, "codec": self.codec}
         return [self.id, self.name, self.type_name, self.version, self.config, users]
 
     @property
     def record_method(self) -> str:
-        """What the machine says in its record: "snapshot", "remainder", or nothing ("")."""
+        """The machine method that supplies the record's state: "snapshot", "remainder" or ""."""
         if not self.by_entries:
             return "snapshot"
         return "remainder" if self.machine.has_record else ""
 
     def pack_state(self, method: str) -> bytes:
-        """Encode what `snapshot` or `remainder` gives. Raises what the machine raises, and
-        UsageError for what is no plain data.
+        """Call the machine's `snapshot` or `remainder` method, and encode the result.
+
+        Raises the machine's own exception, or UsageError if the result is not plain data.
         """
         return pack(getattr(self.machine, method)())
 
@@ -213,7 +212,7 @@ class Resource:
 
 
 def unknown(where: str, kind: type[Machine], name: str, wanted: str) -> BadCommand:
-    """Say that a resource has no such operation, of those that are `wanted`."""
+    """Return the error for an unknown operation. `wanted` is "command" or "query"."""
     if name in (kind.queries if wanted == "command" else kind.commands):
         does = "reads" if wanted == "command" else "writes"
         return BadCommand(f"{name!r} of {where} is no {wanted}: it {does}")

@@ -1,9 +1,10 @@
-"""The resource types that a server knows, and what may be asked of them under the cluster's limits.
+"""The resource types that a server knows, and their validation under the cluster's limits.
 
-Pure: no I/O, no clock, no randomness. Nothing here depends on the replicated state: what is refused
-here is refused by every server at every index. So the server that a client is connected to can ask
-before it proposes a command (`core/replica/serving/admission.py`), and
-`core/state/resources/directory.py` asks again in apply.
+Pure: no I/O, no clock, no randomness.
+
+These checks do not depend on the replicated state, so they give the same result at every index. A
+server can therefore run them before it proposes a command (core/replica/serving/admission.py). The
+directory checks a new resource again when the entry is applied.
 """
 
 from __future__ import annotations
@@ -21,15 +22,18 @@ from folkmoot.core.state.resources.resource import unknown
 from folkmoot.transport.codec import pack, unpack
 
 _NAME_BYTES = 64
-"""What a claim may bring along without counting as a write: a label, an address."""
+"""A lock or consume command counts as a write if it has a string argument longer than this.
+
+Shorter ones are typically labels or addresses.
+"""
 CONFIG_BYTES_MAX = 4096
-"""A resource's configuration, encoded: a listing has a thousand of them."""
+"""The size limit of an encoded configuration. One page of a listing can hold a thousand."""
 
 
 class UnknownType(BadCommand):
-    """This server does not know a type, or a version of it. Others may: see CommandRunner.
+    """This server does not know a type or version, although other servers may.
 
-    `here` says in other words what is known on this server.
+    `here` is a short description of the mismatch, which `MachineMissing` quotes.
     """
 
     def __init__(self, message: str, here: str) -> None:
@@ -40,8 +44,7 @@ class UnknownType(BadCommand):
 class ResourceTypes:
     """The registered machines, by type name.
 
-    - `commands` holds the operations as they are checked in this cluster: the machines' own, under
-      its limits.
+    - `commands` holds each machine's commands, with checks compiled for this cluster's limits.
     """
 
     def __init__(self, registry: Registry, limits: LimitsConfig) -> None:
@@ -54,7 +57,7 @@ class ResourceTypes:
         self.built_in_levels = {name: self.levels[name] for name in built_in}
         """The levels that depend on the release: those of the program and its own machines."""
         self.automatic_levels = {**self.levels, **self.levels_at(AUTOMATIC_LEVEL)}
-        """How far the levels of an existing store rise before its upgrade is finished."""
+        """The highest levels that an existing store adopts without an explicit upgrade."""
         self.commands = {name: _under(limits, kind.commands) for name, kind in kinds}
         self._queries = {name: _under(limits, kind.queries) for name, kind in kinds}
         self.operating = frozenset(
@@ -74,7 +77,7 @@ class ResourceTypes:
         return {name: min(own, level_of(most, name)) for name, own in self.built_in_levels.items()}
 
     def check(self, name: str, type_name: str, version: int, config: Mapping[str, object]) -> None:
-        """Raise BadCommand for a resource that can never be."""
+        """Raise BadCommand if a resource's name, type, version or configuration is invalid."""
         wrong = self._check_name(name)
         if wrong is not None:
             raise BadCommand(f"the name {name[:32]!r} {wrong}")
@@ -83,7 +86,7 @@ class ResourceTypes:
             _check_config(name, config)
 
     def command(self, resource_name: str, type_name: str, name: str) -> Operation:
-        """Find a command of a type that is known. Raises BadCommand."""
+        """Look up a command of a registered type. Raises BadCommand if there is none."""
         found = self.commands[type_name].get(name)
         if found is None:
             where = f"{type_name} {resource_name!r}"
@@ -91,7 +94,7 @@ class ResourceTypes:
         return found
 
     def action_of(self, type_name: str, name: str) -> str | None:
-        """Return the right that an operation needs; None: there is no such operation."""
+        """Return the right that an operation needs, or None if the operation is unknown."""
         kind = self.machines.get(type_name)
         return None if kind is None else kind.folkmoot_actions.get(name)
 
@@ -100,12 +103,12 @@ class ResourceTypes:
         found = self.commands.get(type_name, {}).get(name)
         action = self.action_of(type_name, name)
         is_write = action in ("write", "publish")
-        if action in ("lock", "consume"):  # who is over his quota may go on working
+        if action in ("lock", "consume"):  # a client over its quota may still lock and consume
             is_write = any(isinstance(one, str | bytes) and len(one) > _NAME_BYTES for one in args)
         return found is not None and is_write and not found.is_freeing(args)
 
     def can_be_tried(self, type_name: str) -> bool:
-        """Whether a command of this type can be done together with others, if the type is known."""
+        """Return whether a type supports transactions. An unknown type is assumed to."""
         kind = self.machines.get(type_name)
         return kind is None or declares(kind, "can_be_tried")
 
@@ -129,9 +132,9 @@ class ResourceTypes:
             raise UnknownType(text, f"version {version}, known are {known}")
 
     def new_machine(self, type_name: str, config: dict[str, object]) -> Machine:
-        """Make an empty machine. Raises what its constructor raises.
+        """Construct an empty machine. Exceptions from its constructor propagate.
 
-        It gets a configuration of its own: it may take out of it what it has read.
+        The machine receives a copy of the configuration, which it may modify.
         """
         if CODEC_KEY in config:
             config = without_claim(config)
@@ -140,9 +143,9 @@ class ResourceTypes:
         return machine
 
     def check_machine(self, type_name: str, config: dict[str, object]) -> None:
-        """Raise BadCommand for a configuration that its machine refuses.
+        """Raise BadCommand if the machine's constructor rejects a configuration.
 
-        The last one that was accepted is remembered: a client's first frame may name it often.
+        The last accepted one is cached, because a client's first frame may repeat it many times.
         """
         wanted = type_name, pack(config)
         if wanted != self._accepted:
@@ -150,16 +153,13 @@ class ResourceTypes:
             self._accepted = wanted
 
     def try_machine(self, type_name: str, config: dict[str, object]) -> Machine:
-        """Make an empty machine that the state does not depend on.
-
-        Raises BadCommand where it refuses its configuration, with whatever it raises.
-        """
+        """Construct an empty machine, converting a failure of its constructor to BadCommand."""
         try:
             return self.new_machine(type_name, config)
         except (ConfigError, CommandError) as error:
             raise BadCommand(f"configuration of a {type_name}: {text_of(error)}") from error
         except KeyboardInterrupt:
-            raise  # this process is to end
+            raise  # the process is being interrupted
         except BaseException as error:
             text = f"configuration of a {type_name}: its machine raised {type(error).__name__}"
             if type(error) is KeyError:
@@ -178,7 +178,7 @@ def _under(limits: LimitsConfig, operations: Mapping[str, Operation]) -> Mapping
 
 def _check_config(name: str, config: Mapping[str, object]) -> None:
     try:
-        size_bytes = len(pack([[[[config]]]]))  # as deep as it stands in an answer of `list`
+        size_bytes = len(pack([[[[config]]]]))  # nested as deeply as in a response to `list`
     except UsageError as error:
         raise BadCommand(f"configuration of {name!r}: {error}") from error
     if size_bytes > CONFIG_BYTES_MAX:

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
 OPENED_MAX = 100_000
 """The most resources that a session may have open. Each is notified when the session ends."""
 LEASE_OPENED_MIN = 8
-"""A lease with more resources open than this leaves those in which it owns nothing."""
+"""A lease with more open resources than this starts closing those in which it owns nothing."""
 CONSTRUCTOR = "__init__()"
 """The call that a fault names if a machine rejects its configuration."""
 DIFFERENCES_MAX = 10
@@ -50,7 +50,7 @@ DIFFERENCES_MAX = 10
 
 
 class NoRoom(CommandError):
-    """StorageFull as the answer of an entry."""
+    """StorageFull as the result of an entry."""
 
     code = StorageFull.code
 

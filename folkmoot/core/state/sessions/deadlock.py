@@ -1,21 +1,23 @@
-"""Deadlocks: tasks that wait for each other in a circle, so that none of them would ever go on.
+"""Deadlock detection among the tasks of all clients.
 
-Pure: no I/O, no clock, no randomness. A BLOCKED TASK waits for a grant while it holds others, or
-for several at once. Only its client knows what its tasks hold, so it says so (`Directory.blocked`).
-Who holds nothing while he waits is in nobody's way, and says nothing.
+Pure: no I/O, no clock, no randomness.
 
-    1. task S holds a, and task T holds b
-    2. S waits for b, and says that it holds a: T holds b and waits for nothing, so all is well
-    3. T waits for a, and says that it holds b: S holds a and waits for b, so it is refused
+A *blocked task* waits for a grant while it holds others, or waits for several at once. Only the
+client knows which task holds which grant, so it reports such tasks (`Directory.blocked`). A task
+that holds nothing and waits for one grant cannot cause a deadlock, and is not reported.
 
-A circle can only go through a task for which somebody waits. Mostly nobody does, and the search
-ends there. Else all are taken to be STUCK that the new one can be waiting for, directly or not.
-Then those are struck out who get what they want even if the others never give anything back
-(`Machine.held_up`), until none is left to strike out. So it is exact for semaphores as well, where
-it is enough that one of several holders goes on.
+1. Task S holds lock a, and task T holds lock b.
+2. S waits for b, and reports that it holds a. T is not waiting, so there is no deadlock.
+3. T waits for a, and reports that it holds b. This closes a cycle, so T gets `Deadlock`.
 
-Every search is bounded. In a knot of very many tasks a circle may be missed; a task is never
-refused that could go on.
+A new task can be in a cycle only if some task waits for it. Usually none does, and the search ends
+there. Otherwise the search collects all tasks that the new one may wait for, directly or
+indirectly. It then repeatedly eliminates tasks whose requests would be granted even if the
+remaining tasks never released anything (`Machine.held_up`). The tasks that remain are deadlocked.
+This is exact even for semaphores, where any one of several holders can unblock a waiter.
+
+Every search is bounded. It may miss a cycle among very many tasks, but never rejects a task that
+could proceed.
 """
 
 from __future__ import annotations
@@ -28,58 +30,59 @@ from folkmoot.core import lazy_attrs
 from folkmoot.core.errors import BadCommand, Deadlock
 
 NAMED_MAX = 100
-"""Claims that a task may name for which it waits, and that it holds."""
+"""The most awaited claims, and the most held claims, that one task may report."""
 SESSION_MAX = 20_000
-"""Claims that the tasks of one session may name."""
+"""The most claims that the tasks of one session may report."""
 ALL_MAX = 500_000
-"""Claims that all may name: some 100 MB."""
+"""The most claims that all sessions together may report, about 100 MB."""
 REACHED_MAX = 1000
-"""Tasks that are looked at for a new one."""
+"""The most tasks that one search examines."""
 LINKS_MAX = 10
-"""So much of a circle is told."""
+"""The most links of a cycle that an error message lists."""
 
 Claim = tuple[int, int]
-"""A session, and the number of its request."""
+"""A claim within a resource: (session ID, request number)."""
 Place = tuple[int, int]
-"""The same from its task's side: a resource's id, and the number of the request."""
+"""A claim within a session: (resource ID, request number)."""
 Pairs = Sequence[Sequence[int]]
 IsBefore = Callable[[int, Claim, list[Claim]], bool]
-"""Says of a resource whether a claim is before one of those that wait there."""
+"""Calls `Machine.is_before` on the resource with the given ID."""
 HeldUp = Callable[[int, list[Claim], list[Claim]], Collection[Claim]]
-"""Says of a resource which claims that wait there are not granted while others stay."""
+"""Calls `Machine.held_up` on the resource with the given ID."""
 Affords = Callable[[int], bool]
-"""Counts that so many claims are gone through, and says whether the search may go on."""
+"""Charges for visiting a number of claims, and returns whether the search may continue."""
 
 
 @lazy_attrs.frozen(eq=False)
 class BlockedTask:
-    """A task that is in the way of others while it waits."""
+    """A waiting task whose claims may block other tasks."""
 
     session: int
     number: int
-    """Chosen by its client."""
+    """The task's ID within its session, chosen by the client."""
     waits: tuple[Place, ...]
     holds: tuple[Place, ...]
 
     @property
     def in_the_way(self) -> tuple[Place, ...]:
-        """What others may wait for until it goes on. One claim that waits and is the only one
-        keeps nobody waiting but by what it waits for itself.
+        """The claims that can block other tasks until this task proceeds.
+
+        A sole waiting claim is excluded, because it delays others only while it is itself blocked.
         """
         return self.holds + self.waits if len(self.waits) > 1 else self.holds
 
     @property
     def size(self) -> int:
-        """How many claims it names."""
+        """The number of claims that the task awaits or holds."""
         return len(self.waits) + len(self.holds)
 
     def as_data(self) -> list[object]:
-        """Return it as plain data, for `of`."""
+        """Return the task as plain data, for `of`."""
         return [self.number, [*map(list, self.waits)], [*map(list, self.holds)]]
 
     @classmethod
     def of(cls, session: int, number: int, waits: Pairs, holds: Pairs) -> BlockedTask:
-        """Make one of plain data. Raises BadCommand for what are no claims."""
+        """Build a task from plain data. Raises BadCommand for a malformed claim."""
         if any(len(one) != 2 for one in (*waits, *holds)):
             raise BadCommand("a claim is [resource id, request]")
         named = dict.fromkeys((where, request) for where, request in waits)
@@ -95,26 +98,26 @@ class TaskOwner(Protocol):
 
 
 class BlockedTasks:
-    """All of them, by what they wait for, and by the claims that are in the way of others.
+    """All blocked tasks, indexed by their waiting claims and by their blocking claims.
 
-    - `size` is the number of all claims that they name.
-    - No two are in the way by the same claim, or wait by the same.
+    - `size` is the total number of claims of all tasks.
+    - No two tasks share a blocking claim, or share a waiting claim.
     """
 
     def __init__(self) -> None:
         self.size = 0
         self._sizes: Counter[int] = Counter()
-        """The same by session."""
+        """The number of claims, by session ID."""
         self._claims: dict[int, dict[Claim, BlockedTask]] = {}
         self._waiting: dict[int, dict[Claim, BlockedTask]] = {}
 
     def has_room(self, task: BlockedTask) -> bool:
-        """Whether one more can be noted."""
+        """Return whether the task fits within the per-session and total limits."""
         mine = self._sizes[task.session] + task.size
         return mine <= SESSION_MAX and self.size + task.size <= ALL_MAX
 
     def add(self, session: TaskOwner, task: BlockedTask) -> None:
-        """Add one of a session. What shares a claim with it was the same task before."""
+        """Add a task. An earlier report with the same number or a shared claim is replaced."""
         claims = [(self._claims.get(where, {}), request) for where, request in task.in_the_way]
         claims += [(self._waiting.get(where, {}), request) for where, request in task.waits]
         same = (found.get((session.id, request)) for found, request in claims)
@@ -125,18 +128,18 @@ class BlockedTasks:
         self._enter(task)
 
     def remove(self, session: TaskOwner, number: int) -> None:
-        """Forget one of a session, if it is there."""
+        """Remove a session's task, if it exists."""
         task = session.blocked.pop(number, None)
         if task is not None:
             self._leave(task)
 
     def add_all(self, session: TaskOwner) -> None:
-        """Take in those of a restored session."""
+        """Index the tasks of a restored session."""
         for task in session.blocked.values():
             self._enter(task)
 
     def remove_all(self, session: TaskOwner) -> None:
-        """Forget those of a session that ends."""
+        """Remove the tasks of an ending session from the indexes."""
         for task in session.blocked.values():
             self._leave(task)
 
@@ -163,23 +166,23 @@ class BlockedTasks:
     def find_cycle(
         self, task: BlockedTask, is_before: IsBefore, held_up: HeldUp, affords: Affords
     ) -> list[tuple[int, BlockedTask]]:
-        """Return why a task that was added would never go on; empty if it may.
+        """Return the chain of waits that deadlocks a newly added task, or [] if none is found.
 
-        Each is a resource, and the task that is in the way there: first of `task`, and then of the
-        one before it. The last one stands there twice, or is `task`.
+        Each link is a resource ID and the task that blocks the previous task there, starting from
+        `task`. The chain ends when it returns to an earlier task, or exceeds `LINKS_MAX`.
         """
         if not any(
             is_before(resource_id, (task.session, request), list(self._waiting[resource_id]))
             for resource_id, request in task.in_the_way
             if resource_id in self._waiting and affords(0)
         ):
-            return []  # nobody waits for what it has
+            return []  # no task waits for this one
         knot = _Knot(self._reached_from(task, affords), held_up, affords)
         knot.loosen()
         return knot.links_from(task)
 
     def _reached_from(self, task: BlockedTask, affords: Affords) -> list[BlockedTask]:
-        """Return a task and all that it can be waiting for; none where these are too many."""
+        """Return a task and all that it may transitively wait for, or [] if there are too many."""
         reached, seen = {task: None}, set[int]()
         for one in _growing(reached):
             if not affords(one.size):
@@ -189,13 +192,13 @@ class BlockedTasks:
                 beside = self._claims.get(resource_id, {})
                 if len(reached) + len(beside) > REACHED_MAX:
                     return []
-                # In an order that does not depend on how this was filled.
+                # Sort, because insertion order can differ between servers.
                 reached |= dict.fromkeys(beside[claim] for claim in sorted(beside))
         return list(reached)
 
 
 def _growing(found: dict[BlockedTask, None]) -> Iterator[BlockedTask]:
-    """Go through tasks, with those that are added meanwhile."""
+    """Iterate over the tasks, including those added during the iteration."""
     at = 0
     while at < len(found):
         batch = list(found)[at:]
@@ -204,11 +207,11 @@ def _growing(found: dict[BlockedTask, None]) -> Iterator[BlockedTask]:
 
 
 class _Knot:
-    """Tasks that may be waiting for each other, until those are struck out who are not."""
+    """A wait-for graph, which `reduce` shrinks to the tasks that are deadlocked."""
 
     def __init__(self, tasks: Sequence[BlockedTask], held_up: HeldUp, affords: Affords) -> None:
         self._tasks = {task: set(task.waits) for task in tasks}
-        """Those that are left, each with where it waits in vain, or was not asked about yet."""
+        """The remaining tasks, each with its waits that are blocked or not yet examined."""
         self._ask = held_up
         self._affords = affords
         self._claims: dict[int, dict[Claim, BlockedTask]] = {}
@@ -220,7 +223,7 @@ class _Knot:
                 self._waiting.setdefault(resource_id, {})[task.session, request] = task
 
     def loosen(self) -> None:
-        """Strike out who gets what he waits for, until none is left that does."""
+        """Eliminate tasks that can proceed until none can, or all if the budget runs out."""
         doubtful = dict.fromkeys(self._waiting)
         while doubtful:
             resource_id, _ = doubtful.popitem()
@@ -236,14 +239,14 @@ class _Knot:
                         doubtful |= dict.fromkeys(self._strike_out(task))
 
     def _strike_out(self, task: BlockedTask) -> list[int]:
-        """Take out a task that goes on; return the resources where others may go on now."""
+        """Remove a task that can proceed. Return the resources whose waiters it may unblock."""
         del self._tasks[task]
         for where, request in task.in_the_way:
             del self._claims[where][task.session, request]
         return [where for where, _ in task.in_the_way if where in self._waiting]
 
     def links_from(self, task: BlockedTask) -> list[tuple[int, BlockedTask]]:
-        """Follow who is left from one to the next that is in his way."""
+        """Follow the remaining tasks from `task`, from each one to a task that blocks it."""
         links: list[tuple[int, BlockedTask]] = []
         seen: set[BlockedTask] = set()
         while task in self._tasks and task not in seen and len(links) <= LINKS_MAX:
@@ -253,7 +256,7 @@ class _Knot:
         return links
 
     def _obstacle(self, task: BlockedTask) -> tuple[int, BlockedTask]:
-        """Return where a task waits in vain, and one who is in the way there."""
+        """Return the ID of a resource at which a task is blocked, and a task that blocks it."""
         resource_id, request = next(place for place in task.waits if place in self._tasks[task])
         others, mine = self._claims[resource_id], (task.session, request)
         first = list(others)[:LINKS_MAX]
@@ -268,7 +271,10 @@ def deadlock(
     name_of: Callable[[int], str],
     client_name: Callable[[int], str],
 ) -> Deadlock:
-    """Say who waits for whom, as `circle` has found it. `name_of` is empty for a secret."""
+    """Return the error that describes a result of `find_cycle`.
+
+    `name_of` returns "" for a resource that the client may not read.
+    """
     text = "this task would wait for ever"
     for position, (resource_id, other) in enumerate(links[:LINKS_MAX]):
         if not name_of(resource_id):

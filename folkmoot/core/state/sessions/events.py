@@ -1,14 +1,17 @@
-"""A session's events that its client has not acknowledged.
+"""The queue of events that a session's client has not acknowledged.
 
-Pure: no I/O, no clock, no randomness. Part of the replicated session, so
-any server can take the client over. What machines publish to a session at one index is one EVENT
-BATCH; batches are chained: each names the one before it.
+Pure: no I/O, no clock, no randomness.
 
-THE CHAIN. `previous` of a batch is an index above which, up to the batch itself, there is nothing
-that the client still needs. A client that has received everything up to `last` takes a batch with
-`previous <= last < index`, has seen one with `index <= last`, and has missed something where
-`previous > last`. Usually `previous` is exactly the batch before. It lies further back only after
-events were dropped (see `drop`), for it is unknown which of them had reached the client before.
+The queue is replicated, so any server can resume delivery. The events published to a session at one
+log index form an *event batch*. Each batch carries a `previous` index, and the client needs no
+event between that index and the batch. A client that has received everything up to `last`:
+
+- accepts a batch if `previous <= last < index`;
+- has already seen it if `index <= last`;
+- has missed events if `previous > last`.
+
+Normally `previous` is the index of the preceding batch. After `drop` it can be earlier, because the
+servers do not know which of the dropped events the client had received.
 """
 
 from __future__ import annotations
@@ -22,22 +25,22 @@ from folkmoot.core.errors import UsageError
 from folkmoot.core.protocol.unacknowledged_bytes import EVENT_BYTES, KeptTotal, weight_of_events
 
 SERVER_EVENT_KINDS = frozenset({"resync", "deleted", "broken"})
-"""Kinds of events by which the servers speak of a resource themselves."""
+"""The kinds of events that the server, rather than a machine, publishes about a resource."""
 KEPT = 0
-"""The source of an event that is never dropped."""
+"""Replaces the resource ID as the source of an event that must never be dropped."""
 
 
 class PendingEvents:
     """The events that a session has not acknowledged, oldest first.
 
-    One message may go to thousands of sessions, so an event is an item in three lists, and no
-    object of its own: what many sessions have read is forgotten in one turn, and the garbage
-    collector would visit each object.
+    Events are stored in three parallel lists. One message may go to thousands of sessions, and an
+    object for each delivery would be slow to free and would burden the garbage collector.
 
-    - `_indexes` never fall; beside each are the event, and the resource that published it or KEPT.
-    - `acked` <= `last`; every pending event has `acked` < index <= `last`.
-    - `count` is that of the pending events, `droppable` that of those which are not KEPT, and
-      `size_bytes` what they take in memory: an empty message takes 100 bytes, too.
+    - `_indexes` is nondecreasing. `_events` has the encoded events, and `_sources` has each
+      publishing resource's ID, or `KEPT`.
+    - `acked` <= `last`, and every pending event has `acked` < index <= `last`.
+    - `count` is the number of pending events, and `droppable` the number that are not `KEPT`.
+      `size_bytes` is their size, including `EVENT_BYTES` of overhead each.
     """
 
     __slots__ = (
@@ -52,12 +55,15 @@ class PendingEvents:
         self._before = 0
         """Index of the batch before the first pending one."""
         self.kept = KeptTotal()
-        """What all sessions of the table keep, these events and the session's answers included."""
+        """The shared total of all sessions' unacknowledged events and results."""
         self.acked = 0
         self.last = 0
-        """Index of the newest batch: what the next one names as its previous."""
+        """The index of the newest event batch, which becomes the next batch's `previous`."""
         self.lost: dict[int, None] = {}
-        """Resources whose events were dropped: only what is kept comes until the client is told."""
+        """Resources whose events were dropped.
+
+        Until the `resync`, only their `KEPT` events are queued.
+        """
         self.count = 0
         self.droppable = 0
         self.size_bytes = 0
@@ -80,7 +86,7 @@ class PendingEvents:
         self.kept.size_bytes += size_bytes
 
     def extend(self, events: list[bytes], source: int, size_bytes: int) -> None:
-        """Add droppable events of this total weight to the newest batch."""
+        """Add droppable events to the newest batch. `size_bytes` includes their overhead."""
         self._indexes += [self.last] * len(events)
         self._events += events
         self._sources += [source] * len(events)
@@ -88,10 +94,9 @@ class PendingEvents:
         self._weigh(-len(events), size_bytes)
 
     def retract(self, index: int, head: bytes, most: int) -> int:
-        """Take back the last `most` events of the entry `index` whose bytes begin with `head`;
-        return how many there were.
+        """Remove the last `most` events of the entry `index` that start with the bytes `head`.
 
-        It is the entry that is being applied: no client has seen them.
+        Returns the number removed. The entry is still being applied, so no client has seen them.
         """
         if self.last != index:
             return 0
@@ -107,7 +112,7 @@ class PendingEvents:
         return found
 
     def acknowledge(self, event_index: int) -> None:
-        """Forget all up to `event_index`. Above what was published it counts as all of that."""
+        """Discard the events up to `event_index`, which is clamped to the newest event's index."""
         event_index = min(event_index, self.last)
         if event_index <= self.acked:
             return
@@ -123,8 +128,10 @@ class PendingEvents:
     def after(
         self, event_index: int, before: int | None = None, size_bytes: int | None = None
     ) -> list[tuple[int, int, list[bytes]]]:
-        """Return the pending batches above `event_index` as (index, previous index, events): those
-        below `before`, and no more of them once they have `size_bytes`, where that is given.
+        """Return the pending batches after `event_index`, as (index, previous index, events).
+
+        If given, `before` is an exclusive upper bound on the index, and the list ends with the
+        batch that brings its size to `size_bytes`.
         """
         found: list[tuple[int, int, list[bytes]]] = []
         indexes, count = self._indexes, self.count
@@ -153,10 +160,9 @@ class PendingEvents:
         return self._indexes[at] if at < self.count else None
 
     def drop(self, discarded: Iterable[int] = ()) -> dict[int, None]:
-        """Drop every event that may be dropped; return what is `lost` by now: the resources that
-        they came from, too, and those whose events were `discarded` before.
+        """Drop all droppable events, and relink the remaining batches across the gaps.
 
-        The chain is closed over the gaps.
+        Adds the events' resources, and those in `discarded`, to `lost`, and returns `lost`.
         """
         dropped = {*discarded, *self._sources}
         start = next(compress(count(), self._sources), self.count)
@@ -171,27 +177,27 @@ class PendingEvents:
         return self.lost
 
     def _cut_off(self, start: int) -> None:
-        """Forget the pending events from the one at `start` on, as if they had never come."""
+        """Remove the events from position `start` on, as if they had never been added."""
         self.droppable -= self.count - start - self._sources[start:].count(KEPT)
         self._weigh(self.count - start, -weight_of_events(self._events[start:]))
         del self._indexes[start:], self._events[start:], self._sources[start:]
         self.last = self._indexes[-1] if start else self._before
 
     def _weigh(self, count: int, size_bytes: int) -> None:
-        """So many events are gone, and that is what they took, as a negative number."""
+        """Subtract `count` from the event count, and add `size_bytes` to the byte totals."""
         self.count -= count
         self.size_bytes += size_bytes
         self.kept.size_bytes += size_bytes
 
     def snapshot(self) -> list[Any]:
-        """Return plain data of its own: [acked, before, indexes, events, sources, lost]."""
+        """Return a copy as plain data: [acked, before, indexes, events, sources, lost]."""
         pending = self._indexes.copy(), self._events.copy(), self._sources.copy()
         return [self.acked, self._before if self.count else self.last, *pending, [*self.lost]]
 
     def restore(self, data: list[Any], shared: dict[bytes, bytes]) -> None:
-        """Take what `snapshot` gave. Called once, on an empty object.
+        """Load the result of `snapshot` into an empty queue.
 
-        `shared` has the events of all sessions: what many of them were told is one object again.
+        `shared` interns events across sessions, so an event with many recipients is stored once.
         """
         if len(data) == 3:
             data = _flatten_batches(*data)
@@ -215,7 +221,7 @@ def _flatten_batches(acked: int, last: int, batches: list[Any]) -> list[Any]:
 
 
 def wrong_kind(kind: object) -> Exception:
-    """Return what a machine fails with that publishes an event of this kind."""
+    """Return the error for publishing an event whose kind is reserved or not a string."""
     if isinstance(kind, str):
         return UsageError(f"publish(..., {kind!r}): servers say that themselves; use another word")
     return TypeError(f"publish(..., {kind!r}): the kind of an event is a str")

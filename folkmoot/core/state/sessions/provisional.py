@@ -41,7 +41,10 @@ if TYPE_CHECKING:
     from folkmoot.core.state.work_budget import WorkBudget
 
 AWAITED_MAX = 10_000
-"""Provisional claims of one asker, which one entry may drop. Further promises are ignored."""
+"""The most provisional claims per asker, which bounds the work of dropping them in one entry.
+
+Further claims are treated as if they had promised no confirmation.
+"""
 _DROP_WORK = 10
 
 
@@ -59,13 +62,13 @@ class _Entry(Protocol):
 
 class _Request(NamedTuple):
     asker: Session | None
-    """None if it made no promise."""
+    """The requesting session, or None if it did not promise a confirmation."""
     is_new: bool
     waits: bool
 
 
 class ProvisionalClaims:
-    """Applies the rules above. `Session.awaited` is the stored state, and this is its index.
+    """Tracks provisional claims, as an index of the replicated `Session.awaited` sets.
 
     - A claim is in `_askers` only while its machine has it. Between entries it has an asker.
     """
@@ -80,7 +83,7 @@ class ProvisionalClaims:
         self._changes = changes
         self._deadlines = deadlines
         self._askers: dict[int, dict[ClaimKey, set[Session]]] = {}
-        """By resource ID and claim."""
+        """The sessions that await each provisional claim, by resource ID and claim."""
         self._count_by_owner = Counter[int]()
         self._transaction: dict[ClaimKey, _Request] | None = None
 
@@ -190,7 +193,7 @@ class ProvisionalClaims:
                 asker.awaited.add(key)
                 self._index(key, asker)
                 if self._sessions.watch_silence(asker):
-                    self._deadlines.is_earlier = True  # the leader has to plan for its timeout
+                    self._deadlines.is_earlier = True  # the leader must schedule the timeout
 
     def _has(self, key: ClaimKey) -> bool:
         return key in self._askers.get(key[0], ())

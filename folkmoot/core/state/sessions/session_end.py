@@ -1,8 +1,10 @@
-"""The end of a session: each resource that it has open is told, and gives up what it held there.
+"""Ends a session, and notifies its open resources so that they release what it owned.
 
-Pure: no I/O, no clock, no randomness. Driven by `core/state/applying/entry_frame.py`. WHEN a silent
-session ends the leader decides (core/replica/session_expiry.py). Here it ends: in the entry that
-says so, or, where it has very much open, over that and the next batches.
+Pure: no I/O, no clock, no randomness.
+
+The leader decides when a silent session expires (core/replica/session_expiry.py). `EntryFrame`
+calls this module when the entry is applied. If the session has many resources open, the
+notifications continue over the following batches.
 """
 
 from __future__ import annotations
@@ -34,11 +36,11 @@ class SessionEnd:
         self._changes = changes
 
     def end(self, session: Session, reason: str, applied: Applied, *, early: bool) -> None:
-        """End a session, and tell every machine that it has open, in order of resource id.
+        """End a session, and start notifying its open resources in order of ID.
 
-        Until it hears so, a machine takes the session to live: what that holds passes on later, and
-        never to two. So it is with one that ends `early`, when its client may be cut off and count
-        on what it holds.
+        A machine keeps the session's grants until it is notified, so a delay never creates two
+        holders. If the session ends `early`, notification waits until `SessionTable.release_time`,
+        because a disconnected client may still rely on its grants.
         """
         context = self._context
         why = reason
@@ -69,7 +71,7 @@ class SessionEnd:
         ended.append(Ended(session.id, reason, context.index))
 
     def notify_resources(self, session: Session, work_max: int) -> None:
-        """Tell machines that a session has ended: all, or as many as the batch has room for."""
+        """Notify an ended session's resources, until the batch's work reaches `work_max`."""
         context, opened = self._context, session.opened
         self._changes.touch_session(session)
         for resource_id in as_many_as_fit(context, opened, work_max):
@@ -83,7 +85,7 @@ class SessionEnd:
 
 
 def as_many_as_fit(context: EntryContext, waiting: Iterable[int], work_max: int) -> Iterator[int]:
-    """Go through the first of some resources, as long as the batch has told less than that."""
+    """Yield resource IDs from `waiting` until the batch's work reaches `work_max`."""
     for resource_id in list(
         islice(waiting, max(work_max - context.budget.used, 0) // HOOK_WORK + 1)
     ):

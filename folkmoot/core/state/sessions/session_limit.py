@@ -1,20 +1,20 @@
-"""Places in the session table: who gets one while there are few.
+"""Decides which clients get a session when the session table is nearly full.
 
-Pure: no I/O, no clock, no randomness. Part of `core/state/sessions/table.py`. It decides what
-entries do, so it is the same on every server; nothing of it is stored, as it follows from the
-sessions.
+Pure: no I/O, no clock, no randomness.
 
-Sessions live on when their clients go away, for up to an hour. So a client that only connects and
-leaves, again and again, could fill the table, and no other client could take a lock. Therefore
+The decisions affect replicated state. They follow from the sessions alone, so they are the same on
+every server, and nothing here is stored.
 
-- a session is UNUSED until its client is heard of again after it was opened, and an unused one ends
-  for a newcomer where the table is full;
-- the last quarter of the table is for ORIGINS (addresses that clients come from) that have few
-  sessions. For one that has MANY the table is full before, and only its own unused sessions end
-  for its newcomers.
+A session can outlive its client by up to an hour. A client that repeatedly connects and disappears
+could therefore fill the table and lock out all others. Two rules prevent that:
 
-A session that was used never gives way: it may hold a lock. So that an administrator can still
-end one, RESERVED more sessions are available to the tools that request them (feature level 3).
+- A session is *unused* until its first command or keep-alive. When the table is full, an unused
+  session is evicted to make room for a new one.
+- The last quarter of the table is reserved for *origins* (client addresses) with few sessions. An
+  origin with many sessions can then only replace its own unused sessions.
+
+A used session is never evicted, because it may hold a lock. So that an administrator can still end
+one, `RESERVED` extra sessions are available to tools that request them (feature level 3).
 """
 
 from __future__ import annotations
@@ -27,22 +27,21 @@ from folkmoot.core.state.sessions.session_state import Session
 RESERVED = 8
 MANY = 16
 MANY_SHARE = 256
-"""An origin has many sessions if it has the first, and one in so many of `limits.sessions_max`."""
+"""An origin has many sessions once it has max(MANY, sessions_max // MANY_SHARE)."""
 _ALL = ""
-"""Stands for all origins; it is also that of clients whose origin is unknown."""
+"""The key for all origins together. It is also the origin of clients with an unknown address."""
 _SMALL = 64
 
 
 class Places:
-    """The places that the sessions of a table have taken.
+    """Counts sessions by origin, and finds unused sessions to evict.
 
-    - `_unused` has the ids of all unused sessions, by origin and under `_ALL`, in the order of
-      opening, beside some that were used since or have ended: never many more than there are
-      sessions.
+    - `_unused` lists the IDs of all unused sessions in order of opening, both by origin and under
+      `_ALL`. It also has stale IDs, which are purged when they far outnumber the sessions.
     """
 
     def __init__(self, sessions: Mapping[int, Session], sessions_max: int) -> None:
-        """`sessions` is the table, in order of id; it changes before this is told."""
+        """`sessions` is the live table in ID order, updated before `taken` or `left` is called."""
         self._sessions = sessions
         self._sessions_max = sessions_max
         self._many = max(MANY, sessions_max // MANY_SHARE)
@@ -51,7 +50,7 @@ class Places:
         self._noted = 0
 
     def taken(self, session: Session) -> None:
-        """A session is in the table."""
+        """Count a session that was added to the table."""
         self._origins[session.origin] += 1
         if self._noted > 2 * len(self._sessions) + _SMALL:
             self._unused.clear()
@@ -62,7 +61,7 @@ class Places:
             self._note(session)
 
     def left(self, session: Session) -> None:
-        """A session has ended."""
+        """Stop counting a session that has ended."""
         self._origins[session.origin] -= 1
         if not self._origins[session.origin]:
             del self._origins[session.origin]
@@ -73,7 +72,7 @@ class Places:
         return len(self._sessions) < self._sessions_max + RESERVED
 
     def refusal(self, origin: str) -> str | None:
-        """Say why there is no place for a further session of this origin; None: there is."""
+        """Return why this origin cannot open another session, or None if it can."""
         count, most = len(self._sessions), self._sessions_max
         if count >= most:
             return f"there are {count} sessions, as many as sessions_max allows"
@@ -85,7 +84,7 @@ class Places:
         )
 
     def unused_for(self, origin: str) -> Session | None:
-        """Return the session that gives way to one of this origin, if any does."""
+        """Return the oldest unused session that a new one from this origin may evict, if any."""
         ids = self._unused[origin if self._has_many(origin) else _ALL]
         while ids:
             session = self._sessions.get(ids[0])

@@ -30,14 +30,14 @@ ClaimKey = tuple[int, int, int]
 class Session:
     """One client's session.
 
-    - `low_water` <= `sequence`; the answers to all sequences between are kept, in order and without
-      a gap.
-    - `ended` is set in the entry that ends it. It is LEAVING from then on, until the last resource
-      that it had open has heard so (core/state/applying/entry_frame.py).
-    - `early` says that it ended before its timeout was over. Until then its client may count on
-      what it holds, so no resource hears of the end before. With a `witness`, that is until the
-      process exits or gives the session up.
-    - It is touched before it is changed (see core/state/snapshot_freeze.py).
+    - `low_water` <= `sequence`. The results for all sequence numbers above `low_water` and up to
+      `sequence` are cached, in order and without gaps.
+    - `ended` is set by the entry that ends the session. The session is then *leaving* until all its
+      open resources have been notified (session_end.py).
+    - `early` means that the session ended while its client may still rely on its grants. Its
+      resources are notified only after its timeout or, with a `witness`, after its process exits or
+      abandons the session.
+    - `Changes.touch_session` is called before every change (core/state/snapshot_freeze.py).
     """
 
     is_lease: ClassVar[bool] = False
@@ -47,58 +47,60 @@ class Session:
     timeout_ms: int
     client_name: str
     opened_at: int
-    """Log time (ms), as is `last_seen`."""
+    """The log time (ms) at which the session was opened."""
     last_seen: int
-    """The last sign of life: a command (even a refused one) or a keep-alive."""
+    """The log time (ms) of the latest keep-alive or command, even a refused one."""
     sequence: int = 0
     low_water: int = 0
     origin: str = ""
-    """Where its client came from; empty where that is unknown, as within one process."""
+    """The client's address, or empty if it is unknown, as for an in-process client."""
     ended: bool = False
     early: bool = False
     identity: str = ""
-    """Who has opened it, and alone may resume it (core/state/access/policy.py)."""
+    """The identity that opened the session. No other identity may resume it."""
     token_hash: bytes = attrs.field(default=b"", repr=False)
-    """Of the token by which that identity was proved, if it was. It ends when that is revoked."""
+    """The hash of the client's token, if it used one. Revoking the token ends the session."""
     witness: int = 0
-    """With the process lifetime, the member that can tell when the process exits. Otherwise 0."""
+    """If the session lasts as long as its process, the member that watches for the exit; else 0."""
     awaited: set[ClaimKey] = attrs.field(factory=set, repr=False)
     """The provisional claims that it has asked for (core/state/sessions/provisional.py)."""
     result_bytes: int = 0
     choices: dict[int, None] = attrs.field(factory=dict)
-    """Those that were made and that it may still have requests of, in order
-    (core/protocol/choice.py).
+    """The decided `wait_any` calls that may still have requests outstanding, oldest first.
+
+    See core/protocol/choice.py.
     """
     blocked: dict[int, BlockedTask] = attrs.field(factory=dict, repr=False)
-    """Those of its tasks that hold something while they wait (core/state/sessions/deadlock.py)."""
+    """The client's blocked tasks, by task number (core/state/sessions/deadlock.py)."""
     heir: tuple[bytes, tuple[int, ...]] | None = None
-    """Who may take over what it holds: the hash of a secret, and the resources."""
+    """The pending handover offer, if any: the hash of its secret, and the resource IDs."""
     taken: tuple[int, ...] = ()
-    """The resources in which it has taken something over."""
+    """The IDs of the resources that the session received in handovers."""
     touched: int = attrs.field(default=0, init=False, repr=False)
-    """The period (see core/state/snapshot_freeze.py) in which it changed last."""
+    """The snapshot period in which the session last changed (core/state/snapshot_freeze.py)."""
     results: deque[Results] = attrs.field(factory=deque, repr=False)
     events: PendingEvents = attrs.field(factory=PendingEvents, repr=False)
     opened: dict[int, Resource] = attrs.field(factory=dict, repr=False)
 
     @property
     def is_unused(self) -> bool:
-        """Whether its client was never heard of after it had opened it."""
+        """Whether the client has shown no activity since it opened the session."""
         return self.sequence == 0 and self.last_seen == self.opened_at
 
     def is_of(self, identity: str, token_hash: bytes) -> bool:
-        """Say whether it was opened by this identity, proved in this way."""
+        """Return whether the session was opened with this identity and token."""
         return (self.identity, self.token_hash) == (identity, token_hash)
 
     @property
     def kept_bytes(self) -> int:
-        """Bytes of answers and events that its client has not acknowledged."""
+        """The size of the results and events that the client has not acknowledged."""
         return self.result_bytes + self.events.size_bytes
 
     def acknowledge(self, low_water: int, event_index: int, index: int) -> None:
-        """Take the marks that the entry `index` carries. Marks above the truth count as the truth.
+        """Discard the results and events that the client acknowledges in the entry `index`.
 
-        Events of this very entry are not acknowledged: the client cannot have them yet.
+        Both marks are clamped to what exists. Events of this same entry are never acknowledged,
+        because the client cannot have received them yet.
         """
         events = self.events
         if event_index > events.acked < events.last:
@@ -113,7 +115,7 @@ class Session:
             events.kept.size_bytes += self.result_bytes - before
 
     def keep(self, results: Results) -> None:
-        """Keep the answers to the commands that were applied just now."""
+        """Cache the results of newly applied commands, and advance the sequence number."""
         assert results.first_sequence == self.sequence + 1, (
             f"session {self.id}: answers from {results.first_sequence} after {self.sequence}"
         )
@@ -125,10 +127,10 @@ class Session:
     def cached(
         self, first_sequence: int, last_sequence: int | None = None, index: int = 0
     ) -> list[Results]:
-        """Answer commands that were applied before, from `first_sequence` up to `last_sequence`.
+        """Return the results for duplicates of the commands `first_sequence` to `last_sequence`.
 
-        Each answer comes with the index of its own entry. What was acknowledged is gone and
-        answered with ResultExpired, never with a null; `index` is that of the entry which repeats
+        A cached result has the index of its original entry. A result that was already acknowledged
+        is replaced by ResultExpired, with an index counted from `index`, the entry that repeats
         `first_sequence`.
         """
         last = self.sequence if last_sequence is None else min(last_sequence, self.sequence)
@@ -147,9 +149,9 @@ class Session:
         return found
 
     def kept_from(self, first_sequence: int, last_index: int | None = None) -> Results | None:
-        """Return kept answers from `first_sequence` on, as many as were kept together, and up to
-        that of the entry `last_index`, where that is given; None: there are none yet. What was
-        acknowledged is passed over.
+        """Return the next run of unacknowledged results from `first_sequence` on, or None.
+
+        The run comes from one cached `Results`, and stops at the entry `last_index` if given.
         """
         if self.results and last_index is None:
             newest = self.results[-1]
@@ -165,7 +167,7 @@ class Session:
         return found.part(first_sequence, last)
 
     def index_of(self, first_sequence: int) -> int | None:
-        """Return the index of the first answer that `kept_from` would return; None: it has none."""
+        """Return the log index of the first result that `kept_from` would return, or None."""
         first_sequence = max(first_sequence, self.low_water + 1)
         if first_sequence > self.sequence:
             return None
@@ -173,14 +175,14 @@ class Session:
         return found.index - found.last_sequence + first_sequence
 
     def _kept_with(self, sequence: int) -> Results:
-        """Return the kept answers among which that to `sequence` is."""
+        """Return the cached `Results` that contains this sequence number."""
         newest = self.results[-1]
         if newest.first_sequence <= sequence:
             return newest
         return self.results[bisect_right(self.results, sequence, key=_first_sequence) - 1]
 
     def snapshot(self) -> list[Any]:
-        """Return the whole session as plain data of its own, which is quick: `encode` is not."""
+        """Return a copy of the session as plain data. This is cheap compared with `encode`."""
         results = [
             [r.first_sequence, r.index, r.values, r.errors, r.size_bytes] for r in self.results
         ]
@@ -201,7 +203,7 @@ class Session:
 
     @staticmethod
     def encode(snapshot: list[Any]) -> bytes:
-        """Make a record of a snapshot. All of it was checked as it came in."""
+        """Encode the result of `snapshot` as a record. Its values are already validated."""
         if snapshot[0] == LEASE_RECORD:
             return pack_checked(snapshot)
         *fields, results, events, opened, choices, blocked, heir, taken = snapshot
@@ -209,10 +211,10 @@ class Session:
         return pack_checked([*fields, answers, events, opened, choices, blocked, heir, taken])
 
     def ended_copy(self, *, early: bool) -> Session:
-        """Return what resources still need of this session, which ends now."""
+        """Return a reduced copy for the cleanup of this ending session, moving `opened` to it."""
         opened, self.opened = self.opened, {}
         order = sorted(opened)
-        if order != list(opened):  # mostly they were made in that order
+        if order != list(opened):  # usually they are already sorted
             opened = {resource_id: opened[resource_id] for resource_id in order}
         left = attrs.evolve(self, ended=True, early=early, opened=opened, result_bytes=0)
         left.results, left.events, left.choices, left.blocked = deque(), PendingEvents(), {}, {}
@@ -224,9 +226,9 @@ class Session:
     def restore(
         cls, data: list[Any], resources: dict[int, Resource], shared: dict[bytes, bytes]
     ) -> Session:
-        """Make the session that `snapshot` described, with the resources open that it had open.
+        """Build a session from its decoded record, and link it to its open resources.
 
-        `shared`: see `PendingEvents.restore`.
+        `shared` interns events across sessions (see `PendingEvents.restore`).
         """
         if len(data) > 4 and type(data[-4]) is not list:  # a record of 0.1.0 ends with `opened`
             data = [*data, [], [], None, []]

@@ -1,25 +1,23 @@
-"""The replicated session table: who is a client, what it was answered, and how long it is silent.
+"""The replicated session table, and the entries that open, renew and end sessions.
 
-Pure: no I/O, no clock, no randomness. All of it is replicated state, changed only by entries of the
-log, in the multiplexer (dissertation §6.3). It is not the client's bookkeeping
-(core/session/session.py) nor a server's connections (core/replica/serving/clients.py).
+Pure: no I/O, no clock, no randomness.
 
-EXACTLY ONCE. A session numbers its commands 1, 2, 3, ... `sequence` is the last one applied. What
-is above it is applied when it is exactly the next; what is at or below it was applied before and
-gets the answer that was kept. Answers are kept until the client says, by its low-water mark, that
-it has all of them up to there. A mark above `sequence` claims answers that never were; it counts as
-`sequence`.
+Only log entries change the table (Raft dissertation, §6.3). The client's side of a session is in
+core/session/session.py, and connections are in core/replica/serving/clients.py.
 
-EXPIRY. A session's silence counts from its last sign of life or from the last Initialize entry,
-whichever is later: no session expires because of an election. A server finds out who is due with a
-heap of one item per session, whose time is never later than the true one; a sign of life is one
-assignment and does not touch it.
+A client numbers its commands from 1, and `Session.sequence` is the last number applied. Only the
+next number is applied, and a duplicate receives the cached result. Results stay cached until the
+client acknowledges them with its low-water mark, which is clamped to `sequence`.
 
-A session with the PROCESS LIFETIME has a `witness`, and ends by a PROCESS_EXIT entry instead
-(core/replica/process_watch.py). Its expiry ends only its waits (`provisional.py`).
+A session's timeout runs from its last activity or from the latest Initialize entry, whichever is
+later, so an election never expires a session. A heap holds a lower bound on each session's expiry.
+It is corrected lazily, so renewing a session costs only one assignment.
 
-LEASES are sessions without a connection (`leases/table.py`). `get` and `holder` find them too.
-They are not counted or iterated with the others, and expire by their own rule.
+A session that lasts as long as its process has a `witness`, and ends with a PROCESS_EXIT entry
+(core/replica/process_watch.py). Its timeout cancels only its waits (`provisional.py`).
+
+Leases are sessions without a connection (`leases/table.py`). `get` and `holder` find them too, but
+`len` and iteration exclude them, and they expire by their own rule.
 """
 
 from __future__ import annotations
@@ -61,7 +59,7 @@ __all__ = [
 ]
 
 CLIENT_NAME_MAX = 256
-"""Characters of a client's name that are kept."""
+"""The length to which a client's name and origin are truncated."""
 PROCESS_LEVEL = 4
 """The feature level from which a session can have the process lifetime."""
 _NEVER_MS = 1 << 62
@@ -69,42 +67,43 @@ _SMALL = 64
 
 
 class SessionTable:
-    """All living sessions, by id and by secret.
+    """All live sessions, by ID and by secret.
 
-    - Ids rise in the order of opening, so walking the table is walking it by id.
-    - `_heap` has one item per session that can expire, whose time is at or before its expiry,
-      beside remains of sessions that have ended; those never outnumber the living by many.
+    - IDs increase in order of opening, so iteration is in ID order.
+    - `_heap` has one item for each session that can expire, with a time at or before its expiry. It
+      also has stale items of ended sessions, which never greatly outnumber the live sessions.
     """
 
     def __init__(self, kept_bytes_max: int = 1 << 62, sessions_max: int = 1 << 24) -> None:
         self.kept = KeptTotal(kept_bytes_max)
-        """What all sessions keep for their clients."""
+        """The total size of all sessions' unacknowledged results and events."""
         self.leaving: dict[int, Session] = {}
-        """What is left of sessions that have ended, and have resources open that have not heard so
-        yet.
-        """
+        """Ended sessions whose open resources have not all been notified yet."""
         self._leaving_by_identity: dict[str, dict[Session, None]] = {}
         self.leave_at = 0
-        """Log time before which there is nothing to do for those."""
+        """The log time before which no session in `leaving` is ready for cleanup."""
         self.cut: dict[int, Session] = {}
-        """Living sessions that may have room to be told of which resources they have lost events:
-        all that do, and some that do not.
+        """Live sessions that are owed `resync` events.
+
+        This includes all whose queues have room for them, and possibly some whose queues do not.
         """
         self.witnessed: dict[int, Session] = {}
-        """The living and leaving sessions that have a witness."""
+        """The live and leaving sessions whose process a member watches (`Session.witness`)."""
         self.blocked = BlockedTasks()
-        """The tasks of all living sessions that hold something while they wait."""
+        """The blocked tasks of all live sessions, for deadlock detection."""
         self.discarded: list[list[int]] = []
-        """[after, upto] for each restore from level 6: revisions that clients of the earlier
-        cluster may have seen, and that this one never had."""
+        """The range of revisions, as [after, upto], that each restore discarded (from level 6).
+
+        Clients may have seen these revisions before the restore, but this cluster never had them.
+        """
         self.policy = Policy()
-        """What each identity may do."""
+        """The access rules, tokens and quotas."""
         self.by_identity: dict[str, dict[Session, None]] = {}
-        """The living sessions of each, in the order of their ids."""
+        """Each identity's live sessions, in ID order."""
         self.watches = WatchTallies(self)
         """Cached totals for quotas. Every change to `Session.opened` must be reported to it."""
         self.floor = 0
-        """Log time of the last Initialize: silence counts from there at the earliest."""
+        """The log time of the latest Initialize entry, which restarts all session timeouts."""
         self._sessions: dict[int, Session] = {}
         self._by_secret: dict[bytes, Session] = {}
         self._heap: list[tuple[int, int]] = []
@@ -113,7 +112,7 @@ class SessionTable:
         self.places = Places(self._sessions, sessions_max)
         self.leases = LeaseTable()
         self._owners: dict[int, Session] = {}
-        """Sessions and leases."""
+        """All live sessions and leases, by ID."""
         self.get = self._owners.get
         """Return the live session or lease with this ID, or None."""
 
@@ -124,7 +123,7 @@ class SessionTable:
         return iter(self._sessions.values())
 
     def holder(self, session_id: int) -> Session:
-        """Return a session that has resources open: it lives, or is leaving."""
+        """Return the live or leaving session or lease with this ID, which must exist."""
         return self._owners.get(session_id) or self.leaving[session_id]
 
     def find_holder(self, session_id: int) -> Session | None:
@@ -132,14 +131,16 @@ class SessionTable:
         return self._owners.get(session_id) or self.leaving.get(session_id)
 
     def charged_to(self, identity: str) -> Iterator[Session]:
-        """Go through the sessions that count for an identity's quotas: those that leave, too. Else
-        a client could have its sessions ended early, one after another, and all keep their room.
+        """Yield the live and leaving sessions that count towards an identity's quotas.
+
+        Leaving sessions still use memory. If they did not count, a client could evade its quota by
+        having one session after another ended early.
         """
         yield from self.by_identity.get(identity, ())
         yield from self._leaving_by_identity.get(identity, ())
 
     def count_charged_to(self, identity: str) -> int:
-        """Count those."""
+        """Return the number of sessions that `charged_to` yields."""
         living, leaving = self.by_identity, self._leaving_by_identity
         return len(living.get(identity, ())) + len(leaving.get(identity, ()))
 
@@ -179,20 +180,20 @@ class SessionTable:
         return True
 
     def drop_witness(self, session: Session) -> None:
-        """Put a living or leaving session under its timeout, if it had the process lifetime."""
+        """Make a session that was tied to its process depend on its timeout instead."""
         if self.witnessed.pop(session.id, None) is not None:
             session.witness, self.leave_at = 0, 0
             if not session.ended:
                 self.watch_silence(session)
 
     def acknowledge(self, session: Session, low_water: int, event_index: int, index: int) -> None:
-        """Take the marks that the entry `index` carries (see `Session.acknowledge`)."""
+        """Call `Session.acknowledge`, and resume any resyncs that were waiting for room."""
         session.acknowledge(low_water, event_index, index)
         if session.events.lost:
             self.cut[session.id] = session
 
     def remove(self, session: Session, *, early: bool = False) -> Session:
-        """Take a session out, as it ends; return what is left of it, which is leaving."""
+        """End a session, and return the reduced copy that is added to `leaving`."""
         del self._owners[session.id]
         session.ended = True
         if isinstance(session, Lease):
@@ -223,7 +224,7 @@ class SessionTable:
             heapq.heapify(self._heap)
 
     def add_leaving(self, left: Session) -> None:
-        """Keep what is left of a session."""
+        """Track an ended session until its resources have been notified."""
         self.leaving[left.id] = left
         if left.witness:
             self.witnessed[left.id] = left
@@ -231,7 +232,7 @@ class SessionTable:
             self._leaving_by_identity.setdefault(left.identity, {})[left] = None
 
     def remove_leaving(self, left: Session) -> None:
-        """Forget what was left of a session: all its resources have heard of its end."""
+        """Forget an ended session whose resources have all been notified."""
         del self.leaving[left.id]
         self.witnessed.pop(left.id, None)
         if left.is_lease:
@@ -249,9 +250,9 @@ class SessionTable:
         return max(session.last_seen, self.floor) + session.timeout_ms
 
     def release_time(self, session: Session) -> int:
-        """Return the log time from which on no client counts on what a session held that has ended.
+        """Return the log time from which an ended session's grants can safely be released.
 
-        An election gives it no more time: no sign of life of it can be on its way.
+        An election does not extend this time, because no keep-alive can renew an ended session.
         """
         if not session.early:
             return 0
@@ -260,7 +261,7 @@ class SessionTable:
         return _NEVER_MS if session.witness else session.last_seen + session.timeout_ms
 
     def next_expiry(self) -> int | None:
-        """Return the earliest expiry of all. Amortised O(log n) per sign of life."""
+        """Return the earliest expiry of any session. Amortized O(log n) per renewal."""
         heap = self._heap
         while heap:
             time, session_id = heap[0]
@@ -277,19 +278,18 @@ class SessionTable:
         return None
 
     def due(self, time: int) -> list[int]:
-        """Return the ids of the sessions that expire at or before `time`, longest due first."""
+        """Return the IDs of the sessions that expire by `time`, most overdue first."""
         found: list[tuple[int, int]] = []
         expiry = self.next_expiry()
         while expiry is not None and expiry <= time:
             found.append(heapq.heappop(self._heap))
             expiry = self.next_expiry()
-        for item in found:  # they live on until an EXPIRE_SESSION entry says otherwise
+        for item in found:  # they stay alive until an EXPIRE_SESSION entry is applied
             heapq.heappush(self._heap, item)
         return [session_id for _, session_id in found]
 
 
-# The payloads of the entries that are about sessions. Each decoder raises RemoteProtocolError,
-# nothing else.
+# The payloads of session entries. The decoders raise only RemoteProtocolError.
 
 
 def encode_open(
@@ -301,9 +301,9 @@ def encode_open(
     token_hash: bytes = b"",
     witness: int = 0,
 ) -> Group:
-    """Make the entry that opens a session. The secret itself never enters the log.
+    """Encode the entry that opens a session. The secret itself never enters the log.
 
-    Names are cut here: as long as a frame may be, one would make a group that no leader takes.
+    Names are truncated, because one as long as a frame would make the entry too large to propose.
     """
     names = client_name[:CLIENT_NAME_MAX], origin[:CLIENT_NAME_MAX]
     optional = [identity, token_hash, witness]
@@ -313,7 +313,7 @@ def encode_open(
 
 
 def decode_open(payload: bytes) -> tuple[bytes, int, str, str, str, bytes, int]:
-    """Return the arguments of `encode_open`. Names are cut."""
+    """Return the arguments of `encode_open`, with the client name and origin truncated."""
     fields = unpack(payload)
     if type(fields) is list and len(fields) >= 3:
         fields += ["", "", b"", 0][len(fields) - 3 :]
@@ -352,7 +352,7 @@ def encode_expire(session_id: int) -> Group:
 
 
 def encode_close(session_id: int) -> Group:
-    """Make the entry that ends a session at its client's wish."""
+    """Encode the entry that ends a session at its client's request."""
     return Group(Kind.CLOSE_SESSION, 1, pack([session_id]))
 
 
@@ -370,12 +370,12 @@ def decode_session_id(payload: bytes) -> int:
 
 
 def encode_restored(epoch: int) -> Group:
-    """Make the entry with which a cluster begins that was made from a backup."""
+    """Encode the entry that starts a new epoch in a cluster restored from a backup."""
     return Group(Kind.RESTORED, 1, pack([epoch]))
 
 
 def decode_restored(payload: bytes) -> int:
-    """Return the epoch that begins."""
+    """Return the new epoch from a RESTORED payload."""
     fields = unpack(payload)
     if type(fields) is not list or [*map(type, fields)] != [int] or fields[0] < 0:
         raise RemoteProtocolError("RESTORED is [epoch]")
