@@ -464,7 +464,7 @@ def _(it: LeaseTable) -> None:
 @holds(BlockedTasks)
 def _(it: BlockedTasks) -> None:
     for task in {task for found in it._claims.values() for task in found.values()}:
-        for resource_id, request in task.in_the_way:
+        for resource_id, request in task.blocking_claims:
             assert it._claims[resource_id][task.session, request] is task
 
 
@@ -536,10 +536,10 @@ def _(it: Freeze) -> None:
 
 @holds(Findings)
 def _(it: Findings) -> None:
-    assert it._new.keys() <= it._unsaid.keys()
-    assert it.is_quiet == (not it._unsaid and not it.is_open)
-    said = {key for key, case in it.reports.cases.items() if it.node_id in case.said}
-    assert it._open <= it._unsaid.keys() | said
+    assert it._new.keys() <= it._unreported.keys()
+    assert it.is_quiet == (not it._unreported and not it.is_open)
+    said = {key for key, case in it.reports.cases.items() if it.node_id in case.votes}
+    assert it._open <= it._unreported.keys() | said
 
 
 @holds(Deadlines)

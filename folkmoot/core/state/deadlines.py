@@ -287,7 +287,7 @@ class Deadlines:
             if len(self._early) > 2 * _BUCKET_MAX:
                 self._early.clear()
         if len(bucket) > _BUCKET_MAX:
-            self._cut(at)
+            self._split(at)
 
     def _remove(self, due: Due) -> None:
         buckets = self._buckets
@@ -301,7 +301,7 @@ class Deadlines:
             if not at:
                 self._early.clear()
             if len(buckets[at]) > _BUCKET_MAX:
-                self._cut(at)
+                self._split(at)
 
     def _remove_all(self, resource_id: int) -> None:
         """Remove a resource's deadlines by scanning all buckets, at about 0.1 µs per deadline."""
@@ -315,12 +315,12 @@ class Deadlines:
                 self._starts.append(start)
                 self._buckets.append(left)
 
-    def _cut(self, at: int) -> None:
+    def _split(self, at: int) -> None:
         """Split a bucket in half."""
-        rising = sorted(self._buckets[at])
-        half = len(rising) // 2
-        self._buckets[at : at + 1] = dict.fromkeys(rising[:half]), dict.fromkeys(rising[half:])
-        self._starts.insert(at + 1, rising[half])
+        ordered = sorted(self._buckets[at])
+        half = len(ordered) // 2
+        self._buckets[at : at + 1] = dict.fromkeys(ordered[:half]), dict.fromkeys(ordered[half:])
+        self._starts.insert(at + 1, ordered[half])
         if not at:
             self._early.clear()
 

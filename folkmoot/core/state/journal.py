@@ -142,7 +142,7 @@ class EndedSession:
     index: int = 0
     """The index of the entry that ended the session."""
     reports: list[LossReport] = attrs.field(factory=list)
-    untold: list[tuple[str, Happening]] = attrs.field(factory=list)
+    withheld: list[tuple[str, Happening]] = attrs.field(factory=list)
     """(resource name, note) pairs to record if the session turns out to have been lost."""
 
     @property
@@ -185,8 +185,8 @@ class Journal:
         """(log time, index, node ID, Unix time minus log time) at the start of recent terms."""
         self._by_name: OrderedDict[str, list[Happening]] = OrderedDict()
         self._count = 0
-        self._untold: deque[EndedSession] = deque()
-        """A session for each item that was added to its `untold`, oldest first."""
+        self._withheld: deque[EndedSession] = deque()
+        """A session for each item that was added to its `withheld`, oldest first."""
         self.recently_lost: deque[str] = deque(maxlen=NAME_MAX)
         """The names of the resources whose grants were lost most recently."""
         self.dropped: list[str] = []
@@ -251,18 +251,18 @@ class Journal:
         if session.was_lost:
             self.note(name, happening)
             return
-        session.untold.append((name, happening))
-        self._untold.append(session)
-        if len(self._untold) > UNTOLD_MAX:
-            del self._untold.popleft().untold[-1:]  # drop a note of the oldest session, if any
+        session.withheld.append((name, happening))
+        self._withheld.append(session)
+        if len(self._withheld) > UNTOLD_MAX:
+            del self._withheld.popleft().withheld[-1:]  # drop a note of the oldest session, if any
 
     def report(self, report: LossReport) -> None:
         """Attach a loss report to its ended session."""
         session = self.ended.get(report.session)
         if session is not None and len(session.reports) < REPORTS_MAX:
             session.reports.append(report)
-            while session.untold and session.was_lost:
-                self.note(*session.untold.pop())
+            while session.withheld and session.was_lost:
+                self.note(*session.withheld.pop())
 
     def explain(self, name: str, *, with_origins: bool = True) -> dict[str, Any]:
         """Return a resource's history as plain data, oldest first, with Unix times in ms."""

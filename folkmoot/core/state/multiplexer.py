@@ -192,8 +192,8 @@ class Multiplexer:
         resource = self.directory.named(name)
         kind = None if resource is None else resource.type_name
         # The right to read a resource does not include seeing other clients' addresses.
-        told = self.journal.explain(name, with_origins=not self.sessions.policy.is_on)
-        return {"type": kind, **told}
+        history = self.journal.explain(name, with_origins=not self.sessions.policy.is_on)
+        return {"type": kind, **history}
 
     @property
     def epoch(self) -> int:
@@ -300,7 +300,7 @@ class Multiplexer:
             raise BadCommand("a read takes no fence")
         resource = self.directory.itself
         try:
-            resource = self._to_read(operation[0])
+            resource = self._query_target(operation[0])
             answer = resource.ask(context, operation[1], operation[2])
             if not is_plain(answer):
                 pack([[answer]])  # check that the result can be encoded at its depth in a frame
@@ -488,8 +488,8 @@ class Multiplexer:
             fields = unpack(group.payload)
             if type(fields) is dict:
                 self.levels = fields.get("levels", {})
-                who = {key: fields.get(key) for key in ("voters", "outgoing", "learners")}
-                self._frame.applied.audited.append(Audited("members", "", who, index))
+                members = {key: fields.get(key) for key in ("voters", "outgoing", "learners")}
+                self._frame.applied.audited.append(Audited("members", "", members, index))
         check_known(self.levels, self._registry.levels, f"entry {index}")
 
     def _initialize(self, group: Group, index: int) -> None:
@@ -514,7 +514,7 @@ class Multiplexer:
             try:
                 self.sessions.policy.check_token(token_hash)
                 if not self._may_use_reserve(name, identity):
-                    self._make_place(origin, identity)
+                    self._ensure_session_slot(origin, identity)
             except (LimitExceeded, PermissionDenied) as error:
                 self._frame.applied.opened.append(Opened(secret_hash, 0, 0, error_fields(error)))
                 return
@@ -530,7 +530,7 @@ class Multiplexer:
             session.last_seen = self.time
         self._frame.applied.opened.append(Opened(secret_hash, session.id, session.timeout_ms, None))
 
-    def _make_place(self, origin: str, identity: str) -> None:
+    def _ensure_session_slot(self, origin: str, identity: str) -> None:
         """Make room for a session, evicting an unused one if necessary, or raise LimitExceeded."""
         self.directory.quotas.check(identity, "sessions", self.sessions.count_charged_to(identity))
         refusal = self.sessions.places.refusal(origin)
@@ -639,7 +639,7 @@ class Multiplexer:
         except RemoteProtocolError:
             return None
 
-    def _to_read(self, reference: Any) -> Resource:
+    def _query_target(self, reference: Any) -> Resource:
         """Return a query's resource. A name that does not exist gets a temporary empty machine."""
         if type(reference) is int:
             resource = (

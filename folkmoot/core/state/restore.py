@@ -104,10 +104,10 @@ class Restore:
 
     def take_records(self) -> Iterator[int]:
         """Restore the core, the resources and the sessions."""
-        takes = {
-            RecordKind.CORE: self._take_core,
-            RecordKind.RESOURCE: self._take_resource,
-            RecordKind.SESSION: self._take_session,
+        loaders = {
+            RecordKind.CORE: self._load_core,
+            RecordKind.RESOURCE: self._load_resource,
+            RecordKind.SESSION: self._load_session,
         }
         before = (0, 0)
         for kind, number, data in self._source.records():
@@ -120,7 +120,7 @@ class Restore:
             if kind != RecordKind.RESOURCE:
                 self._check_missing()
             try:
-                takes[RecordKind(kind)](unpack(data))
+                loaders[RecordKind(kind)](unpack(data))
             except (
                 RemoteProtocolError,
                 TypeError,
@@ -147,7 +147,7 @@ class Restore:
         if self._missing:
             raise MachineMissing(self._missing) from self._constructor_error
 
-    def _take_core(self, fields: list[Any]) -> None:
+    def _load_core(self, fields: list[Any]) -> None:
         version, *fields = fields
         if version != CORE_VERSION:
             raise StorageCorrupt(
@@ -169,19 +169,19 @@ class Restore:
             self._sessions.leases.clock = LeaseClock(*policy.pop())
         self._sessions.policy = Policy.of(policy)
 
-    def _take_resource(self, fields: list[Any]) -> None:
+    def _load_resource(self, fields: list[Any]) -> None:
         if self._directory.named(fields[1]) or fields[0] in self._directory.resources:
             raise ValueError(f"a second resource with the id or the name of {fields[:2]!r:.80}")
         if len(fields) == _BROKEN_FIELDS:
-            self._revive_broken(fields[:6], Fault.unpack(fields[-1]))
+            self._add_broken(fields[:6], Fault.unpack(fields[-1]))
             return
         known = self._known.get(fields[0])
         if known is not None and known.index <= self.index:
-            self._revive_broken(fields[:6], known)
+            self._add_broken(fields[:6], known)
             self.broken.append(known.resource_id)
             return
         *identity, state, deadlines = fields
-        resource = self._revive(identity)
+        resource = self._add_resource(identity)
         if resource is None:
             return
         if resource.by_entries is not (deadlines is None):
@@ -200,7 +200,7 @@ class Restore:
         for key, time in deadlines or ():
             self._deadlines.set(resource.id, key, time)
 
-    def _revive(self, identity: list[Any]) -> Resource | None:
+    def _add_resource(self, identity: list[Any]) -> Resource | None:
         """Add a resource with an empty machine, or record it as missing and return None."""
         resource_id, name, type_name, version, config, _ = identity
         types = self._directory.types
@@ -217,14 +217,14 @@ class Restore:
         self._directory.add(resource, is_restored=True)
         return resource
 
-    def _revive_broken(self, identity: list[Any], fault: Fault) -> None:
+    def _add_broken(self, identity: list[Any], fault: Fault) -> None:
         """Add a broken resource, whose type this server need not know."""
         machine = BrokenMachine(fault)
         resource = Resource.restored(identity, machine)
         self._directory.add(resource, is_restored=True)
         self._directory.broken[resource.id] = resource
 
-    def _take_session(self, fields: list[object]) -> None:
+    def _load_session(self, fields: list[object]) -> None:
         session: Session
         if fields[0] == LEASE_RECORD:
             session = Lease.from_record(fields, self._directory.resources)

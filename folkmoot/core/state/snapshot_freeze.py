@@ -146,8 +146,8 @@ class Changes:
         freeze.ledger.extend(self.ledger)
         self.ledger = freeze.ledger
         self._frozen_index = freeze.after
-        for key, thing in freeze.things().items():
-            later = self._changed.setdefault(key, thing)
+        for key, subject in freeze.subjects().items():
+            later = self._changed.setdefault(key, subject)
             # created and removed since the last snapshot
             if later is None and key[1] > freeze.after:
                 del self._changed[key]
@@ -159,8 +159,8 @@ class Changes:
         self._changed = {}
         self._frozen_index = index
 
-    def _note(self, key: RecordKey, thing: Session | Resource) -> None:
-        self._changed[key] = thing
+    def _note(self, key: RecordKey, subject: Session | Resource) -> None:
+        self._changed[key] = subject
         if self.freezing is not None:
             self.freezing.keep(key)
 
@@ -217,7 +217,7 @@ class Freeze:
             bytes_max -= _RECORD_BYTES * STEP_ITEMS
         return not (self._pending or self._copies or self.ledger.unbooked)
 
-    def things(self) -> dict[RecordKey, Session | Resource | None]:
+    def subjects(self) -> dict[RecordKey, Session | Resource | None]:
         """Return all objects in this freeze, whether already serialized or pending."""
         return {**self._taken, **self._pending}
 
@@ -230,11 +230,11 @@ class Freeze:
         """Serialize or copy an object before it changes. Return False if it was not pending."""
         if key not in self._pending:
             return False
-        thing = self._pending.pop(key)
-        if isinstance(thing, Session):
-            self._taken[key], self._copies[key] = thing, thing.snapshot()
+        subject = self._pending.pop(key)
+        if isinstance(subject, Session):
+            self._taken[key], self._copies[key] = subject, subject.snapshot()
         else:
-            self._take(key, thing)
+            self._take(key, subject)
         return True
 
     def result(self) -> Frozen:
@@ -247,31 +247,31 @@ class Freeze:
         self._changes.freezing = None
         return self._frozen
 
-    def _take(self, key: RecordKey, thing: Session | Resource | None) -> int:
+    def _take(self, key: RecordKey, subject: Session | Resource | None) -> int:
         """Serialize one record, and return the bytes to charge to the current step."""
-        self._taken[key] = thing
+        self._taken[key] = subject
         try:
-            record = None if thing is None else record_of(thing, self._deadlines)
+            record = None if subject is None else record_of(subject, self._deadlines)
         except BaseException as error:  # a machine may raise anything
-            if not isinstance(thing, Resource):
+            if not isinstance(subject, Resource):
                 raise
-            call, where = f"{thing.record_method}()", thing.describe()
-            check_cause(self.index, thing.id, where, call, error)
-            self.failed.append(NotSaved(thing.id, f"{call} of {where}", self.index, error))
+            call, where = f"{subject.record_method}()", subject.describe()
+            check_cause(self.index, subject.id, where, call, error)
+            self.failed.append(NotSaved(subject.id, f"{call} of {where}", self.index, error))
             return _RECORD_BYTES
         self._frozen.records[key] = record
         return _RECORD_BYTES + (0 if record is None else len(record))
 
 
-def record_of(thing: Session | Resource, deadlines: Deadlines) -> bytes:
+def record_of(subject: Session | Resource, deadlines: Deadlines) -> bytes:
     """Serialize a session or a resource. Exceptions from the machine propagate."""
-    if isinstance(thing, Session):
-        return Session.encode(thing.snapshot())
-    if thing.fault is not None:
-        return pack([*thing.identity(), None, None, thing.fault.pack()])
-    if thing.machine.folkmoot_has_large_record:
-        return _large_record(thing)
-    return pack([*thing.identity(), *_state(thing, deadlines)])
+    if isinstance(subject, Session):
+        return Session.encode(subject.snapshot())
+    if subject.fault is not None:
+        return pack([*subject.identity(), None, None, subject.fault.pack()])
+    if subject.machine.folkmoot_has_large_record:
+        return _large_record(subject)
+    return pack([*subject.identity(), *_state(subject, deadlines)])
 
 
 def _large_record(resource: Resource) -> bytes:

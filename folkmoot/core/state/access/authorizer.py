@@ -109,7 +109,7 @@ class Authorizer:
         if resource is None:
             return
         if not self._policy.rights_of(identity).on(resource.name):
-            text = f"{_called(identity)} has no rights on resource {resource.id}"
+            text = f"{_display_name(identity)} has no rights on resource {resource.id}"
             raise PermissionDenied(text, {"resource": resource.id})
         self._check_name(identity, action, resource.name, may_create=False)
 
@@ -120,11 +120,11 @@ def denied(identity: str, action: str, name: str) -> PermissionDenied:
     absent = ", which does not exist" if action == "create" else ""
     remedy = f"an administrator gives it by `folkmoot access allow {identity} {name!r} {action}`"
     return PermissionDenied(
-        f"{_called(identity)} lacks the right {action!r} on {name!r}{absent}: "
+        f"{_display_name(identity)} lacks the right {action!r} on {name!r}{absent}: "
         f"{remedy if identity else 'this cluster has access rules, so its servers need TLS'}",
         {"action": action, "name": name},
     )
 
 
-def _called(identity: str) -> str:
+def _display_name(identity: str) -> str:
     return identity or "a client without TLS"

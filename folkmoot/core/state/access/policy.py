@@ -109,24 +109,24 @@ class Rights:
         self.denies_everything = len(denied) == len(ACTIONS)
         names = {rule.name for rule in self.rules} - {EVERYTHING}
         ends = ("", "\0", "/", "0")  # "0" is the character after "/"
-        self._borders = sorted({name + end for name in names for end in ends})
-        self._found: dict[int, Actions] = {}
+        self._boundaries = sorted({name + end for name in names for end in ends})
+        self._by_range: dict[int, Actions] = {}
 
     def on(self, name: str) -> Actions:
         """Return the actions that are allowed on this resource name."""
-        stretch = bisect_right(self._borders, name)
-        found = self._found.get(stretch)
+        range_index = bisect_right(self._boundaries, name)
+        found = self._by_range.get(range_index)
         if found is None:
             rules = [rule for rule in self.rules if rule.covers(name)]
             allowed = Actions().union(*(ALLOWS[one.action] for one in rules if one.allows))
             found = allowed.difference(*(DENIES[one.action] for one in rules if not one.allows))
-            self._found[stretch] = found
+            self._by_range[range_index] = found
         return found
 
     def next_border(self, name: str) -> str | None:
         """Return the next name in sort order at which the rights may change, if any."""
-        stretch = bisect_right(self._borders, name)
-        return self._borders[stretch] if stretch < len(self._borders) else None
+        range_index = bisect_right(self._boundaries, name)
+        return self._boundaries[range_index] if range_index < len(self._boundaries) else None
 
 
 _ALL = Rule("*", EVERYTHING, "admin", allows=True)
@@ -193,7 +193,7 @@ class Policy:
                 self._quotas.clear()
             patterns = [one for one in self.quotas if fits(one, identity)]
             patterns.sort(key=lambda one: (one == identity, len(one)))
-            found = {what: most for one in patterns for what, most in self.quotas[one].items()}
+            found = {what: limit for one in patterns for what, limit in self.quotas[one].items()}
             self._quotas[identity] = found
         return found
 

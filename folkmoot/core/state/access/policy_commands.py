@@ -116,7 +116,7 @@ class PolicyCommands(Machine):
             raise BadCommand("a quota of 0 sessions or operations: deny by a rule instead")
         policy = self._sessions.policy
         merged = {**policy.quotas.get(who, {}), **amounts}
-        quotas = {**policy.quotas, who: {one: most for one, most in merged.items() if most >= 0}}
+        quotas = {**policy.quotas, who: {one: limit for one, limit in merged.items() if limit >= 0}}
         quotas = {pattern: quota for pattern, quota in quotas.items() if quota}
         _check_count(quotas, "quotas")
         self._adopt(context, attrs.evolve(policy, quotas=quotas))
@@ -157,8 +157,10 @@ class PolicyCommands(Machine):
         ids = [token_id(digest) for digest in policy.tokens if digest not in kept]
         self._adopt(context, attrs.evolve(policy, tokens=kept))
         if ids:
-            gone = policy.tokens.keys() - kept.keys()
-            context.revoke_later((one for one in self._sessions if one.token_hash in gone), REVOKED)
+            revoked = policy.tokens.keys() - kept.keys()
+            context.revoke_later(
+                (one for one in self._sessions if one.token_hash in revoked), REVOKED
+            )
             context.audit("token revoked", ids=ids)
         return ids
 
@@ -213,7 +215,7 @@ class PolicyCommands(Machine):
             for who, sessions in (item for table in tables for item in sorted(table.items())):
                 if old.rights_of(who).rules != new.rights_of(who).rules:
                     context.revoke_later(
-                        (one for one in sessions if _relies(one, old, new)), REVOKED
+                        (one for one in sessions if _uses_revoked_right(one, old, new)), REVOKED
                     )
             context.settle_later()
 
@@ -223,7 +225,7 @@ def token_id(digest: bytes) -> str:
     return digest[:TOKEN_ID_BYTES].hex()
 
 
-def _relies(session: Session, old: Policy, new: Policy) -> bool:
+def _uses_revoked_right(session: Session, old: Policy, new: Policy) -> bool:
     """Return whether a session may be using a right that the new policy removes."""
     before, after = old.rights_of(session.identity), new.rights_of(session.identity)
     for resource in session.opened.values():

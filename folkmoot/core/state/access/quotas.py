@@ -110,10 +110,10 @@ class Quotas:
 
     def check(self, identity: str, what: str, used: int) -> None:
         """Raise LimitExceeded if `used` has reached the identity's quota named `what`."""
-        most = self._sessions.policy.quota_of(identity).get(what)
-        if most is not None and used >= most:
+        limit = self._sessions.policy.quota_of(identity).get(what)
+        if limit is not None and used >= limit:
             raise LimitExceeded(
-                f"{identity} has reached its quota of {most} {what}: give some up, or have an "
+                f"{identity} has reached its quota of {limit} {what}: give some up, or have an "
                 f"administrator raise it by `folkmoot access quota {identity} --{what} N`"
             )
 

@@ -18,7 +18,7 @@ A machine that fails breaks its resource (core/state/machine_faults/). Each resu
 before the next command runs, so the resource breaks at exactly the entry that failed.
 
 The loop in `_run` is the hot path. It inlines unfenced commands that address an open resource by
-ID. All other commands go through `_do`.
+ID. All other commands go through `_apply_slow`.
 """
 
 from __future__ import annotations
@@ -96,8 +96,13 @@ class CommandRunner:
         self._directory = directory
         self._changes = changes
         self._limits = limits
-        self._together = TransactionRunner(
-            self._context, directory, changes, self._apply_accepted, self._fail, self._miss
+        self._transactions = TransactionRunner(
+            self._context,
+            directory,
+            changes,
+            self._apply_accepted,
+            self._fail,
+            self._missing_machine,
         )
 
     def apply(self, group: Group, index: int) -> None:
@@ -109,7 +114,7 @@ class CommandRunner:
         session_id, sequence, low_water, event_index = COMMANDS_HEADER.unpack_from(payload)
         session = self._sessions.get(session_id)
         if session is None:
-            self._refuse(session_id, sequence, index, count, _gone(session_id))
+            self._refuse(session_id, sequence, index, count, _session_expired(session_id))
             return
         if session.touched < self._changes.period:
             self._changes.touch_session(session)
@@ -165,11 +170,11 @@ class CommandRunner:
         machine_context, time = context.machine_context, context.time
         changes, period = self._changes, self._changes.period
         bytes_max = self._sessions.kept.bound(self._limits.session_result_bytes_max)
-        bytes_free = room_bytes = bytes_max - session.result_bytes
-        taking = iter(operations[: self._room(session)])
+        bytes_free = initial_bytes_free = bytes_max - session.result_bytes
+        remaining = iter(operations[: self._room(session)])
         values: list[object] = []
         errors: list[list[Any]] = []
-        for operation in taking:
+        for operation in remaining:
             if bytes_free <= 0:
                 break
             context.index = index
@@ -201,7 +206,9 @@ class CommandRunner:
                         value, size_bytes = carry(value)
                         bytes_free -= size_bytes
                 else:
-                    value, size_bytes = self._do(session, operation, taking, values, errors)
+                    value, size_bytes = self._apply_slow(
+                        session, operation, remaining, values, errors
+                    )
                     bytes_free -= size_bytes
                     index = context.index
             except BaseException as error:  # noqa: BLE001 - whatever it is, it breaks the resource
@@ -216,7 +223,9 @@ class CommandRunner:
                 if session.ended or context.budget.is_full:
                     break
         if values:
-            size_bytes = room_bytes - bytes_free + RESULTS_BYTES + ANSWER_BYTES * len(values)
+            size_bytes = (
+                initial_bytes_free - bytes_free + RESULTS_BYTES + ANSWER_BYTES * len(values)
+            )
             first = session.sequence + 1
             results = Results(session.id, first, index - 1, values, errors or None, size_bytes)
             session.keep(results)
@@ -224,11 +233,11 @@ class CommandRunner:
         if len(values) < len(operations):
             self._refuse_rest(session, index, len(operations) - len(values))
 
-    def _do(
+    def _apply_slow(
         self,
         session: Session,
         operation: list[Any],
-        behind: Iterator[list[Any]],
+        following: Iterator[list[Any]],
         values: list[object],
         errors: list[list[Any]],
     ) -> tuple[object, int]:
@@ -240,12 +249,12 @@ class CommandRunner:
         """
         if operation[0] != DIRECTORY or operation[1] != TOGETHER:
             if type(operation[0]) is list and CODEC_KEY in operation[0][3]:
-                # Not in `_reach`, which must not reject the commands of an accepted transaction.
+                # Check here: `_resolve_and_apply` must not reject an accepted transaction.
                 self._context.enter(self._directory.itself)
                 self._directory.check_claim(self._context, operation[0], {})
-            return self._reach(session, operation)
+            return self._resolve_and_apply(session, operation)
         count, marker = operation[2][0], self._context.index
-        operations = [*islice(behind, count)]
+        operations = [*islice(following, count)]
         if len(operations) < count:
             cut = BadCommand(f"together: {len(operations)} commands follow, not {count}")
             positions = range(1 + len(operations))
@@ -254,7 +263,7 @@ class CommandRunner:
             has_policy = self._sessions.policy.is_active
             self._context.provisional.begin_transaction()
             try:
-                answers = self._together.do(session, operations, has_policy=has_policy)
+                answers = self._transactions.do(session, operations, has_policy=has_policy)
             finally:
                 self._context.provisional.end_transaction()
         size_bytes = answers.size_bytes
@@ -279,7 +288,7 @@ class CommandRunner:
         """Refuse the `count` commands from the entry `index` on that `_run` did not apply."""
         first = session.sequence + 1
         if session.ended:
-            self._refuse(session.id, first, index, count, _gone(session.id))
+            self._refuse(session.id, first, index, count, _session_expired(session.id))
         elif self._context.budget.is_full:
             gap = SequenceGap(f"session {session.id}: {first} is for a later batch", first)
             self._refuse(session.id, first, index, count, gap, Untaken.LATE)
@@ -296,7 +305,7 @@ class CommandRunner:
             return 0
         return max(0, self._limits.session_window - (session.sequence - session.low_water))
 
-    def _reach(self, session: Session, operation: list[Any]) -> tuple[object, int]:
+    def _resolve_and_apply(self, session: Session, operation: list[Any]) -> tuple[object, int]:
         """Resolve a command's resource and apply it. Return the result and its approximate size.
 
         This handles fences, leases, names, the directory, and resources that are not yet open.
@@ -307,7 +316,7 @@ class CommandRunner:
             return self._act_for(lease, session, operation)
         reference, name, args = operation[:3]
         if type(reference) is list:
-            return self._open_and_do(session, reference, name, args)
+            return self._open_and_apply(session, reference, name, args)
         if reference == DIRECTORY:
             return carry(directory.itself.call(context, name, args))
         resource = directory.resources.get(reference)
@@ -326,7 +335,7 @@ class CommandRunner:
         if acts_for_lease(operation):
             lease = self._sessions.leases.by_number[operation[3][LEASE_AT]]
             return self._act_for(lease, session, operation)
-        return self._reach(session, operation[:3])
+        return self._resolve_and_apply(session, operation[:3])
 
     def _act_for(self, lease: Lease, session: Session, operation: list[Any]) -> tuple[object, int]:
         """Apply a session's command so that the machine sees it as the lease's.
@@ -341,7 +350,7 @@ class CommandRunner:
         try:
             if operation[0] == DIRECTORY:  # directory commands still run as the session
                 return carry(directory.itself.call(context, operation[1], operation[2]))
-            answer = self._reach(session, operation[:3])
+            answer = self._resolve_and_apply(session, operation[:3])
         finally:
             context.act_as(session)
         resource = directory.referred_to(operation[0])
@@ -350,7 +359,7 @@ class CommandRunner:
             directory.open_for_lease(context, resource, lease)
         return answer
 
-    def _open_and_do(
+    def _open_and_apply(
         self, session: Session, reference: list[Any], name: str, args: list[object]
     ) -> tuple[object, int]:
         """Open or create a resource by [name, type, version, configuration], and run a command.
@@ -394,7 +403,7 @@ class CommandRunner:
         if is_missing or isinstance(error, MachineFault):
             raise error
         if isinstance(error, UnknownType) and context.resource.id == DIRECTORY:
-            raise self._miss(error, operation) from error
+            raise self._missing_machine(error, operation) from error
         if isinstance(error, BadAnswer):
             what = "answered what no frame can carry"
         elif isinstance(error, CommandError):
@@ -407,7 +416,7 @@ class CommandRunner:
                 what = f"raised {type(error).__name__} after it had {CHANGED}"
         return carry_error(self._break(operation, error, what))
 
-    def _miss(self, error: UnknownType, operation: list[Any]) -> MachineMissing:
+    def _missing_machine(self, error: UnknownType, operation: list[Any]) -> MachineMissing:
         """Return the error that stops this server at a resource type that it does not know.
 
         The server that admitted the command knows the type (core/replica/serving/admission.py).
@@ -478,5 +487,5 @@ def _operations(group: Group) -> list[object]:
     return operations
 
 
-def _gone(session_id: int) -> SessionExpired:
+def _session_expired(session_id: int) -> SessionExpired:
     return SessionExpired(f"session {session_id} has ended; this command was not applied")

@@ -80,7 +80,7 @@ class EntryFrame:
         if self._deadlines.count_all:
             self._fire(self._deadlines.due)
         if self._sessions.cut or self._sessions.leaving:
-            self._go_on()
+            self._continue_cleanup()
         if context.effect == first_index:
             context.forget_effects()
         return self.applied
@@ -109,7 +109,7 @@ class EntryFrame:
             if not kept.is_much or context.budget.is_half_full:
                 break
             if session.events.droppable:
-                self._cut(session)
+                self._drop_events(session)
         full = [one for one in large if not (one.ended or one.events.droppable)]
         full.sort(key=_most_unread)
         left = sum(one.kept_bytes for one in full)
@@ -121,7 +121,7 @@ class EntryFrame:
             self.end(session, "expired", early=True)
         context.forget_effects()
 
-    def _go_on(self) -> None:
+    def _continue_cleanup(self) -> None:
         """Continue the cleanup of ended sessions, and send pending `resync` events.
 
         This has its own budget, on top of the work that deadlines did. Sessions with the least
@@ -143,9 +143,9 @@ class EntryFrame:
                 work.remove(oldest)
             work_max = max(work_max, context.budget.used + 1)  # let the next one progress too
         work += sessions.cut.values()
-        for session in sorted(work, key=_what_is_left):
-            tell = self._ends.notify_resources if session.ended else self._send_resyncs
-            tell(session, work_max)
+        for session in sorted(work, key=_remaining_work):
+            notify = self._ends.notify_resources if session.ended else self._send_resyncs
+            notify(session, work_max)
             if context.budget.used >= work_max:
                 return
         if leaving:
@@ -191,7 +191,7 @@ class EntryFrame:
             self.end(*context.revoked.pop(), early=True)
         while context.outbox.overflowed:
             for session_id in sorted(context.outbox.overflowed):
-                self._settle(session_id)
+                self._handle_overflow(session_id)
         if context.outbox.flooded:
             if self.applied.flooded is None:
                 first = next(iter(context.outbox.flooded.values()))
@@ -202,16 +202,16 @@ class EntryFrame:
             context.maybe_unused.clear()
         context.mark_settled()
 
-    def _settle(self, session_id: int) -> None:
+    def _handle_overflow(self, session_id: int) -> None:
         """Drop an overflowed session's events, unless it lost none and is within limits again."""
         context = self.context
         overflowing = context.outbox.overflowed.pop(session_id, None)
         session = self._sessions.get(session_id)
         if overflowing is None or session is None:
             return  # the session has ended, or the events that overflowed were retracted
-        discarded = [one for one, is_gone in overflowing.items() if is_gone]
+        discarded = [one for one, was_discarded in overflowing.items() if was_discarded]
         if discarded or context.outbox.over_share(session.events):
-            self._cut(session, discarded)
+            self._drop_events(session, discarded)
 
     def apply_known_faults(self, last_index: int) -> None:
         """Enforce the known faults up to `last_index` that replaying did not reproduce.
@@ -262,7 +262,7 @@ class EntryFrame:
         if not (lost and context.outbox.has_room(session.events)):
             self._sessions.cut.pop(session.id, None)  # an acknowledgement resumes the resyncs
 
-    def _cut(self, session: Session, discarded: Iterable[int] = ()) -> None:
+    def _drop_events(self, session: Session, discarded: Iterable[int] = ()) -> None:
         """Drop a session's droppable events, and start sending it `resync` events.
 
         The session ends if it still exceeds its limits. `discarded` lists resources whose events
@@ -284,6 +284,6 @@ def _most_unread(session: Session) -> tuple[int, int]:
     return -session.kept_bytes, session.id
 
 
-def _what_is_left(session: Session) -> tuple[int, int]:
+def _remaining_work(session: Session) -> tuple[int, int]:
     """Sort sessions by the number of resources that still need a notification or resync."""
     return len(session.opened if session.ended else session.events.lost), session.id

@@ -204,7 +204,7 @@ class Trials:
             plan.events = _checked_events(plan.events + resource.hooks.count_claims())
         plan.events = _checked_events(plan.events + resource.hooks.events_of(name, args))
         if resource.name in plan.tried and resource.id != DIRECTORY:
-            return self._do_on_draft(plan, resource, position)
+            return self._run_on_draft(plan, resource, position)
         plan.tried[resource.name] = None
         self._trial.index = context.index + 1 + position
         self._trial.act_as_in(plan.session, operation)
@@ -214,7 +214,7 @@ class Trials:
             return True
         return False
 
-    def _do_on_draft(self, plan: Plan, resource: Resource, position: int) -> bool:
+    def _run_on_draft(self, plan: Plan, resource: Resource, position: int) -> bool:
         """Run a second or later command on its resource's draft. Return whether it accepts."""
         draft, positions = plan.tried[resource.name], [position]
         if draft is None:

@@ -159,9 +159,9 @@ class _Elements:
         def check(value: list[object] | dict[object, object]) -> str | None:
             columns = (value,) if type(value) is list else (value, value.values())  # type: ignore[union-attr]
             for column, rule in zip(columns, rules, strict=True):
-                wrong = rule.fault_among(column)
-                if wrong is not None:
-                    return f"has an element that {wrong}"
+                problem = rule.fault_among(column)
+                if problem is not None:
+                    return f"has an element that {problem}"
             return None
 
         return check
@@ -215,7 +215,7 @@ class Rule:
     def fault(self, value: object) -> str | None:
         """Return why the value is invalid, or None if it is valid."""
         if self.kinds is not None and type(value) not in self.kinds:
-            return self._misfit(type(value))
+            return self._type_mismatch(type(value))
         return _first_fault(self.of(type(value)), value)
 
     def fault_among(self, values: Collection[object]) -> str | None:
@@ -227,33 +227,33 @@ class Rule:
         kinds = set(map(type, values))
         if self.kinds is None:
             return None
-        strange = kinds - self.kinds.keys()
-        if strange:
-            return self._misfit(min(strange, key=_name))
+        unexpected = kinds - self.kinds.keys()
+        if unexpected:
+            return self._type_mismatch(min(unexpected, key=_name))
         for kind in sorted(kinds, key=_name):
             checks = self.of(kind)
             if not checks:
                 continue
-            doubtful: Collection[Any] = values
+            unchecked: Collection[Any] = values
             if len(kinds) > 1:
-                doubtful = [one for one in values if type(one) is kind]
+                unchecked = [one for one in values if type(one) is kind]
             if all(isinstance(check, SizeCheck) for check in checks):
                 short = min(check.short(kind) for check in checks if isinstance(check, SizeCheck))
-                if max(map(len, doubtful)) <= short:
+                if max(map(len, unchecked)) <= short:
                     continue
-                doubtful = [one for one in doubtful if len(one) > short]
-            for one in doubtful:
-                wrong = _first_fault(checks, one)
-                if wrong is not None:
-                    return wrong
+                unchecked = [one for one in unchecked if len(one) > short]
+            for one in unchecked:
+                problem = _first_fault(checks, one)
+                if problem is not None:
+                    return problem
         return None
 
-    def _misfit(self, kind: type) -> str:
+    def _type_mismatch(self, kind: type) -> str:
         return f"is {kind.__name__}, not {' or '.join(sorted(map(_name, self.kinds or ())))}"
 
 
 def _first_fault(checks: tuple[Check, ...], value: object) -> str | None:
-    return next((wrong for check in checks if (wrong := check(value)) is not None), None)
+    return next((problem for check in checks if (problem := check(value)) is not None), None)
 
 
 def _name(kind: type) -> str:
@@ -265,7 +265,7 @@ def rule_of(annotation: object) -> Rule:
     if annotation in (Any, object):
         return Rule(None)
     kinds: dict[type, tuple[Bound, ...]] = {}
-    idle: list[Bound] = []
+    inapplicable: list[Bound] = []
     for part, given in _parts(annotation, ()):
         kind = typing.get_origin(part) or part
         if kind not in _PLAIN:
@@ -273,12 +273,12 @@ def rule_of(annotation: object) -> Rule:
                 f"{annotation} is not plain data; use str, bytes, int, float, bool, list, dict"
             )
         bounds = tuple(one for one in given if kind in getattr(one, "kinds", _BOUNDED))
-        idle += [one for one in given if one not in bounds]
+        inapplicable += [one for one in given if one not in bounds]
         elements = tuple(map(rule_of, typing.get_args(part)))
         if any(element.kinds is not None for element in elements):
             bounds = (*bounds, _Elements(elements))
         kinds[kind] = bounds
-    for one in idle:
+    for one in inapplicable:
         if not any(one in bounds for bounds in kinds.values()):
             raise UsageError(f"{annotation}: {one} says nothing about values of these types")
     return Rule(kinds)
@@ -406,9 +406,9 @@ class Operation:
 
     def _check_value(self, position: int, value: object) -> None:
         name, rule = self.parameters[position]
-        wrong = rule.fault(value)
-        if wrong is not None:
-            raise BadCommand(f"{self.name}: {name} {wrong}")
+        problem = rule.fault(value)
+        if problem is not None:
+            raise BadCommand(f"{self.name}: {name} {problem}")
 
     def _fit(self, args: list[object]) -> _Checks:
         count, most = len(args), len(self.parameters)

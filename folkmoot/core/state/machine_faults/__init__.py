@@ -83,11 +83,11 @@ class MachineMissing(ConfigError):
         by_type: dict[tuple[str, str], list[str]] = {}
         for one in resources:
             by_type.setdefault((one.type_name, one.why), []).append(one.name)
-        told = []
+        descriptions = []
         for (type_name, why), (name, *others) in by_type.items():
             more = f" and {len(others)} more" if others else ""
-            told.append(f"{type_name[:TEXT_MAX]} {name!r}{more} ({why})")
-        self.problem = f"a machine is missing here for {', '.join(told)}"
+            descriptions.append(f"{type_name[:TEXT_MAX]} {name!r}{more} ({why})")
+        self.problem = f"a machine is missing here for {', '.join(descriptions)}"
         super().__init__(
             f"{self.problem}: give the --machine options that the other members have (in a "
             "program: open(machines=...), Node(machines=...))"

@@ -117,7 +117,7 @@ def decode_findings(payload: bytes) -> Found:
 class Case:
     """The members' findings about one resource at one entry."""
 
-    said: dict[int, Fault] = attrs.field(factory=dict)
+    votes: dict[int, Fault] = attrs.field(factory=dict)
     """Each member's latest finding, by node ID."""
     verdict: Fault | None = None
     """The first finding on which a majority agreed, if any."""
@@ -135,8 +135,8 @@ class Reports:
         """Count a member's findings against the configuration that precedes them in the log."""
         for fault in found.faults:
             case = self.cases.setdefault((fault.index, fault.resource_id), Case())
-            case.said[found.node_id] = fault
-            if case.verdict is None and _agrees(case.said, fault, quorums):
+            case.votes[found.node_id] = fault
+            if case.verdict is None and _agrees(case.votes, fault, quorums):
                 case.verdict = fault
 
     def reading(
@@ -172,7 +172,7 @@ class Reports:
         return {
             key
             for key, case in self.cases.items()
-            if any(one.error and node_id in (None, member) for member, one in case.said.items())
+            if any(one.error and node_id in (None, member) for member, one in case.votes.items())
         }
 
     def faults(self) -> list[Fault]:
@@ -204,12 +204,12 @@ class Findings:
     """Whether nothing is to be reported or awaited, so the main loop can skip this object."""
     _own: dict[Key, Fault] = attrs.field(factory=dict)
     """The faults that this member has found since it started."""
-    _unsaid: dict[Key, Fault] = attrs.field(factory=dict)
+    _unreported: dict[Key, Fault] = attrs.field(factory=dict)
     _new: dict[Key, None] = attrs.field(factory=dict)
     _unsaved: dict[int, None] = attrs.field(factory=dict)
     """Resources that this member could not serialize, until an entry naming them is applied."""
     _open: set[Key] = attrs.field(factory=set)
-    _say_at: float = 0.0
+    _report_at: float = 0.0
     _remind_at: float = 0.0
     """When to repeat the findings that still await a verdict."""
     _forgotten: int = 0
@@ -235,7 +235,7 @@ class Findings:
     def could_not_save(self, resource_id: int) -> None:
         """Ask all members to check a resource whose machine could not be serialized here."""
         self._unsaved[resource_id] = None
-        self._say_at = 0.0
+        self._report_at = 0.0
         self._note_quiet()
 
     def applied(
@@ -259,7 +259,7 @@ class Findings:
                 own = self._finding(fault, resources)
                 self._compare(key, own, quorums)
                 if self.reports.cases[key].verdict not in (None, fault):
-                    self._tell(key, own)  # the dissenter's log may start after our vote
+                    self._queue_report(key, own)  # the dissenter's log may start after our vote
         _forget_oldest(self.reports.cases, self._open)
         self._forgotten = max(self._forgotten, _forget_oldest(self._own))
         self._note_quiet()
@@ -271,7 +271,7 @@ class Findings:
         self._note_quiet()
 
     def _note_quiet(self) -> None:
-        self.is_quiet = not (self._unsaid or self.is_open)
+        self.is_quiet = not (self._unreported or self.is_open)
 
     def _finding(self, theirs: Fault, resources: Mapping[int, Resource]) -> Fault:
         """Return this member's finding for the case that `theirs` reports.
@@ -295,14 +295,14 @@ class Findings:
 
     def _compare(self, key: Key, own: Fault, quorums: Quorums) -> None:
         case = self.reports.cases.get(key) or Case()
-        if case.said.get(self.node_id) == own:
-            self._unsaid.pop(key, None)
+        if case.votes.get(self.node_id) == own:
+            self._unreported.pop(key, None)
             self._new.pop(key, None)
-        elif self._unsaid.get(key) != own:
-            self._tell(key, own)
+        elif self._unreported.get(key) != own:
+            self._queue_report(key, own)
         verdict, voters = case.verdict, {voter for voters in quorums for voter in voters}
         is_new = key[0] > self.base or own.error == MARKED
-        if verdict is None and is_new and not case.said.keys() >= voters:
+        if verdict is None and is_new and not case.votes.keys() >= voters:
             self._open.add(key)
         else:
             self._open.discard(key)
@@ -317,42 +317,42 @@ class Findings:
                 own,
             )
 
-    def _tell(self, key: Key, own: Fault) -> None:
-        self._unsaid[key] = own
+    def _queue_report(self, key: Key, own: Fault) -> None:
+        self._unreported[key] = own
         self._new[key] = None
-        self._say_at = 0.0
+        self._report_at = 0.0
 
     def leader_changed(self) -> None:
         """Resend unlogged findings at once, because the previous leader may have lost them."""
-        self._say_at = 0.0
+        self._report_at = 0.0
 
     def next_report(self, now: float) -> Group | None:
         """Return the entry to propose now, if any. Findings are retried until they are applied."""
         if now < self.deadline():
             return None
-        if not (self._unsaid or self._unsaved):
+        if not (self._unreported or self._unsaved):
             cases = self.reports.cases
-            self._unsaid = {key: cases[key].said[self.node_id] for key in self._open}
-        self._new = self._new or dict.fromkeys(self._unsaid)
+            self._unreported = {key: cases[key].votes[self.node_id] for key in self._open}
+        self._new = self._new or dict.fromkeys(self._unreported)
         keys = list(islice(self._new, FAULTS_MAX))
         for key in keys:
             del self._new[key]
         if not self._new:
-            self._say_at = now + self.retry_s
+            self._report_at = now + self.retry_s
         self._remind_at = now + REMIND * self.retry_s
-        faults, unsaved = [self._unsaid[key] for key in keys], list(self._unsaved)
+        faults, unsaved = [self._unreported[key] for key in keys], list(self._unsaved)
         return encode_findings(self.node_id, faults, unsaved[:FAULTS_MAX])
 
     def deadline(self) -> float:
         """Return the time at which `next_report` will next return an entry."""
-        if self._unsaid or self._unsaved:
-            return self._say_at
+        if self._unreported or self._unsaved:
+            return self._report_at
         return self._remind_at if self._open else math.inf
 
 
-def _agrees(said: Mapping[int, Fault], fault: Fault, quorums: Quorums) -> bool:
+def _agrees(votes: Mapping[int, Fault], fault: Fault, quorums: Quorums) -> bool:
     """Return whether a majority of each set of voters has reported this finding."""
-    return all(2 * sum(said.get(i) == fault for i in voters) > len(voters) for voters in quorums)
+    return all(2 * sum(votes.get(i) == fault for i in voters) > len(voters) for voters in quorums)
 
 
 def _forget_oldest(table: dict[Key, Any], needed: Collection[Key] = ()) -> int:

@@ -549,10 +549,10 @@ Directory.folkmoot_actions = {
 }
 
 
-def _within_budget(context: EntryContext, things: Sequence[T]) -> Iterator[T]:
+def _within_budget(context: EntryContext, elements: Sequence[T]) -> Iterator[T]:
     """Yield elements until processing them has cost more than `BATCH_WORK_MAX`."""
     work_max = context.budget.used + BATCH_WORK_MAX
-    return takewhile(lambda _: context.budget.used <= work_max, things)
+    return takewhile(lambda _: context.budget.used <= work_max, elements)
 
 
 def _row(resource: Resource) -> Row:

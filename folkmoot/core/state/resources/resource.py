@@ -144,7 +144,7 @@ class Resource:
             assert operation.bare is not None, f"{name!r} has no signature for what is in the log"
             operation.bare.check(args)
         except BadCommand as error:
-            raise self._differs(context.index, name, error) from error
+            raise self._signature_mismatch(context.index, name, error) from error
         return operation.function(self.machine, context, *args)
 
     def command(self, name: str) -> Operation:
@@ -195,7 +195,7 @@ class Resource:
         number = f"resource {self.id}" if self.id else "which does not exist yet"
         return f"{self.type_name} {self.name!r} ({number})"
 
-    def _differs(self, index: int, name: str, error: BadCommand) -> MachineFault:
+    def _signature_mismatch(self, index: int, name: str, error: BadCommand) -> MachineFault:
         return MachineFault(
             f"entry {index}: {text_of(error)}. The member that took it has another version "
             f"of the machine {self.type_name!r}, which knows it: install the others' version here, "

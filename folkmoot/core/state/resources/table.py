@@ -309,8 +309,8 @@ class ResourceTable:
 
     def snapshot(self) -> list[bytes]:
         """Return the whole state of each resource, in order of id."""
-        rising = [self.resources[resource_id] for resource_id in sorted(self.resources)]
-        return [pack([*one.identity(), one.pack_state("snapshot")]) for one in rising]
+        ordered = [self.resources[resource_id] for resource_id in sorted(self.resources)]
+        return [pack([*one.identity(), one.pack_state("snapshot")]) for one in ordered]
 
     def trim_entry(
         self, resource_id: int, name: str, args: list[Any], ordinals: Sequence[int]

@@ -64,7 +64,7 @@ class BlockedTask:
     holds: tuple[Place, ...]
 
     @property
-    def in_the_way(self) -> tuple[Place, ...]:
+    def blocking_claims(self) -> tuple[Place, ...]:
         """The claims that can block other tasks until this task proceeds.
 
         A sole waiting claim is excluded, because it delays others only while it is itself blocked.
@@ -118,7 +118,7 @@ class BlockedTasks:
 
     def add(self, session: TaskOwner, task: BlockedTask) -> None:
         """Add a task. An earlier report with the same number or a shared claim is replaced."""
-        claims = [(self._claims.get(where, {}), request) for where, request in task.in_the_way]
+        claims = [(self._claims.get(where, {}), request) for where, request in task.blocking_claims]
         claims += [(self._waiting.get(where, {}), request) for where, request in task.waits]
         same = (found.get((session.id, request)) for found, request in claims)
         for old in [session.blocked.get(task.number), *same]:
@@ -146,7 +146,7 @@ class BlockedTasks:
     def _enter(self, task: BlockedTask) -> None:
         self.size += task.size
         self._sizes[task.session] += task.size
-        for index, claims in (self._claims, task.in_the_way), (self._waiting, task.waits):
+        for index, claims in (self._claims, task.blocking_claims), (self._waiting, task.waits):
             for resource_id, request in claims:
                 index.setdefault(resource_id, {})[task.session, request] = task
 
@@ -155,7 +155,7 @@ class BlockedTasks:
         self._sizes[task.session] -= task.size
         if not self._sizes[task.session]:
             del self._sizes[task.session]
-        for index, claims in (self._claims, task.in_the_way), (self._waiting, task.waits):
+        for index, claims in (self._claims, task.blocking_claims), (self._waiting, task.waits):
             for resource_id, request in claims:
                 found = index[resource_id]
                 if found.get((task.session, request)) is task:
@@ -173,13 +173,13 @@ class BlockedTasks:
         """
         if not any(
             is_before(resource_id, (task.session, request), list(self._waiting[resource_id]))
-            for resource_id, request in task.in_the_way
+            for resource_id, request in task.blocking_claims
             if resource_id in self._waiting and affords(0)
         ):
             return []  # no task waits for this one
-        knot = _Knot(self._reached_from(task, affords), held_up, affords)
-        knot.loosen()
-        return knot.links_from(task)
+        graph = _WaitGraph(self._reached_from(task, affords), held_up, affords)
+        graph.reduce()
+        return graph.links_from(task)
 
     def _reached_from(self, task: BlockedTask, affords: Affords) -> list[BlockedTask]:
         """Return a task and all that it may transitively wait for, or [] if there are too many."""
@@ -189,11 +189,11 @@ class BlockedTasks:
                 return []
             for resource_id in [where for where, _ in one.waits if where not in seen]:
                 seen.add(resource_id)
-                beside = self._claims.get(resource_id, {})
-                if len(reached) + len(beside) > REACHED_MAX:
+                blockers = self._claims.get(resource_id, {})
+                if len(reached) + len(blockers) > REACHED_MAX:
                     return []
                 # Sort, because insertion order can differ between servers.
-                reached |= dict.fromkeys(beside[claim] for claim in sorted(beside))
+                reached |= dict.fromkeys(blockers[claim] for claim in sorted(blockers))
         return list(reached)
 
 
@@ -206,7 +206,7 @@ def _growing(found: dict[BlockedTask, None]) -> Iterator[BlockedTask]:
         yield from batch
 
 
-class _Knot:
+class _WaitGraph:
     """A wait-for graph, which `reduce` shrinks to the tasks that are deadlocked."""
 
     def __init__(self, tasks: Sequence[BlockedTask], held_up: HeldUp, affords: Affords) -> None:
@@ -217,16 +217,16 @@ class _Knot:
         self._claims: dict[int, dict[Claim, BlockedTask]] = {}
         self._waiting: dict[int, dict[Claim, BlockedTask]] = {}
         for task in tasks:
-            for resource_id, request in task.in_the_way:
+            for resource_id, request in task.blocking_claims:
                 self._claims.setdefault(resource_id, {})[task.session, request] = task
             for resource_id, request in task.waits:
                 self._waiting.setdefault(resource_id, {})[task.session, request] = task
 
-    def loosen(self) -> None:
+    def reduce(self) -> None:
         """Eliminate tasks that can proceed until none can, or all if the budget runs out."""
-        doubtful = dict.fromkeys(self._waiting)
-        while doubtful:
-            resource_id, _ = doubtful.popitem()
+        to_examine = dict.fromkeys(self._waiting)
+        while to_examine:
+            resource_id, _ = to_examine.popitem()
             waiting, claims = self._waiting[resource_id], self._claims.get(resource_id, {})
             if not self._affords(len(waiting)):
                 self._tasks.clear()
@@ -236,14 +236,14 @@ class _Knot:
                 if claim not in found and task in self._tasks:
                     self._tasks[task].discard((resource_id, claim[1]))
                     if not self._tasks[task]:
-                        doubtful |= dict.fromkeys(self._strike_out(task))
+                        to_examine |= dict.fromkeys(self._eliminate(task))
 
-    def _strike_out(self, task: BlockedTask) -> list[int]:
+    def _eliminate(self, task: BlockedTask) -> list[int]:
         """Remove a task that can proceed. Return the resources whose waiters it may unblock."""
         del self._tasks[task]
-        for where, request in task.in_the_way:
+        for where, request in task.blocking_claims:
             del self._claims[where][task.session, request]
-        return [where for where, _ in task.in_the_way if where in self._waiting]
+        return [where for where, _ in task.blocking_claims if where in self._waiting]
 
     def links_from(self, task: BlockedTask) -> list[tuple[int, BlockedTask]]:
         """Follow the remaining tasks from `task`, from each one to a task that blocks it."""
@@ -251,11 +251,11 @@ class _Knot:
         seen: set[BlockedTask] = set()
         while task in self._tasks and task not in seen and len(links) <= LINKS_MAX:
             seen.add(task)
-            links.append(self._obstacle(task))
+            links.append(self._blocker(task))
             task = links[-1][1]
         return links
 
-    def _obstacle(self, task: BlockedTask) -> tuple[int, BlockedTask]:
+    def _blocker(self, task: BlockedTask) -> tuple[int, BlockedTask]:
         """Return the ID of a resource at which a task is blocked, and a task that blocks it."""
         resource_id, request = next(place for place in task.waits if place in self._tasks[task])
         others, mine = self._claims[resource_id], (task.session, request)

@@ -91,7 +91,7 @@ class PendingEvents:
         self._events += events
         self._sources += [source] * len(events)
         self.droppable += len(events)
-        self._weigh(-len(events), size_bytes)
+        self._update_totals(-len(events), size_bytes)
 
     def retract(self, index: int, head: bytes, most: int) -> int:
         """Remove the last `most` events of the entry `index` that start with the bytes `head`.
@@ -105,7 +105,7 @@ class PendingEvents:
             start -= 1
             found += self._events[start].startswith(head)
         later = [*zip(self._events[start:], self._sources[start:], strict=True)]
-        self._cut_off(start)
+        self._truncate(start)
         for event, source in later:
             if not event.startswith(head):
                 self.add(index, event, source)
@@ -122,7 +122,7 @@ class PendingEvents:
             self._before = self._indexes[end - 1]
             if self.droppable:
                 self.droppable -= end - self._sources[:end].count(KEPT)
-            self._weigh(end, -weight_of_events(self._events[:end]))
+            self._update_totals(end, -weight_of_events(self._events[:end]))
             del self._indexes[:end], self._events[:end], self._sources[:end]
 
     def after(
@@ -168,7 +168,7 @@ class PendingEvents:
         start = next(compress(count(), self._sources), self.count)
         later = self._indexes[start:], self._events[start:], self._sources[start:]
         self._before = self.acked
-        self._cut_off(start)
+        self._truncate(start)
         for index, event, source in zip(*later, strict=True):
             if source == KEPT:
                 self.add(index, event, KEPT)
@@ -176,14 +176,14 @@ class PendingEvents:
         self.lost.update(dict.fromkeys(sorted(dropped)))
         return self.lost
 
-    def _cut_off(self, start: int) -> None:
+    def _truncate(self, start: int) -> None:
         """Remove the events from position `start` on, as if they had never been added."""
         self.droppable -= self.count - start - self._sources[start:].count(KEPT)
-        self._weigh(self.count - start, -weight_of_events(self._events[start:]))
+        self._update_totals(self.count - start, -weight_of_events(self._events[start:]))
         del self._indexes[start:], self._events[start:], self._sources[start:]
         self.last = self._indexes[-1] if start else self._before
 
-    def _weigh(self, count: int, size_bytes: int) -> None:
+    def _update_totals(self, count: int, size_bytes: int) -> None:
         """Subtract `count` from the event count, and add `size_bytes` to the byte totals."""
         self.count -= count
         self.size_bytes += size_bytes

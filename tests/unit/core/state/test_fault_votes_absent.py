@@ -200,4 +200,4 @@ def test_a_fault_that_was_forgotten_here_is_not_denied() -> None:
     for index in range(17, 17 + KEYS_MAX + 1):
         findings.applied(failed(attrs.evolve(FAULT, index=index)), {}, QUORUMS)
     findings.applied(Applied(found=[Found(2, [FAULT], [])]), {}, [{NodeId(1), NodeId(2)}])
-    assert findings.reports.cases[17, 5].said == {2: FAULT}
+    assert findings.reports.cases[17, 5].votes == {2: FAULT}
