@@ -133,8 +133,8 @@ class Flooded(TraceEvent):
     def __str__(self) -> str:
         return (
             f"one batch of commands had more events than can be sent; those of {self.resource} "
-            f"were the first to be left out, and its {self.sessions} sessions are told to read it "
-            "anew. Change less at a time, or watch less"
+            f"were dropped first, and its {self.sessions} sessions must resynchronize. "
+            "Make fewer changes at a time, or use fewer watches"
         )
 
 

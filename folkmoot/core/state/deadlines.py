@@ -102,7 +102,8 @@ class Deadlines:
         kind = type(time)
         if (kind is not int and kind is not WallDeadline) or type(key) is not str:
             raise TypeError(
-                f"deadline {key!r} at {time!r}: a key is a str, a time an int of milliseconds"
+                f"deadline {key!r} at {time!r}: the key must be a str, "
+                "and the time an int of milliseconds"
             )
         if not key.isascii():
             key.encode()  # fail now for a key that a snapshot could not encode
@@ -151,7 +152,7 @@ class Deadlines:
     def clear(self, resource_id: int, key: str) -> None:
         """Forget the deadline of a key, if it has one."""
         if type(key) is not str:
-            raise TypeError(f"deadline {key!r}: a key is a str")
+            raise TypeError(f"deadline {key!r}: the key must be a str")
         times = self._times.get(resource_id)
         time = None if times is None else times.pop(key, None)
         if time is None:

@@ -187,7 +187,10 @@ class Machine:
         for name, function in vars(cls).items():
             marked = getattr(function, "folkmoot_operation", None)
             if marked != "command" and hasattr(function, "folkmoot_frees"):
-                raise UsageError(f"{cls.__name__}.{name} is marked @frees and is no @command")
+                raise UsageError(
+                    f"{cls.__name__}.{name} is marked @frees but is not a command: "
+                    "add @command, or remove @frees"
+                )
             if marked:
                 (commands if marked == "command" else queries)[name] = operation_of(
                     cls.__name__, function
@@ -531,10 +534,13 @@ class Registry:
         replaced = []
         for kind in kinds:
             if type(kind.type_name) is not str or not kind.type_name:
-                raise UsageError(f"{kind.__name__} has no type_name")
+                raise UsageError(
+                    f"{kind.__name__} has no type_name: set it to a unique, non-empty string"
+                )
             if type(kind.type_version) is not int or kind.type_version < 1:
                 raise UsageError(
-                    f"{kind.__name__}.type_version is {kind.type_version!r}: it is an int, from 1"
+                    f"{kind.__name__}.type_version is {kind.type_version!r}: "
+                    "it must be an int of at least 1"
                 )
             if other := machines.get(kind.type_name):
                 if not _may_replace(kind, other):
@@ -605,7 +611,8 @@ def _check_actions(kind: type[Machine]) -> None:
     for name, action in kind.folkmoot_actions.items():
         if action not in ACTIONS:
             raise UsageError(
-                f"{kind.__name__}.{name} needs the right {action!r}: there are {', '.join(ACTIONS)}"
+                f"{kind.__name__}.{name} needs the right {action!r}, which does not exist: "
+                f"use one of {', '.join(ACTIONS)}"
             )
 
 
@@ -614,17 +621,22 @@ def _check_retention(kind: type[Machine]) -> None:
     if not isinstance(kind.retention, Retention):
         raise UsageError(
             f"{kind.__name__}.retention is {kind.retention!r}; "
-            "it is Retention.STATE (the default) or Retention.ENTRIES"
+            "use Retention.STATE (the default) or Retention.ENTRIES"
         )
     where = f"{kind.__name__} (retention {kind.retention.name})"
     for method in _NEEDED[kind.retention]:
         if not _defines(kind, method):
-            raise UsageError(f"{where} does not define {method}()")
+            raise UsageError(f"{where} does not define {method}(), which that retention requires")
     for method in _FOREIGN[kind.retention]:
         if _defines(kind, method):
-            raise UsageError(f"{where} defines {method}(), which is never called with it")
+            raise UsageError(
+                f"{where} defines {method}(), which that retention never calls: "
+                "remove the method, or change the retention"
+            )
     if _defines(kind, "remainder") != _defines(kind, "restore_remainder"):
-        raise UsageError(f"{where} defines one of remainder() and restore_remainder(), not both")
+        raise UsageError(
+            f"{where} defines only one of remainder() and restore_remainder(): define both"
+        )
 
 
 def _defines(kind: type[Machine], method: str) -> bool:

@@ -114,7 +114,7 @@ class Restore:
             where = f"record {number} of kind {kind}"
             if not before < (kind, number) or (not before[0] and kind != RecordKind.CORE):
                 raise StorageCorrupt(
-                    f"{where} stands behind {before}: the snapshot is out of order"
+                    f"{where} follows (kind, number) {before}: the snapshot is out of order"
                 )
             before = (kind, number)
             if kind != RecordKind.RESOURCE:
@@ -128,12 +128,13 @@ class Restore:
                 LookupError,
                 AttributeError,
             ) as error:
-                text = f"{where}, {len(data)} bytes, is none: {type(error).__name__}: {error}"
-                raise StorageCorrupt(text) from error
+                raise StorageCorrupt(
+                    f"{where}, {len(data)} bytes, is malformed: {type(error).__name__}: {error}"
+                ) from error
             yield 0
         self._check_missing()
         if not before[0]:
-            raise StorageCorrupt("a snapshot without a record of the core")
+            raise StorageCorrupt("the snapshot has no core record")
 
     def take_items(self) -> Iterator[int]:
         """Pass the retained entries to their machines, skipping deleted and broken resources."""
@@ -151,7 +152,8 @@ class Restore:
         version, *fields = fields
         if version != CORE_VERSION:
             raise StorageCorrupt(
-                f"a snapshot with records of version {version}, this program knows {CORE_VERSION}"
+                f"the snapshot has records of version {version}, but this release reads only "
+                f"version {CORE_VERSION}: use the release that wrote it"
             )
         self.index, self.time, self._sessions.floor, self.epoch, *more = fields
         self.levels = more[0] if more else {}
@@ -186,7 +188,8 @@ class Restore:
             return
         if resource.by_entries is not (deadlines is None):
             raise UsageError(
-                f"this server cannot serve {resource.describe()}: its machine had another retention"
+                f"this server cannot serve {resource.describe()}: it was saved with a different "
+                "retention. Change the machine's `retention` back to its previous value"
             )
         if state is not None:
             method = "restore_remainder" if resource.by_entries else "restore"
@@ -249,7 +252,9 @@ class Restore:
             try:
                 name, args = operation
             except (TypeError, ValueError) as error:
-                raise StorageCorrupt(f"entry {index} of the snapshot is no operation") from error
+                raise StorageCorrupt(
+                    f"entry {index} of the snapshot is malformed: expected [name, arguments]"
+                ) from error
             resource = resources.get(resource_id)
             if resource is None or resource.fault is not None:
                 continue

@@ -447,7 +447,10 @@ class EntryContext(ReadContext):
     def restate(self, name: str, *args: object) -> None:
         """Record the command that snapshots store for this entry (see `Context.restate`)."""
         if not self.resource.by_entries or self.retained != self.index:
-            raise UsageError(f"restate({name!r}) by an entry that has retained nothing")
+            raise UsageError(
+                f"restate({name!r}) needs a retained entry: "
+                "use Retention.ENTRIES, and call retain() first"
+            )
         self._restated[self.index] = pack((name, args))
 
     def supersede(self, index: int, ordinal: int = 0) -> None:
@@ -587,11 +590,13 @@ class EntryContext(ReadContext):
     def _retain_many(self, count: int) -> None:
         """The slow path of `retain`: several items, ownership checks, and invalid calls."""
         if self.retained == _RETAIN_FORBIDDEN:
-            raise UsageError("retain() outside of a command")
+            raise UsageError("retain() outside of a command: only commands can create items")
         if self.retained == self.index:
-            raise UsageError("retain() twice in one entry")
+            raise UsageError("retain() twice in one entry: call it once, with the number of items")
         if not self.resource.by_entries:
-            raise UsageError("retain() by a machine whose retention is STATE")
+            raise UsageError(
+                "retain() needs Retention.ENTRIES, but this machine uses Retention.STATE"
+            )
         check_item_count(count, LEVEL_1_ITEMS_MAX if self._is_level_1 else ITEMS_MAX)
         index = self.retained = self.index
         if count == 1:

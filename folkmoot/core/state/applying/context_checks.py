@@ -11,30 +11,40 @@ from folkmoot.core.state.applying.answers import INT_MAX
 from folkmoot.core.state.journal import NOTE_MAX
 from folkmoot.transport.codec import pack
 
-STALE_CONTEXT = "a context was used after the call that it was handed to"
+STALE_CONTEXT = (
+    "a context was used after its call had returned: "
+    "use the context passed to the current call instead of storing one"
+)
 
 
 def check_work(count: int) -> None:
     """Check the argument of `worked()`."""
     if type(count) is not int or count < 0:
-        raise UsageError(f"worked({count!r}): it is a number of things")
+        raise UsageError(f"worked({count!r}): the count must be a non-negative int")
 
 
 def check_note(what: str, session: int, token: int, waited_ms: int, why: str) -> None:
     """Check the arguments of `note()`."""
     if not type(what) is type(why) is str or len(what + why) > NOTE_MAX:
-        raise UsageError(f"note({what!r:.50}, why={why!r:.50}): {NOTE_MAX} characters at most")
+        raise UsageError(
+            f"note({what!r:.50}, why={why!r:.50}): `what` and `why` must be strings "
+            f"of at most {NOTE_MAX} characters together"
+        )
     (what + why).encode()  # fail now, rather than when the note is read
     for number in (session, token, waited_ms):
         if type(number) is not int or not 0 <= number <= INT_MAX:
-            raise UsageError(f"note({what!r}, ...): {number!r:.50} is no session, token or time")
+            raise UsageError(
+                f"note({what!r}, ...): session, token and waited_ms must be non-negative "
+                f"64-bit ints, not {number!r:.50}"
+            )
 
 
 def check_item_count(count: int, count_max: int) -> None:
     """Check the argument of `retain()`."""
     if type(count) is not int or not 1 <= count <= count_max:
         raise UsageError(
-            f"retain({count!r}): an entry owns 1 to {count_max} items, or says nothing"
+            f"retain({count!r}): the count must be an int from 1 to {count_max}; "
+            "omit the call if the entry owns no items"
         )
 
 
@@ -43,7 +53,7 @@ def pack_event(source: int, kind: str, payload: object, bytes_max: int, *, keep:
     event = pack((source, kind, payload))
     if keep and len(event) > bytes_max:
         raise UsageError(
-            f"publish(..., {kind!r}, keep=True): {len(event)} bytes; a session "
-            f"keeps {bytes_max} at most (session_event_bytes_max)"
+            f"publish(..., {kind!r}, keep=True): the event has {len(event)} bytes, but "
+            f"session_event_bytes_max is {bytes_max}: publish a smaller payload"
         )
     return event

@@ -122,7 +122,7 @@ class _TrialContext:
         raise _Accepted
 
     def __getattr__(self, name: str) -> Any:
-        raise UsageError(f"{name}() before accept()")
+        raise UsageError(f"context.{name}() was called before accept(): call accept() first")
 
 
 class _DraftContext(_TrialContext):

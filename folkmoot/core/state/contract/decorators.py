@@ -102,7 +102,10 @@ def declared_action(function: Callable[..., object]) -> str:
     """Return the permission of a built-in operation that must declare one explicitly."""
     action: str | None = getattr(function, "folkmoot_action", None)
     if action is None:
-        raise UsageError(f"{function.__qualname__} does not say which right it needs: mark it")
+        raise UsageError(
+            f"{function.__qualname__} declares no access right: "
+            "add @needs(...), @operates or @for_anybody"
+        )
     return action
 
 

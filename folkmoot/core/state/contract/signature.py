@@ -280,7 +280,10 @@ def rule_of(annotation: object) -> Rule:
         kinds[kind] = bounds
     for one in inapplicable:
         if not any(one in bounds for bounds in kinds.values()):
-            raise UsageError(f"{annotation}: {one} says nothing about values of these types")
+            raise UsageError(
+                f"{annotation}: {one} does not apply to these types: use Between for numbers, "
+                "Size for str or bytes, and Count for list or dict"
+            )
     return Rule(kinds)
 
 
@@ -445,22 +448,24 @@ def operation_of(owner: str, function: Callable[..., object]) -> Operation:
     code = function.__code__
     if code.co_flags & 0x0C or code.co_kwonlyargcount:
         raise UsageError(
-            f"{owner}.{function.__name__}: an operation takes plain positional arguments only"
+            f"{owner}.{function.__name__}: an operation takes plain positional arguments only: "
+            "remove *args, **kwargs and keyword-only parameters"
         )
     names = code.co_varnames[2 : code.co_argcount]
     annotations = function.__annotations__
     missing = [name for name in names if name not in annotations]
     if missing or code.co_argcount < 2:
         raise UsageError(
-            f"{owner}.{function.__name__}: needs (self, context, ...) "
-            f"and an annotation for {missing}"
+            f"{owner}.{function.__name__}: an operation must take (self, context, ...) "
+            f"and annotate every further parameter (missing annotations: {missing})"
         )
     defaults = function.__defaults__ or ()
     for name, value in zip(names[len(names) - len(defaults) :], defaults, strict=True):
         if not isinstance(value, str | bytes | int | float | None):
             raise UsageError(
                 f"{owner}.{function.__name__}: the default of {name} is a {type(value).__name__}, "
-                "which could change and be another on each server: write None, or a plain value"
+                "which may be mutable and differ between servers: "
+                "use None, a number, a str or bytes"
             )
     # Evaluate only these annotations: the context's type may be imported only for type checkers.
     relevant = types.SimpleNamespace(__annotations__={name: annotations[name] for name in names})

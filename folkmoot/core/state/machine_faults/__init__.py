@@ -142,8 +142,8 @@ class ResourceFailed(TraceEvent):
     def __str__(self) -> str:
         text = "" if self.cause is None else f": {text_of(self.cause)}"
         return (
-            f"{self.resource} is broken: {self.fault}{text}. All else goes on. Its commands are "
-            "refused until it is deleted. To save its earlier state first, run "
+            f"{self.resource} is broken: {self.fault}{text}. Other resources keep working. "
+            "Its commands are refused until it is deleted. To save its earlier state first, run "
             f"`{rescue_command(self.fault.index)}`"
         )
 
@@ -197,6 +197,6 @@ def check_cause(index: int, resource_id: int, where: str, call: str, error: Base
     if isinstance(error, SERVERS_OWN):
         raise MachineFault(
             f"entry {index}: {call} of {where} raised {type(error).__name__}: {text_of(error)}. "
-            "Other servers may not have had this error, so this one stops rather than differ",
+            "Other servers may not have had this error, so this one stops to avoid diverging",
             Fault.of(index, resource_id, call, f"raised {type(error).__name__}"),
         ) from error

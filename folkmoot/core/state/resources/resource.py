@@ -197,9 +197,9 @@ class Resource:
 
     def _signature_mismatch(self, index: int, name: str, error: BadCommand) -> MachineFault:
         return MachineFault(
-            f"entry {index}: {text_of(error)}. The member that took it has another version "
-            f"of the machine {self.type_name!r}, which knows it: install the others' version here, "
-            "and start this member again",
+            f"entry {index}: {text_of(error)}. The member that accepted this command runs a "
+            f"different version of the machine {self.type_name!r}: install that version here, "
+            "and restart this member",
             Fault.of(index, self.id, repr(name), "raised BadCommand"),
         )
 

@@ -223,5 +223,7 @@ def _flatten_batches(acked: int, last: int, batches: list[Any]) -> list[Any]:
 def wrong_kind(kind: object) -> Exception:
     """Return the error for publishing an event whose kind is reserved or not a string."""
     if isinstance(kind, str):
-        return UsageError(f"publish(..., {kind!r}): servers say that themselves; use another word")
-    return TypeError(f"publish(..., {kind!r}): the kind of an event is a str")
+        return UsageError(
+            f"publish(..., {kind!r}): this event kind is reserved for servers; use another name"
+        )
+    return TypeError(f"publish(..., {kind!r}): the event kind must be a str")

@@ -103,7 +103,7 @@ def test_it_is_the_method_that_is_called_that_frees_or_does_not() -> None:
 
 
 def test_only_a_command_can_be_marked_as_freeing() -> None:
-    with pytest.raises(UsageError, match=r"Wrong\.look is marked @frees and is no @command"):
+    with pytest.raises(UsageError, match=r"Wrong\.look is marked @frees but is not a command"):
 
         class Wrong(Machine):
             @frees

@@ -116,7 +116,7 @@ def test_a_bound_holds_for_the_members_of_a_union_that_it_is_for() -> None:
     assert [bool(rule.fault(value)) for value in (10, "abcd", b"a")] == [True] * 3
     assert rule_of(Annotated[bool, Between(0, 0)]).under(LimitsConfig()).fault(True)
     for annotation in (Annotated[str, Between(0, 9)], Annotated[None, Size(1)]):
-        with pytest.raises(UsageError, match="says nothing about values of these types"):
+        with pytest.raises(UsageError, match="does not apply to these types"):
             rule_of(annotation)
 
 
@@ -268,7 +268,7 @@ def test_the_registry_names_what_is_wrong_with_a_class() -> None:
 
     for kinds, text in (
         ([Nameless], "Nameless has no type_name"),
-        ([Early], "Early.type_version is 0: it is an int, from 1"),
+        ([Early], "Early.type_version is 0: it must be an int of at least 1"),
         ([Textual], "Textual.type_version is '2'"),
         ([Base, Twin], "Twin and Base are both 'base'"),
         ([Forgetful], r"Forgetful \(retention STATE\) does not define restore\(\)"),
@@ -313,10 +313,10 @@ def method(*_: Any) -> None: ...
 @pytest.mark.parametrize(
     ("base", "members", "text"),
     [
-        (Owner, {"retention": "entries"}, "retention is 'entries'; it is Retention.STATE"),
+        (Owner, {"retention": "entries"}, "retention is 'entries'; use Retention.STATE"),
         (Owner, {"retention": Retention.STATE}, r"\(retention STATE\) does not define restore\(\)"),
         (Base, {"retention": Retention.ENTRIES}, r"does not define restore_item\(\)"),
-        (Owner, {"restore": method}, r"defines restore\(\), which is never called with it"),
+        (Owner, {"restore": method}, r"defines restore\(\), which that retention never calls"),
         (Base, {"restore_item": method}, r"defines restore_item\(\), which is never called"),
         (Base, {"trim": method}, r"defines trim\(\), which is never called"),
         (Base, {"remainder": method}, r"defines remainder\(\), which is never called"),

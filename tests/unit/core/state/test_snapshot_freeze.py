@@ -85,7 +85,7 @@ def test_only_deleting_what_may_own_items_is_noted() -> None:
     [
         ("twice", "retain() twice in one entry"),
         ("many twice", "retain() twice in one entry"),
-        ("none", "retain(0): an entry owns 1 to 65536 items"),
+        ("none", "retain(0): the count must be an int from 1 to 65536"),
         ("refuse", "too late"),
         ("refuse many", "too late"),
         ("supersede", "too late"),
@@ -408,20 +408,23 @@ RESOURCE = [2, "s", "scratch", 1, {}, 1, pack([0, [], [], []]), []]
 @pytest.mark.parametrize(
     ("records", "text"),
     [
-        ([], "without a record of the core"),
-        ([(2, 2, pack(RESOURCE))], r"record 2 of kind 2 stands behind \(0, 0\)"),
-        ([(1, 0, CORE), (1, 0, CORE)], r"record 0 of kind 1 stands behind \(1, 0\)"),
-        ([(1, 0, CORE), (3, 5, IDLE), (2, 2, pack(RESOURCE))], r"stands behind \(3, 5\)"),
-        ([(1, 0, b"")], "record 0 of kind 1, 0 bytes, is none"),
-        ([(1, 0, b"\xc1")], "record 0 of kind 1, 1 bytes, is none"),
-        ([(1, 0, pack([]))], "is none: ValueError"),
-        ([(1, 0, pack([1, 2]))], "is none: ValueError"),
-        ([(1, 0, pack([2, 1, 0, 0, 0]))], "version 2, this program knows 1"),
+        ([], "has no core record"),
+        ([(2, 2, pack(RESOURCE))], r"record 2 of kind 2 follows \(kind, number\) \(0, 0\)"),
+        ([(1, 0, CORE), (1, 0, CORE)], r"record 0 of kind 1 follows \(kind, number\) \(1, 0\)"),
+        (
+            [(1, 0, CORE), (3, 5, IDLE), (2, 2, pack(RESOURCE))],
+            r"follows \(kind, number\) \(3, 5\)",
+        ),
+        ([(1, 0, b"")], "record 0 of kind 1, 0 bytes, is malformed"),
+        ([(1, 0, b"\xc1")], "record 0 of kind 1, 1 bytes, is malformed"),
+        ([(1, 0, pack([]))], "is malformed: ValueError"),
+        ([(1, 0, pack([1, 2]))], "is malformed: ValueError"),
+        ([(1, 0, pack([2, 1, 0, 0, 0]))], "version 2, but this release reads only version 1"),
         ([(1, 0, CORE), (9, 0, CORE)], "record 0 of kind 9"),
-        ([(1, 0, CORE), (2, 2, pack(3))], "is none: TypeError"),
-        ([(1, 0, CORE), (2, 2, pack(RESOURCE[:5]))], "is none: ValueError"),
-        ([(1, 0, CORE), (3, 5, SESSION)], "record 5 of kind 3, .* is none: KeyError: 77"),
-        ([(1, 0, CORE), (3, 5, pack([5, b"x"]))], "is none: ValueError"),
+        ([(1, 0, CORE), (2, 2, pack(3))], "is malformed: TypeError"),
+        ([(1, 0, CORE), (2, 2, pack(RESOURCE[:5]))], "is malformed: ValueError"),
+        ([(1, 0, CORE), (3, 5, SESSION)], "record 5 of kind 3, .* is malformed: KeyError: 77"),
+        ([(1, 0, CORE), (3, 5, pack([5, b"x"]))], "is malformed: ValueError"),
     ],
 )
 def test_what_is_no_snapshot_is_refused(records: list[tuple[int, int, bytes]], text: str) -> None:
@@ -449,7 +452,7 @@ class Choosy(Shelf):
     [
         ([Scratch], r"a machine is missing here for shelf 's' \(unknown type\)"),
         ([Choosy], r"for shelf 's' \(configuration of a shelf: not any more\)"),
-        ([Stateful], r"shelf 's' \(resource 2\): its machine had another retention"),
+        ([Stateful], r"shelf 's' \(resource 2\): it was saved with a different retention"),
     ],
 )
 def test_a_server_that_does_not_know_a_type_refuses_naming_it(

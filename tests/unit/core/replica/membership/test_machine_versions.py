@@ -84,7 +84,7 @@ def test_a_member_whose_machine_cannot_be_called_so_stops_alone(
     client = log.client()
     client.is_taken_elsewhere = True
     client.do(SUM, "add", [5])
-    with pytest.raises(MachineFault, match=rf"^entry 3: {why}.* install the others' version here"):
+    with pytest.raises(MachineFault, match=rf"^entry 3: {why}.* install that version here"):
         client.send(operation)
 
 

@@ -137,7 +137,7 @@ def test_an_operation_without_a_right_cannot_be_registered() -> None:
 
     with pytest.raises(UsageError, match=r"Vague\.add needs the right None"):
         Registry.of([Vague])
-    with pytest.raises(UsageError, match="does not say which right"):
+    with pytest.raises(UsageError, match="declares no access right"):
         declared_action(Scratch.add)
 
 
