@@ -56,7 +56,7 @@ class Changes:
         self.ledger = Ledger()
         """The items that were retained or superseded in this period."""
         self.freezing: Freeze | None = None
-        """The freeze whose records are being serialised."""
+        """The freeze whose records are being serialized."""
         self.clear_resource: Callable[[], None] = lambda: None
         """Disables the context before a machine may be serialized in the middle of an entry.
 

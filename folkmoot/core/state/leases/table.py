@@ -1,6 +1,6 @@
 """Leases: sessions without a connection, and the clock on which they expire.
 
-Pure: no I/O, no clock, no randomness. Part of the session table (`sessions.py`).
+Pure: no I/O, no clock, no randomness. Part of the session table (`sessions/table.py`).
 
 State machines see a lease as a session, and it ends as one (`session_end.py`). It differs in three
 ways:
@@ -89,7 +89,7 @@ class Lease(Session):
 class LeaseClock:
     """The difference between the lease clock and log time, which pauses without a leader.
 
-    A sole member logs an *anchor* in each term: its boot ID, and its boot time less log time. If
+    A sole member logs an *anchor* in each term: its boot ID, and its boot time minus log time. If
     two anchors have the same boot ID, their difference is time that passed unlogged.
     """
 
