@@ -630,7 +630,7 @@ def _check_retention(kind: type[Machine]) -> None:
     for method in _FOREIGN[kind.retention]:
         if _defines(kind, method):
             raise UsageError(
-                f"{where} defines {method}(), which that retention never calls: "
+                f"{where} defines {method}(), which is never called with that retention: "
                 "remove the method, or change the retention"
             )
     if _defines(kind, "remainder") != _defines(kind, "restore_remainder"):

@@ -316,7 +316,7 @@ def method(*_: Any) -> None: ...
         (Owner, {"retention": "entries"}, "retention is 'entries'; use Retention.STATE"),
         (Owner, {"retention": Retention.STATE}, r"\(retention STATE\) does not define restore\(\)"),
         (Base, {"retention": Retention.ENTRIES}, r"does not define restore_item\(\)"),
-        (Owner, {"restore": method}, r"defines restore\(\), which that retention never calls"),
+        (Owner, {"restore": method}, r"defines restore\(\), which is never called with that"),
         (Base, {"restore_item": method}, r"defines restore_item\(\), which is never called"),
         (Base, {"trim": method}, r"defines trim\(\), which is never called"),
         (Base, {"remainder": method}, r"defines remainder\(\), which is never called"),
