@@ -1,15 +1,13 @@
-"""The encryption of one file: AES-256-GCM, record by record, with a key that no other file has.
+"""Encrypts the records of one file with AES-256-GCM, under a key that is unique to the file.
 
-What it is: the envelope that takes the place of a batch or a block in an encrypted file. What it is
-not: it does not know where keys come from (`keyring`).
+`keyring.py` derives that key. In an encrypted file, an envelope replaces each batch or block:
 
-    envelope   size_bytes u32 | crc32 u32 of all behind it | ciphertext | GCM tag 16
+    envelope   size_bytes u32 | crc32 u32 of the rest | ciphertext | GCM tag 16
 
-An envelope begins as a batch and a block do, so the frame around it and the chain stay as they are
-(`segment`). Its checksum is of the ciphertext, and so says nothing about the content. It also tells
-an accident from a forgery: a torn write fails the checksum, and never only the tag.
-
-Who drives it: `segment`, `snapshot_file`, `known_faults` and `encrypted_backup`.
+Like a batch or block, an envelope starts with its size and checksum, so record framing is the same
+with and without encryption (see `log/segment.py`). The checksum covers the ciphertext, and so
+reveals nothing about the contents. It also distinguishes accidents from tampering: a torn write
+fails the checksum, so a record that fails only authentication was forged.
 """
 
 from __future__ import annotations
@@ -27,26 +25,26 @@ _TAG_BYTES = 16
 
 
 class Cipher:
-    """How the records of a file are stored. This base class leaves them as they are."""
+    """Transforms a file's records for storage. This base class stores them unencrypted."""
 
     stamp = b""
-    """What the file's header holds: the id of the keyring's key, and the file's salt."""
+    """The ID of the keyring's key followed by the file's salt, as stored in the file's header."""
     key = b""
     """The file's own key."""
     overhead_bytes = 0
-    """What a record grows by."""
+    """The number of bytes that encryption adds to each record."""
 
     @property
     def key_id(self) -> str:
-        """The keyring's key that the file needs; empty if it is not encrypted."""
+        """The ID of the keyring's key for this file, or "" if the file is not encrypted."""
         return self.stamp[:KEY_ID_BYTES].hex()
 
     def encrypt(self, offset: int, data: bytes) -> bytes:
-        """Return what is stored for the record at `offset` of the file."""
+        """Return the bytes to store for the record at file offset `offset`."""
         return data
 
     def decrypt(self, offset: int, data: bytes) -> bytes | str:
-        """Return the content of the record at `offset`, or why it does not verify."""
+        """Return the plaintext of the record at `offset`, or a string saying why it is invalid."""
         return data
 
 
@@ -56,10 +54,10 @@ PLAIN = Cipher()
 class AesCipher(Cipher):
     """The cipher of an encrypted file. `decrypt` is safe in any thread.
 
-    No nonce is used twice with one key:
-    - the nonce is the record's offset, and each offset is above the one before;
-    - only the object for which the salt was drawn encrypts. One made from a header does not, as it
-      cannot know what a crash has lost, or what was written to a copy of the file.
+    Two rules ensure that a nonce is never reused with the same key:
+    - The nonce is the record's file offset, and offsets strictly increase.
+    - Only a cipher with a fresh salt may encrypt. A cipher for an existing file cannot know which
+      offsets were used by writes lost in a crash, or in a copy of the file.
     """
 
     overhead_bytes = _HEAD.size + _TAG_BYTES
@@ -84,7 +82,7 @@ class AesCipher(Cipher):
         return _HEAD.pack(_HEAD.size + len(body), zlib.crc32(body)) + body
 
     def decrypt(self, offset: int, data: bytes) -> bytes | str:
-        """Return the content of the envelope at `offset`, or why it does not verify."""
+        """Decrypt the envelope at `offset`, or return a string saying why it is invalid."""
         body = data[_HEAD.size :]
         if data[: _HEAD.size] != _HEAD.pack(len(data), zlib.crc32(body)):
             return f"an encrypted record of {len(data)} bytes does not match its size and checksum"

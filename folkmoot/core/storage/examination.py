@@ -1,12 +1,9 @@
-"""Looking at a data directory without changing anything in it: what there is, and what is damaged.
+"""Read-only verification of a data directory, for `folkmoot log`.
 
-What it is: reading of everything that recovery reads, with the same checks, which goes on behind
-damage: what is found is listed, not raised. What it is not: it repairs nothing, judges nothing that
-consensus knows, takes no lock and syncs nothing. So it may look at a directory that a running
-server has: what is written just then may look torn, and a file that is replaced may be missing;
-what MANIFEST does not list any more at the end is left out.
-
-Who drives it: `folkmoot log`, step by step.
+This applies the same checks as recovery, but collects problems as findings and continues. It never
+locks, repairs or syncs, so it can examine the directory of a running server. In that case a write
+in progress may look torn, and a replaced file may be missing. Findings about files that the
+manifest no longer lists at the end are therefore dropped.
 """
 
 from __future__ import annotations
@@ -44,13 +41,13 @@ from folkmoot.core.storage.snapshots.stored_snapshot import StoredSnapshot
 
 @lazy_attrs.frozen
 class Finding:
-    """Something that is not as it should be."""
+    """A problem at one offset of a file."""
 
     file: str
     offset: int
     what: str
     is_damage: bool = True
-    """Else the next start sets it right, and nothing that was acknowledged is lost."""
+    """False if the next start will repair the problem without losing acknowledged data."""
 
 
 @lazy_attrs.define
@@ -59,24 +56,24 @@ class ExaminedSegment:
 
     entry: SegmentEntry
     segment: Segment | None = None
-    """Its index of batches, as far as they verify; None where its header does not."""
+    """The segment with its valid batches indexed, or None if its header is unreadable."""
     entries: int = 0
     size_bytes: int = 0
-    """Up to the last record that verifies."""
+    """The file offset at which the valid records end."""
 
     @property
     def is_sealed(self) -> bool:
-        """Whether nothing is appended to it any more."""
+        """Whether the segment is closed to further appends."""
         return bool(self.entry.end)
 
 
 @lazy_attrs.define
 class ExaminedFile:
-    """One file of the snapshot. Counts are None where it is the state file, or damaged."""
+    """Statistics of one snapshot file. A count is None if it does not apply or is unknown."""
 
     entry: SnapshotFileEntry
     records: int | None = None
-    """Of the state file."""
+    """The number of records in a state file. The remaining counts apply to items files."""
     entries: int | None = None
     live: int | None = None
     total_bytes: int | None = None
@@ -85,9 +82,9 @@ class ExaminedFile:
 
 @lazy_attrs.define
 class Examination:
-    """A directory, as far as it could be read.
+    """The readable contents of a data directory, and the problems found in it.
 
-    - Where there is damage, `findings` says so.
+    - All detected damage is listed in `findings`.
     """
 
     manifest: Manifest | None = None
@@ -99,24 +96,24 @@ class Examination:
 
     @property
     def is_damaged(self) -> bool:
-        """Whether anything is lost, or may be."""
+        """Whether any finding indicates possible data loss."""
         return any(one.is_damage for one in self.findings)
 
     @property
     def trimmable(self) -> list[ExaminedSegment]:
-        """The segments that the snapshot speaks for: they are kept for followers only."""
+        """The segments that the snapshot covers, which are retained only for lagging followers."""
         index = 0 if self.manifest is None else self.manifest.compaction.index
         return [one for one in self.segments if one.is_sealed and one.entry.last_index <= index]
 
     def add_finding(self, file: str, offset: int, what: str, *, is_damage: bool = True) -> None:
-        """Note a finding."""
+        """Record a problem at `offset` of `file`."""
         self.findings.append(Finding(file, offset, what, is_damage))
 
 
 def examine(files: Files) -> Iterator[Examination]:
-    """Read everything; yields the examination after each step, and the last one is complete.
+    """Verify a directory, yielding the results so far after each step. The last is complete.
 
-    Raises KeyMissing: that is no damage, and must not be reported as such.
+    Raises KeyMissing instead of recording a finding, because a missing key is not damage.
     """
     seen = Examination()
     _examine_manifest(files, seen)
@@ -137,7 +134,7 @@ def examine(files: Files) -> Iterator[Examination]:
 
 
 def size_bytes_of(files: Files) -> int:
-    """Return about how much `examine` will read; 0 where that is unknown."""
+    """Estimate how many bytes `examine` will read. Return 0 if that is unknown."""
     try:
         found = decode_manifest(files.read(layout.MANIFEST))
         active = files.size(segment_name(found.segments[-1].segment_id))
@@ -195,7 +192,7 @@ def _choose_slot(seen: Examination, good: list[Slot]) -> None:
 
 
 def _unlisted(files: Files) -> Iterator[SegmentEntry]:
-    """Yield the segments that are there, by their headers, where no MANIFEST says which count."""
+    """Discover segments from their file names and headers, when the manifest is unreadable."""
     for name in own_names(files, layout.LOG_DIR):
         stem = name.removesuffix(".seg")
         if stem.isdecimal() and len(stem) <= 20:  # no 64-bit number is longer
@@ -239,8 +236,8 @@ def _examine_segment(files: Files, seen: Examination, entry: SegmentEntry) -> No
 
 
 def _examine_rest(files: Files, seen: Examination, found: Manifest) -> None:
-    """Look at what MANIFEST does not list, and a start refuses all the same."""
-    with suppress(StorageError):  # a running server has removed one
+    """Check the files outside the manifest that can prevent a start."""
+    with suppress(StorageError):  # a running server may delete a segment during the check
         for name in newer_segments(files, found):
             seen.add_finding(name, HEADER_BYTES, STALE_MANIFEST)
     try:
@@ -250,7 +247,7 @@ def _examine_rest(files: Files, seen: Examination, found: Manifest) -> None:
 
 
 def _check_links(seen: Examination, found: Manifest) -> None:
-    """The chain runs from segment to segment, and terms never fall, as far as both are known."""
+    """Check that each readable segment's header names its predecessor's ID and last checksum."""
     for before, one in zip(seen.segments, seen.segments[1:], strict=False):
         segment = one.segment
         if segment is None:
@@ -278,7 +275,7 @@ def _check_term(seen: Examination) -> None:
 
 
 def _examine_snapshot(files: Files, seen: Examination) -> Iterator[Examination]:
-    """Read all of it as a server that starts does; where that fails, file by file."""
+    """Read the snapshot as a starting server would. If that fails, check each file separately."""
     if not seen.files:
         return
     source = StoredSnapshot(files, [one.entry for one in seen.files])
@@ -296,7 +293,7 @@ def _examine_snapshot(files: Files, seen: Examination) -> Iterator[Examination]:
         raise
     except StorageError as error:
         yield from _examine_files(files, seen)
-        if len(seen.findings) == before:  # each file verifies, and they do not fit together
+        if len(seen.findings) == before:  # the files are valid individually, but inconsistent
             seen.add_finding(file_name(state.entry.kind, state.entry.file_id), 0, str(error))
         return
     for one, known in zip(items, source.items_files, strict=True):
@@ -329,7 +326,7 @@ def _good_bytes(files: Files, name: str, entry: SnapshotFileEntry) -> int:
 
 
 def _drop_replaced(files: Files, seen: Examination) -> None:
-    """Leave out what a running server has replaced meanwhile."""
+    """Drop findings that were caused by a running server replacing files during the check."""
     try:
         now = decode_manifest(files.read(layout.MANIFEST))
     except StorageError:

@@ -1,18 +1,16 @@
-"""The keyring: the keys from which the key of each file is derived.
+"""The keyring, which holds the master keys from which each file's key is derived.
 
-What it is: keys, their ids and public keys, and the text file that holds them, one `ID SECRET` per
-line. The last one is the CURRENT key, which new files use. A file that uses another key, or none,
-is STALE, and compaction replaces it. What it is not: it encrypts nothing itself (`cipher`).
+A keyring is a text file with one `ID SECRET` pair per line. The last key is the current one, and is
+used for new files. A file that uses another key, or none, is called stale, and compaction replaces
+it. Storage code reaches the keyring through `Files.keyring`.
 
     key of a data file   HKDF(secret, a random salt, the file's header)
     key of a backup      HKDF(X25519(a random key, the public key), both public keys, its header)
     public key           that of the X25519 key HKDF(secret)
     id                   the first 8 bytes of the SHA-256 of the public key
 
-An id follows from its secret, so a wrong key is a missing key. That is known from a file's header,
-before any record is judged.
-
-Who drives it: whoever begins or opens a file, through `Files.keyring`.
+Because a key's ID is derived from its secret, a wrong key is detected as missing when a file's
+header is read. It cannot be mistaken for corruption of the records.
 """
 
 from __future__ import annotations
@@ -39,13 +37,13 @@ class KeyMissing(StorageError):
 
 @lazy_attrs.frozen
 class PublicKey:
-    """What a backup is encrypted for. It decrypts nothing."""
+    """An X25519 public key, which can encrypt a backup but not decrypt it."""
 
     data: bytes
 
     @property
     def id(self) -> bytes:
-        """The id of the key that it belongs to."""
+        """The ID of the corresponding keyring key."""
         return hashlib.sha256(self.data).digest()[:KEY_ID_BYTES]
 
     def __str__(self) -> str:
@@ -53,10 +51,10 @@ class PublicKey:
 
     @classmethod
     def parse(cls, text: str) -> PublicKey:
-        """Read what `str` gave. Raises UsageError; the id in it shows up a typing mistake."""
+        """Parse the result of `str()`, or raise UsageError. The embedded ID detects typos."""
         found = cls(_key_bytes(text.rpartition("-")[2]))
         if not found.data or str(found) != text:
-            raise UsageError(  # only its beginning: it may be a secret, given by mistake
+            raise UsageError(  # show only the start, in case a secret was passed by mistake
                 f"{text[:7]!r}... ({len(text)} characters) is not a public key; "
                 "copy one from `folkmoot keyring show`"
             )
@@ -74,7 +72,7 @@ class Key:
     """One key of a keyring. Its repr does not show the secret."""
 
     def __init__(self, secret: bytes) -> None:
-        """Raises ConfigError where the package `cryptography` is not installed."""
+        """Raises ConfigError if the `cryptography` package is not installed."""
         try:
             from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
         except ImportError:
@@ -98,7 +96,7 @@ class Key:
         return self._private.exchange(X25519PublicKey.from_public_bytes(public))
 
     def line(self) -> str:
-        """Return its line in a keyring's file, with the secret."""
+        """Return this key's line for a keyring file. It includes the secret."""
         return f"{self.id} {self.secret.hex()}\n"
 
 
@@ -108,11 +106,11 @@ class Keyring:
 
     keys: Sequence[Key] = ()
     path: str = ""
-    """The file that they were read from, if any."""
+    """The file from which the keys were read, or ""."""
     file_keys: Mapping[bytes, bytes] = attrs.field(factory=dict, repr=False)
-    """Keys of single files, by their stamps: a backup brings those of the files in it."""
+    """The derived keys of the files inside a backup, by stamp (key ID and salt)."""
     random_bytes: Callable[[int], bytes] = os.urandom
-    """Draws salts. The simulator's come from its seed."""
+    """The source of salts. The simulator substitutes a seeded generator."""
 
     @classmethod
     def load(cls, path: str) -> Keyring:
@@ -193,7 +191,7 @@ def _read_keys(path: Path) -> list[Key]:
 
 
 def _key_bytes(text: str) -> bytes:
-    """Decode a key from hexadecimal; empty where it is none."""
+    """Decode a hexadecimal key. Return empty bytes if the text is not a valid key."""
     try:
         data = bytes.fromhex(text)
     except ValueError:

@@ -1,28 +1,23 @@
-"""The durable log of one member: hard state, segments and manifest behind one object.
+"""One member's stable storage (Raft dissertation, §3.8): term and vote, log, and snapshot.
 
-What it is: what consensus calls stable storage (§3.8): the term and vote, and the log of batches,
-each durable when `sync` says so; and the snapshot beside them. What it is not: no thread,
-no event loop, no callback (`writer.StorageWriter` and `core/server/housekeeping.py` add those), and
-nothing of the meaning of a batch beyond its term and indexes.
+`LogStore` is synchronous and does not interpret entries. In a server, `StorageWriter` and the
+housekeeper call it from their threads, under these rules:
+- Only one thread at a time may change the log or the manifest (`write`, `sync`, `prepare`, `mark`,
+  `roll`, `install`, `trim`).
+- One thread, which may be a different one, uses `compact` and its steps, `sweep`, `archive` and
+  `incoming`.
+- Any thread may call `read`, `batches`, and the methods that are documented as safe.
 
-Who drives it: the writer and the housekeeping of a server; the simulator and tests directly. What
-changes the log or MANIFEST (`write`, `sync`, `prepare`, `mark`, `roll`, `install`, `trim`) comes
-from one thread at a time. `compact` and the steps of what it returns, `sweep`, `archive`, and all
-of `incoming` come from one, which may be another. `read`, `batches` and what says so may come from
-any.
-
-The order on the disk, which everything rests on:
+Crash safety depends on this order of disk operations:
 
     hard state (both slots, synced)  ->  batches (written)  ->  sync of the segment  ->  durable
 
-A term is durable before any byte of its entries is written (bugs A2). A group of writes puts its
-last hard state first: nothing of the group has been acknowledged, and the hard state only moves
-forward. How the log becomes another one, by one replacement of MANIFEST, is in `segmented_log`.
+A term is thus durable before any of its entries is written (bug A2). A group of writes stores only
+its last hard state, before all of its batches. That is safe because none of the group has been
+acknowledged yet, and the hard state only moves forward.
 
-FAIL-STOP. After any failed write or sync this object is dead: each later call raises the same
-error. What the kernel could not write it may have dropped while calling it clean, so that a second
-sync would succeed and lie (bugs F2). The server stops; recovery at the next start tells what is
-really there.
+After a failed write or sync, the store refuses further operations (see `FailStop`). The server
+stops, and recovery at the next start determines which data reached the disk.
 """
 
 from __future__ import annotations
@@ -70,12 +65,13 @@ _BULK_BYTES = 1 << 20
 
 
 class LogStore:
-    """One member's durable log.
+    """One member's durable log, hard state and snapshot.
 
     Invariants:
-    - no entry's term is above the durable term of the hard state;
-    - the log and the snapshot fit together: the log starts at or before the compaction index, which
-      is the end of a sealed segment, or the start; what MANIFEST says changes in one step.
+    - No entry's term exceeds the durable term in the hard state.
+    - There is no gap between snapshot and log. The compaction index is either the index before the
+      log's first entry or the last index of a sealed segment. Both change only through an atomic
+      replacement of the manifest.
     """
 
     def __init__(self, files: Files, config: StorageConfig, identity: Identity | None) -> None:
@@ -89,13 +85,14 @@ class LogStore:
         self._trimmed: list[Segment] = []
         self.snapshot = SnapshotStore(files, opened.manifest)
         self.incoming = Incoming(files, self.compaction.index)
-        if not self.space().has_log_room:  # or the log may run out of space at every start
+        # Otherwise a partly received snapshot could leave the log without space at every start.
+        if not self.space().has_log_room:
             self.incoming.discard()
         self._guard = FailStop()
         self._written_number = 0
         self.recovered = opened.recovered
         self.known_faults = read_known_faults(files)
-        """What an operator has marked as broken."""
+        """The state machine calls that an operator has quarantined."""
         self.tail_marker = TailMarker(files)
         self._applied_file = AppliedFile(files)
         self.applied = self._applied_file.read(self.identity)
@@ -110,13 +107,16 @@ class LogStore:
             self._renew_if_it_fits(may_rewrite=True)
 
     def migrate(self) -> None:
-        """Lock out the earlier release, which would misread new entries. One rename does that."""
+        """Upgrade the manifest's format, to lock out releases that would misread new entries."""
         self._log.replace_manifest(self._log.manifest)
         self._renew_if_it_fits()
         self.needs_migration = False
 
     def _renew_if_it_fits(self, *, may_rewrite: bool = False) -> None:
-        """On a full disk, renewal waits for the first append, so that the server can start."""
+        """Renew the encryption salt if needed. On a full disk, leave that to the first append.
+
+        Deferring it lets the server start.
+        """
         if self._needs_renewal and self.space().can_seal(self._log.next.allocated_bytes):
             self._renew_encryption(may_rewrite=may_rewrite)
 
@@ -131,10 +131,11 @@ class LogStore:
 
     @classmethod
     def open(cls, files: Files, config: StorageConfig, identity: Identity | None) -> LogStore:
-        """Lock the directory, and create the log (which needs `identity`) or recover it.
+        """Lock the directory, and recover its log or create one. Creation requires `identity`.
 
-        Raises DirectoryLocked, StorageCorrupt (nothing was cut or repaired), StorageError where the
-        directory belongs to another node, KeyMissing, StorageFull. The lock is given up then.
+        Raises DirectoryLocked, KeyMissing, StorageFull, StorageCorrupt (the corrupt data is left as
+        it is), or StorageError if the directory belongs to another node. On failure the lock is
+        released.
         """
         files.lock()
         try:
@@ -145,7 +146,7 @@ class LogStore:
             raise
 
     def remove_known_fault(self, fault: Fault) -> None:
-        """Remove what an operator has marked as broken, durably, if it is that."""
+        """Durably remove `fault` from the quarantined calls, if it is among them."""
         left = [one for one in self.known_faults if one != fault]
         if left != self.known_faults:
             write_known_faults(self._files, left)
@@ -162,21 +163,27 @@ class LogStore:
         self._rescue.keep_faults(self._log.manifest, fault_indexes, committed)
 
     def keep_past(self, *, is_wanted: bool) -> None:
-        """Keep earlier states from now on, or remove them. A StorageError leaves the log usable."""
+        """Start keeping restore points for earlier states, or delete them if not `is_wanted`.
+
+        A StorageError here leaves the log usable.
+        """
         self._rescue.keep_past(self._log.manifest, is_wanted=is_wanted)
 
     def extend_past(self, index: int) -> None:
-        """Preserve what a compaction is about to replace. A StorageError leaves the log usable."""
+        """Preserve the log up to `index` in the rescue folder, before a compaction replaces it.
+
+        A StorageError here leaves the log usable.
+        """
         is_stale = bool(self.snapshot.stale()) or self._log.stale_index() > self.compaction.index
         self._rescue.extend_past(self._log.manifest, index, has_current_key=not is_stale)
 
     @property
     def identity(self) -> Identity:
-        """Whose directory it is."""
+        """The member and cluster that this directory belongs to."""
         return self._log.manifest.identity
 
     def adopt(self, identity: Identity) -> None:
-        """Make durable what has become known of the cluster that it belongs to."""
+        """Durably store the cluster ID and bootstrap state from `identity`."""
         with self._guard:
             now = attrs.evolve(
                 self._log.manifest,
@@ -198,7 +205,7 @@ class LogStore:
 
     @property
     def last_term(self) -> int:
-        """Term of that entry; 0 if there is none."""
+        """The term of the last entry, or 0 if there is none."""
         return self._log.active.last_term
 
     @property
@@ -208,12 +215,12 @@ class LogStore:
 
     @property
     def start(self) -> LogPoint:
-        """What stands before the first entry that the log still has."""
+        """The position just before the first entry that is still in the log."""
         return self._log.manifest.start
 
     @property
     def compaction(self) -> LogPoint:
-        """Up to where the snapshot speaks; index 0 where there is none."""
+        """The last entry that the snapshot covers. Its index is 0 if there is no snapshot."""
         return self._log.manifest.compaction
 
     @property
@@ -223,14 +230,14 @@ class LogStore:
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of the log on the disk, without what is preallocated."""
+        """The log's size on disk, excluding preallocated space."""
         return sum(one.end for one in self._log.segments)
 
     def write(self, writes: Sequence[Write]) -> None:
-        """Write a group, in order. Only its hard state is durable when this returns.
+        """Perform a group of writes in order. The hard state is synced, but batches need `sync`.
 
-        Raises StorageFull or StorageError; nothing of the group is acknowledged then, and this
-        object is dead.
+        After a StorageFull or StorageError, none of the group may be acknowledged, and the store is
+        unusable.
         """
         with self._guard:
             self._write(writes)
@@ -287,17 +294,18 @@ class LogStore:
         self._log.flush()
 
     def sync(self) -> int:
-        """Make everything written durable by at most one fdatasync; return the highest number."""
+        """Sync all writes with at most one fdatasync, and return the highest `Write.number`."""
         with self._guard:
             number = self._written_number
             self._log.sync()
             return number
 
     def read(self, first_index: int, bytes_max: int) -> list[Batch]:
-        """Return batches from the one that holds `first_index`, verified, about `bytes_max`.
+        """Read and verify about `bytes_max` of batches, from the one that holds `first_index`.
 
-        At least one if there is one, none beyond the end. Includes what is written and not yet
-        durable. Safe in any thread; what is truncated meanwhile may be missing or still be there.
+        Returns at least one batch unless `first_index` is past the log's end. Batches that are
+        written but not yet durable are included. Safe in any thread, but batches that are truncated
+        during the call may or may not be returned.
         """
         with self._guard:
             while True:
@@ -305,7 +313,8 @@ class LogStore:
                 try:
                     return read_batches(self._files, segments, first_index, bytes_max)
                 except StorageError:
-                    # The writer's thread takes files away (cut or trimmed): then look again.
+                    # Retry if the segments changed: the writer may have truncated or trimmed the
+                    # log.
                     if segments is self._log.segments:
                         raise
 
@@ -318,30 +327,31 @@ class LogStore:
     # -- compaction ----------------------------------------------------------------------------
 
     def boundary_from(self, index: int) -> int | None:
-        """Return the end of the first sealed segment that ends at or behind `index`, if any.
+        """Return the last index of the first sealed segment that ends at or after `index`.
 
-        Safe in any thread. A compaction index is always such a boundary.
+        Returns None if there is no such segment. A compaction always ends at such a boundary. Safe
+        in any thread.
         """
         return self._log.boundary_from(index)
 
     def trim_target(self, keep_bytes: int, keep_bytes_max: int, needed: int | None) -> int | None:
-        """Return up to where `trim` may go, or None where that is nowhere.
+        """Return the highest index to pass to `trim`, or None if no segment can be dropped.
 
-        At least `keep_bytes` of log stay, and what a follower at `needed` needs (None: there is
-        none), but of that no more than `keep_bytes_max`. Safe in any thread.
+        `SegmentedLog.trim_target` explains the arguments. Safe in any thread.
         """
         return self._log.trim_target(keep_bytes, keep_bytes_max, needed)
 
     def roll(self, *, is_routine: bool = False) -> None:
-        """Seal the active segment where it is, so that the log's end becomes a boundary."""
+        """Seal the active segment now, so that a compaction can end at the current last index."""
         with self._guard:
             self._log.roll(is_routine=is_routine)
 
     def compact(self, frozen: Sequence[Frozen], check_space: SpaceCheck = None) -> Compaction:
-        """Begin a compaction of what was frozen. Its steps may be taken in another thread.
+        """Create a compaction from the state in `frozen`. Another thread may run its steps.
 
-        At the present compaction index it makes room and nothing else (see `wants_cleaning`).
-        Pass `check_compaction` as `check_space` if the log is written at the same time.
+        A compaction at the current snapshot's index only rewrites snapshot files (see
+        `wants_cleaning`). Pass `check_compaction` as `check_space` if the log is written
+        concurrently.
         """
         one = merged(frozen)
         after = self.compaction.index
@@ -363,10 +373,11 @@ class LogStore:
         )
 
     def wants_cleaning(self, *, minimize: bool = False) -> bool:
-        """Say whether another compaction, at the same index, would turn what is dead into room.
+        """Whether another compaction at the same index would rewrite any snapshot file.
 
-        The last one had no room for it, or the disk has become low since. Stale files count as
-        well. Safe in any thread.
+        This happens if the last compaction had too little space to remove dead entries, if free
+        space has since become low, or if a file lacks the current encryption key. Safe in any
+        thread.
         """
         snapshot = self.snapshot
         allowance = self.space().rewrite_allowance(snapshot.state_bytes, minimize=minimize)
@@ -399,11 +410,11 @@ class LogStore:
         )
 
     def stale_index(self) -> int:
-        """Return the highest index of a file that lacks the current key, or 0. In any thread."""
+        """Return the highest index in files without the current key, or 0. Safe in any thread."""
         return max([self._log.stale_index(), *(one.last_index for one in self.snapshot.stale())])
 
     def bytes_by_key(self) -> dict[str, int]:
-        """Return how much of log and snapshot needs each key, or is "plain". In any thread."""
+        """Return the bytes of log and snapshot by key ID, or "plain". Safe in any thread."""
         found: Counter[str] = Counter()
         for one in self._log.segments:
             found[one.cipher.key_id or "plain"] += one.end
@@ -412,7 +423,7 @@ class LogStore:
         return dict(found)
 
     def install(self, compaction: Compaction) -> None:
-        """Make a finished compaction the snapshot. MANIFEST decides; `sweep` removes the rest."""
+        """Commit a finished compaction as the snapshot. `sweep` deletes the replaced files."""
         after = self.compaction.index
         assert compaction.after == after, f"a compaction behind {compaction.after}, not {after}"
         with self._guard:
@@ -428,51 +439,52 @@ class LogStore:
             self.incoming.discard_to(compaction.index)
 
     def archive(self) -> Archive | None:
-        """Pin the snapshot, so that it can be read; None where there is none yet."""
+        """Pin the current snapshot for reading. Return None if there is no snapshot."""
         manifest = self._log.manifest
         return Archive(self._files, self.snapshot, manifest) if manifest.files else None
 
     def trim(self, index: int) -> None:
-        """Give up the segments that end at or before `index`: the snapshot speaks for them."""
+        """Drop the sealed segments that end by `index`, which the snapshot must cover."""
         with self._guard:
             self._trimmed += self._log.trim(index)
 
     def sweep(self) -> None:
-        """Remove the files that are not needed any more. Beside the writer, as MANIFEST does not
-        list them.
+        """Delete trimmed segments, and replaced snapshot files that have no readers.
+
+        This may run concurrently with writes, because the manifest no longer lists these files.
         """
         with self._guard:
             trimmed, self._trimmed = self._trimmed, []
-            for one in trimmed:  # oldest first (bugs F5)
+            for one in trimmed:  # oldest first, so that the remaining files have no gap (bug F5)
                 self._files.unlink(one.name)
             self.snapshot.sweep()
 
-    # -- for quiet moments ---------------------------------------------------------------------
+    # -- idle work -----------------------------------------------------------------------------
 
     @property
     def wants_prepare(self) -> bool:
-        """Say whether `prepare` has something to do: the active segment is half full."""
+        """Whether the active segment is over half full and the next one needs preallocating."""
         active = self._log.active
         return active.end * 2 > active.capacity and self._log.next.is_wanted
 
     def prepare(self) -> None:
         """Do one step of preallocating the next segment, so that sealing need not wait.
 
-        The file is not listed in MANIFEST until it is used; a crash before leaves one that recovery
-        removes.
+        The manifest does not list the file until it is used, so recovery removes it after a crash.
         """
         with self._guard:
             self._log.next.step()
 
     @property
     def wants_mark(self) -> bool:
-        """Say whether `mark` has something to do."""
+        """Whether the active segment's last batch is synced but has no durability mark yet."""
         return self._log.wants_mark
 
     def mark(self) -> None:
-        """Note in the log that its last record is durable: nothing follows that would say so.
+        """Record that the last batch is durable, so that recovery can detect its corruption.
 
-        For idle moments. Not synced: it costs one small write, and may get lost.
+        Call this when the log is idle. The mark is one small unsynced write, which a power cut may
+        lose.
         """
         with self._guard:
             self._log.mark()
@@ -486,12 +498,12 @@ class LogStore:
         return DiskSpace(self._config, self.free_bytes())
 
     def check_compaction(self, size_bytes: int) -> None:
-        """Raise StorageFull if a write of this size would take the space of the log."""
+        """Account for a compaction's write, or raise StorageFull if the log needs the space."""
         self.space().check_compaction(size_bytes)
         self.snapshot.temporary_bytes += size_bytes
 
     def status(self) -> dict[str, Any]:
-        """Return what an operator wants to know, as plain data."""
+        """Return the storage's part of the status report."""
         return {
             "directory": self._files.describe(""),
             "first_index": self.start.index + 1,
@@ -513,7 +525,7 @@ class LogStore:
         }
 
     def close(self) -> None:
-        """Sync, leave a mark that all is durable, and give the directory up. Does nothing twice."""
+        """Sync and mark the log unless it has failed, then unlock the directory. Idempotent."""
         if self._guard.closed:
             return
         try:
@@ -530,7 +542,7 @@ class LogStore:
             self._files.close()
 
     def _change_hard_state(self, writes: Sequence[Write]) -> None:
-        """Make the group's last hard state durable, checking that each may follow the other."""
+        """Check each hard state transition in the group, and make the last state durable."""
         before = state = self._hard_state.slot.state
         for write in writes:
             one = write.hard_state
@@ -542,7 +554,7 @@ class LogStore:
             self.counters.hard_state_changes += 1
 
     def _install_received(self, point: LogPoint) -> None:
-        """Give the log up for the snapshot that was received (§5.1). The MANIFEST decides."""
+        """Atomically replace the log and snapshot with the received snapshot (§5.1)."""
         source, table = self.incoming.source, self.incoming.table
         assert source is not None, f"install of {point} before it was read back"
         assert table is not None, f"install of {point} with nothing received"
@@ -564,20 +576,21 @@ class LogStore:
 
 
 class FailStop:
-    """The first error ends everything: a guard, used as `with guard:` around each operation.
+    """A context manager that refuses all further operations once one has failed.
 
-    What the kernel could not write it may have dropped while calling it clean, so a second try
-    would succeed and lie (bugs F2): after the first error nothing is tried again.
+    After a failed write, the kernel may mark the unwritten pages as clean. A second sync would then
+    report success although the data is not on disk (bug F2), so nothing is retried.
 
-    - once an error has left it, each later entry raises that error;
-    - once closed, each later entry raises StorageError.
+    - After a `with` block has raised, entering raises that error again, wrapped in a StorageError
+      if it has another type.
+    - Once `closed` is set, entering raises StorageError.
     """
 
     __slots__ = ("closed", "failure")
 
     def __init__(self) -> None:
         self.failure: BaseException | None = None
-        """What ended it."""
+        """The first error that an operation raised."""
         self.closed = False
 
     def __enter__(self) -> None:

@@ -38,7 +38,7 @@ async def opened(
         try:
             yield entered
         finally:
-            _report_delay(root)  # at first, the server may not have applied its log
+            _report_delay(root)  # the server may not have applied its log at the first check
 
 
 def _enable_counting(root: str) -> None:

@@ -1,32 +1,23 @@
-"""Recovery: from a directory as a crash left it to a log that is verified and durable.
+"""Creates a data directory, or verifies and repairs one at startup, for `LogStore.open`.
 
-What it is: the reading of everything at the start, and the judgement of what does not verify. What
-it is not: it repairs nothing that may have been acknowledged.
+The manifest is created last, so a directory that never had one holds no acknowledged data. Every
+file that the manifest lists must exist and be valid. The only exception is the end of the last
+segment, where an invalid record has one of two causes:
+- A torn tail. A crash can preserve any parts of the unsynced writes, in any order, so valid records
+  may even follow the invalid one. Recovery discards everything from the first invalid record, and
+  reports that. It zeroes and syncs those bytes before any append, so that they cannot later be
+  mistaken for records.
+- Corruption. A later frame shows that the record had been synced, or the file was cut short, or the
+  record is forged. Recovery then leaves the segment as it is, and refuses to start.
 
-Who drives it: `LogStore.open`.
+Corruption of the last synced records is indistinguishable from a torn tail if nothing was written
+after them (FAST '18, §3.3.3). `LogStore` narrows this window by writing a durability mark when the
+log is idle or closed.
 
-A directory is made in an order in which MANIFEST comes last, so without one nothing was ever
-promised. With one, everything that it lists must be there and verify, but for the tail of the last
-segment:
-
-TORN TAIL. Records that were written and not synced may be there in any subset and any parts. The
-first bad record, and everything behind it, is cut if no record vouches for it: it was never
-acknowledged (later records that verify belong to the same unsynced write: blocks reach the disk out
-of order). The cut is reported, and its bytes are overwritten with zeros and synced before anything
-is appended, so that they can never be taken for records that follow what is appended there.
-
-CORRUPTION. The bad record, or one behind it, was durable once: a later record of this segment that
-verifies says so by its durable mark, or the segment is sealed, or the file ends within it. Then
-nothing is cut, and nothing starts.
-
-WHAT CANNOT BE TOLD APART (by no program, FAST'18 §3.3.3): rot in the last synced records when
-nothing was written after them. `LogStore` narrows it: a mark is written at a clean close and when
-the log goes idle.
-
-What is read here may still be in memory only: the process was killed and the machine was not. It
-may even be called clean there, if a sync failed (bugs F2): then a sync alone would do nothing.
-So what no mark vouches for is WRITTEN AGAIN, the same bytes at the same place, and synced, before
-`durable_index` covers it. The hard state is treated alike.
+If only the process crashed, recovery may read data that exists only in the page cache. After a
+failed sync, those pages may even be marked clean, so that another sync would skip them (bug F2).
+Recovery therefore rewrites in place all records that are not known to be durable, and syncs them
+before `durable_index` covers them. It does the same for the hard state.
 """
 
 from __future__ import annotations
@@ -60,7 +51,7 @@ CHEAP_LOG_BYTES = 256 << 10
 
 @lazy_attrs.frozen
 class TornTail:
-    """The end of the log that was cut: never acknowledged, so nothing is lost."""
+    """An incomplete write that recovery removed from the end of the log."""
 
     file: str
     offset: int
@@ -79,13 +70,13 @@ class Recovered:
     size_bytes: int
     torn_tail: TornTail | None
     repaired: tuple[str, ...]
-    """Other things set right, one line each: a hard state slot, files left over from a crash."""
+    """One line for each other repair, such as a rewritten hard state slot or a deleted file."""
     elapsed_s: float
 
 
 @lazy_attrs.frozen
 class OpenedDirectory:
-    """All that a LogStore starts with."""
+    """The recovered state from which a LogStore is built."""
 
     manifest: Manifest
     hard_state: HardStateFile
@@ -118,7 +109,7 @@ def open_directory(
     segments, torn_tail = _load_segments(files, config, needed)
     last = segments[-1]
     if last.last_term > state.state.term:
-        # Bugs A2: a term is durable before its entries are, so this hard state is not the last one.
+        # A term is durable before its entries are, so this hard state must be outdated (bug A2).
         why = f"term {state.state.term}, and the log has an entry of term {last.last_term}"
         raise corrupt(files.describe(layout.HARD_STATE), 0, why)
     if needed is not found:
@@ -153,7 +144,7 @@ def _drops_retained_log(files: Files, config: StorageConfig, found: Manifest) ->
 
 
 def start_segment(files: Files, new: Segment, *, allocated: bool = False) -> None:
-    """Make a segment's file, its header and its name durable. The manifest comes after."""
+    """Durably create a segment's file and header. Call this before the manifest lists it."""
     if not allocated:
         files.create(new.name)
         files.sync_dir(layout.LOG_DIR)
@@ -163,7 +154,7 @@ def start_segment(files: Files, new: Segment, *, allocated: bool = False) -> Non
 
 
 def _create(files: Files, config: StorageConfig, identity: Identity | None) -> None:
-    """Make a new directory; MANIFEST last, because it is what says that there is one."""
+    """Initialize a directory. The manifest is written last, and marks it as complete."""
     _check_nothing_was_promised(files)
     if identity is None:
         where = files.describe("")
@@ -186,7 +177,10 @@ def _create(files: Files, config: StorageConfig, identity: Identity | None) -> N
 
 
 def _check_nothing_was_promised(files: Files) -> None:
-    """Without MANIFEST only the remains of a creation that was cut short may be here."""
+    """Raise StorageCorrupt if a directory without a manifest has a term, vote or records.
+
+    Only the remains of an interrupted initialization may be overwritten.
+    """
     where = files.describe(layout.MANIFEST)
     if layout.HARD_STATE in files.list():
         data = files.read(layout.HARD_STATE)
@@ -207,8 +201,10 @@ def _check_nothing_was_promised(files: Files) -> None:
 
 
 def is_unused(files: Files) -> bool:
-    """Whether nothing has come of a directory yet: no cluster has begun with it, or its server has
-    joined one and has got none of the log.
+    """Whether a directory has never taken part in a cluster.
+
+    That is so if it has no manifest, has a blank identity, or is still at term 0 without any entry
+    or snapshot.
     """
     if layout.MANIFEST not in files.list():
         return True
@@ -248,9 +244,10 @@ def discard_log(files: Files, config: StorageConfig, own: Identity) -> None:
 
 
 def _forget_unused(files: Files, identity: Identity) -> None:
-    """Give up a directory of which nothing has come: its server has joined a cluster anew.
+    """Reset an unused directory whose server has joined a cluster under a new identity.
 
-    Under the same directory id it has only where it had heard a leader, and was given up.
+    The directory ID stays the same only if an earlier join was abandoned after contact with a
+    leader. Such a directory may have a term, so only its log and snapshot must be empty.
     """
     if layout.MANIFEST not in files.list():
         return
@@ -264,9 +261,10 @@ def _forget_unused(files: Files, identity: Identity) -> None:
         return
     if layout.NEW_MANIFEST in files.list():
         files.unlink(layout.NEW_MANIFEST)
-    # Blank first: after a crash in between, a directory without a hard state is still unused.
+    # Blank the identity first, so that the directory still counts as unused if a crash leaves it
+    # without a hard state.
     manifest.replace_manifest(files, attrs.evolve(found, cluster_id=NO_CLUSTER, is_founded=False))
-    if moved := own_names(files, layout.SNAPSHOT_DIR):  # by an install that was cut short
+    if moved := own_names(files, layout.SNAPSHOT_DIR):  # left by an interrupted installation
         for name in moved:
             files.unlink(f"{layout.SNAPSHOT_DIR}/{name}")
         files.sync_dir(layout.SNAPSHOT_DIR)
@@ -282,7 +280,7 @@ def _forget_unused(files: Files, identity: Identity) -> None:
 
 
 def _identified(files: Files, found: Manifest, identity: Identity) -> Manifest:
-    """Check that the directory is the one of this node; bring up to date what it begins with."""
+    """Check that the directory is this node's. If it is still blank, update its `bootstrap`."""
     if identity.node_id and found.node_id != identity.node_id:
         raise StorageError(
             f"{files.describe('')} belongs to node {found.node_id}, this is node "
@@ -295,10 +293,10 @@ def _identified(files: Files, found: Manifest, identity: Identity) -> Manifest:
 
 
 def _remove_leftovers(files: Files, found: Manifest) -> list[str]:
-    """Remove what a crash left behind: files that the durable manifest does not list.
+    """Clean up the files that the durable manifest does not list, and describe each action.
 
-    Nothing is removed before everything that is listed was found (bugs F11): an old MANIFEST, put
-    back by hand, does not list what has come since.
+    Nothing is removed until all listed files have been found (bug F11). An operator may have
+    restored an old manifest, in which case the unlisted files hold the newer data.
     """
     unlisted, missing = leftovers(files, found)
     live = {segment.segment_name(entry.segment_id) for entry in found.segments}
@@ -327,8 +325,10 @@ def _remove_leftovers(files: Files, found: Manifest) -> list[str]:
 
 
 def newer_segments(files: Files, found: Manifest) -> list[str]:
-    """Return the segments that show this MANIFEST to be an old one: a segment gets records only
-    once MANIFEST lists it, and ids rise.
+    """Return the segments whose existence proves that the manifest is outdated.
+
+    IDs increase, and a segment receives records only after the manifest lists it. A segment with
+    records therefore cannot have a higher ID than the current manifest's last one.
     """
     last = segment.segment_name(found.segments[-1].segment_id)
     names = (f"{layout.LOG_DIR}/{name}" for name in own_names(files, layout.LOG_DIR))
@@ -351,7 +351,7 @@ def _load_segments(
 
 
 def _load_sealed(files: Files, found: Manifest, entry: SegmentEntry, term: int) -> Segment:
-    """A sealed segment was durable before the manifest said so: everything must verify."""
+    """Load a sealed segment. It was synced before sealing, so any invalid record is corruption."""
     one = Segment.load(files, entry, term, entry.end)
     where = files.describe(one.name)
     data = files.read(one.name, 0, entry.end)
@@ -369,7 +369,7 @@ def _load_sealed(files: Files, found: Manifest, entry: SegmentEntry, term: int) 
 def _load_active(
     files: Files, config: StorageConfig, found: Manifest, term: int
 ) -> tuple[Segment, TornTail | None]:
-    """Find the end of the last segment; cut a torn tail; make durable what stays."""
+    """Load the last segment, remove any torn tail, and make the remaining records durable."""
     size_bytes = files.size(segment.segment_name(found.segments[-1].segment_id))
     capacity = max(size_bytes, min(config.segment_bytes, segment.SHORT_BYTES))
     one = Segment.load(files, found.segments[-1], term, capacity)
@@ -382,7 +382,7 @@ def _load_active(
             raise corrupt(where, one.end, damage)
         used = len(data[one.end :].rstrip(b"\0"))
         torn = TornTail(where, one.end, used, why)
-        # From here on nothing of the tail may parse again: zeros, durable, before any append.
+        # Zero the tail durably before any append, so that it can never be parsed as records.
         files.write(one.name, one.end, bytes(used))
     _write_again(files, one, data)
     files.extend(one.name, one.capacity)
@@ -391,28 +391,36 @@ def _load_active(
 
 
 def damage_in_tail(one: Segment, data: bytes, why: str) -> str:
-    """Say why what `walk` stopped at, for the reason `why`, is no torn write; empty: it may be."""
+    """Return why the invalid tail of a segment is corruption, or "" if it may be a torn write.
+
+    `why` is the reason for which `walk` stopped.
+    """
     if why == FORGED:
         return why
     tail = data[one.end :]
     claim, at = highest_claim(tail, one.tag)
     if claim > one.last_index:
         return f"{why}, and the record at offset {one.end + at} says that index {claim} was durable"
-    # A file has its size durably before records are written. Only for its first it may have grown.
+    # A segment's size is durable before records are written, so a crash cannot leave the file
+    # ending within one. The exception is the first record, for which the file may have been
+    # extended.
     if one.end > HEADER_BYTES and segment.goes_beyond(tail, one.tag):
         return f"{why}: the file was cut short, as by a copy that did not finish"
     return ""
 
 
 def _write_again(files: Files, one: Segment, data: bytes) -> None:
-    """Let the next sync really write what it is to cover."""
+    """Rewrite the records not known to be durable, so that the next sync cannot skip them."""
     start = one.offset_from(one.known_durable_index + 1)
     if start < one.end:
         files.write(one.name, start, data[start : one.end])
 
 
 def _check_links(files: Files, found: Manifest, segments: list[Segment]) -> None:
-    """The chain runs through the whole log. What stood before it may have been trimmed."""
+    """Check each segment's owner, and that it continues the checksum chain of its predecessor.
+
+    The first segment's predecessor cannot be checked if it has been trimmed.
+    """
     link = segments[0].link if found.start.index else (0, 0)
     for one in segments:
         where = files.describe(one.name)
@@ -427,9 +435,9 @@ def _check_links(files: Files, found: Manifest, segments: list[Segment]) -> None
 
 
 def walk(one: Segment, data: bytes) -> str:
-    """Index the records of `data`, the file from its start, up to the first that is not one.
+    """Verify and index the records in `data`, the segment's file, up to the first invalid one.
 
-    Returns why it stopped; empty at the end of the data or where only zeros (or a mark) are left.
+    Returns why that record is invalid, or "" if at most a mark and zeros follow the valid records.
     """
     offset = HEADER_BYTES
     while offset < len(data):
@@ -457,16 +465,15 @@ def walk(one: Segment, data: bytes) -> str:
 
 
 def any_but_zero(data: bytes, offset: int) -> bool:
-    """Say whether anything but zeros stands from `offset` on. (A comparison: no loop, no copy.)"""
+    """Whether `data` has a nonzero byte at or after `offset`. This avoids a loop and a slice."""
     return offset < len(data) and not data.startswith(bytes(len(data) - offset), offset)
 
 
 def highest_claim(tail: bytes, tag: int) -> tuple[int, int]:
-    """Return the highest index that a frame in `tail` says was durable, and the frame's offset.
+    """Return the highest `durable` field of any valid frame in `tail`, and that frame's offset.
 
-    A frame counts that verifies by itself, wherever it lies: its batch may be torn and the record
-    before it damaged, its mark is still what was written. Batches of frames that verify are stepped
-    over.
+    A frame has its own checksum, so it can be trusted even if its batch is torn or the preceding
+    record is damaged. The search skips the batches of valid frames.
     """
     claim, where = 0, 0
     needle = struct.pack("<I", tag)

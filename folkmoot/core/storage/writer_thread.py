@@ -1,18 +1,15 @@
-"""The storage's one thread: everything that waits becomes one write and one sync.
+"""The thread that writes and syncs the log, so that the server's event loop need not block.
 
-What it is: the place where a durable log meets a server that must not wait for it. What it is not:
-no event loop and no policy. When to sync inline is the server's decision; it finds here what it
-needs for it.
+Writes that arrive during one sync are combined into the next (group commit), without any timer.
+When the writer is idle, the server may instead write inline, on its own thread, because the
+handover between threads costs more than a fast sync. The server makes that choice, using `idle` and
+`sync_ewma_s`.
 
 The server's loop calls `submit`, `write_inline` and `close`, all from one thread. The callbacks run
 on the worker's thread, so they must only queue their result and wake the loop.
 
-GROUP COMMIT is natural: while one sync runs, writes gather; the next sync takes them all. Nothing
-waits for a timer. INLINE (performance.md's "adaptive sync"): when nothing is under way, handing a
-write to another thread and being woken by it costs more than a fast sync itself.
-
-A failure ends the thread: `on_error` is called once, and every later call raises the same error.
-Nothing that was submitted and not reported durable may be acknowledged then, whatever became of it.
+A failure on the worker ends the thread and calls `on_error` once. After any failure, later writes
+raise StorageError, and writes that were not yet reported as durable must not be acknowledged.
 """
 
 from __future__ import annotations
@@ -33,7 +30,7 @@ from folkmoot.core.util.recent import RecentValues
 _EWMA_WEIGHT = 1 / 8
 _SYNC_SAMPLES = 15
 _SLOW_SYNC_S = 0.02
-"""A sync that takes this long is remembered for minutes, and others only as samples."""
+"""A sync this slow is reported for minutes. Faster ones only count among the latest samples."""
 _IDLE_S = 1.0
 """After this long without a write the log is synced, and gets a mark that it is durable."""
 
@@ -44,7 +41,7 @@ class _Probe:
 
 
 class _Token:
-    """A job without content: wake up and look around, or stop."""
+    """A sentinel job that wakes or stops the worker."""
 
 
 _WAKE = _Token()
@@ -53,13 +50,13 @@ _Job = Sequence[Write] | _Probe | _Token
 
 
 class StorageWriter:
-    """One worker thread around a LogStore.
+    """Runs a LogStore's writes on a worker thread.
 
     Invariants:
-    - the store is written by one thread at a time, which holds `_lock`;
-    - writes become durable in the order in which they were handed in;
-    - `on_durable(number, elapsed_s)` comes once per group, with rising numbers; never for a write
-      that was done inline.
+    - Only the thread that holds `_lock` writes to the store.
+    - Writes become durable in the order of submission.
+    - `on_durable(number, elapsed_s)` is called once per group, with increasing write numbers. It is
+      not called for inline writes.
     """
 
     def __init__(
@@ -81,8 +78,8 @@ class StorageWriter:
         self._lock = native.Lock()
         self._submitted = 0  # changed by the server's thread only
         self._finished = 0  # changed by the worker only
-        self._watching = False  # the worker will look around by itself before long
-        self._woken = False  # it was told to look around at once
+        self._watching = False  # the worker is waiting with a timeout, so it will wake by itself
+        self._woken = False  # a `_WAKE` job is already queued
         self._failure: BaseException | None = None
         self._closed = False
         self.sync_ewma_s = 0.0
@@ -95,7 +92,7 @@ class StorageWriter:
         """When the worker began its present job, which includes waiting for `_lock`."""
         self.groups = 0
         self.writes = 0
-        """Writes and the groups that they were synced in, inline ones among them."""
+        """The number of synced writes, including inline ones. `groups` counts their commits."""
         self._thread = native.new_thread(self._run, "folkmoot-storage")
         self._start()
 
@@ -104,7 +101,7 @@ class StorageWriter:
 
     @property
     def idle(self) -> bool:
-        """Say whether nothing is under way, so that `write_inline` does not wait."""
+        """Whether no disk work is pending, so that `write_inline` would start immediately."""
         return self._submitted == self._finished and not self._lock.locked()
 
     @property
@@ -129,15 +126,15 @@ class StorageWriter:
         self._jobs.put(_Probe(sync))
 
     def submit(self, writes: Sequence[Write]) -> None:
-        """Hand writes to the worker; `on_durable` tells when they are durable."""
+        """Queue writes for the worker, which calls `on_durable` once they are durable."""
         self._check_alive()
         self._submitted += 1
         self._jobs.put(writes)
 
     def write_inline(self, writes: Sequence[Write], *, sync: bool = True) -> int:
-        """Write here and now; return the highest number that may be acknowledged.
+        """Write on the calling thread. Return the highest write number that may be acknowledged.
 
-        Nothing may be under way: it would be overtaken.
+        No submitted write may be pending, because this one would overtake it.
         """
         if self._failure is not None or self._closed:
             self._check_alive()
@@ -206,7 +203,7 @@ class StorageWriter:
         try:
             while self._turn():
                 pass
-        except BaseException as error:  # noqa: BLE001 - the server must hear of whatever ended us
+        except BaseException as error:  # noqa: BLE001 - every failure must reach the server
             self._failure = error
             self._on_error(error)
 
@@ -219,7 +216,7 @@ class StorageWriter:
         if groups:
             with self._lock:
                 number = self._commit([write for group in groups for write in group])
-            # Finished before it is said: who hears it may write inline at once.
+            # Count these as finished first, because the server may react with an inline write.
             self._finished += len(groups)
             self._on_durable(number, self._clock() - started_s)
         elif isinstance(probe := jobs[0] if jobs else None, _Probe):
@@ -232,7 +229,7 @@ class StorageWriter:
         return True
 
     def _gather(self) -> list[_Job]:
-        """Wait for a job, unless there is something to do, and take all that wait."""
+        """Take all queued jobs. Wait for the first one unless preallocation is due."""
         jobs: list[_Job] = []
         if not self._store.wants_prepare:
             first = self._wait()
@@ -246,7 +243,10 @@ class StorageWriter:
                 return jobs
 
     def _wait(self) -> _Job | None:
-        """Wait for a job; after a quiet while, mark the log and then wait without waking up."""
+        """Wait for a job. After `idle_s` without writes, sync and mark the log.
+
+        Returns None if preallocation has become due in the meantime.
+        """
         store = self._store
         while True:
             self._watching = False  # first, so that a write during the next line wakes this thread
@@ -266,13 +266,13 @@ class StorageWriter:
 
 
 class InstantWriter(StorageWriter):
-    """The same without a thread, for a disk in memory: nobody has to wait for that."""
+    """A writer without a thread, for in-memory storage, whose writes never block."""
 
     def _start(self) -> None: ...
 
     @property
     def idle(self) -> bool:
-        """It always is."""
+        """Always true, because writes are never queued."""
         return True
 
     def submit(self, writes: Sequence[Write]) -> None:
@@ -280,7 +280,7 @@ class InstantWriter(StorageWriter):
         self._on_durable(self.write_inline(writes), 0.0)
 
     def write_inline(self, writes: Sequence[Write], *, sync: bool = True) -> int:
-        """Write, and make the next segment where it is time for that."""
+        """Write, and then do one step of preallocating the next segment if that is due."""
         self._woken = True
         number = super().write_inline(writes, sync=sync)
         if self._store.wants_prepare:
@@ -289,5 +289,5 @@ class InstantWriter(StorageWriter):
         return number
 
     def close(self) -> None:
-        """Take nothing more."""
+        """Reject further writes."""
         self._closed = True

@@ -1,23 +1,18 @@
-"""A backup: a snapshot in one file, with a description and hashes.
-
-What it is: the format, a writer and a reader. What it is not: it fetches nothing from a server
-(`folkmoot/offline/backup.py`), knows nothing of what records mean
-(`core/snapshot/contents.py` does), and makes no data directory (`restored_directory`).
+"""The backup format, with its writer and reader. A backup is a snapshot in a single file.
 
     0      magic 8 | version u32 | table_bytes u32 | crc32 u32 of the 16 bytes before it
-    20     table: the archive's (archive.py), which says which files follow, and how long they are
-    ...    the bytes of these files, one file after another, in the order of the table
+    20     an `ArchiveTable`, which lists the snapshot's files and their sizes
+    ...    the contents of these files, in the order of the table
     ...    description: msgpack [made_at, made_by, sessions, resources, hashes]
              resource    [id, name, type, version, entries, size_bytes]
              hashes      the SHA-256 of each file
     end    description_bytes u32 | SHA-256 of everything before it
 
-All integers are little-endian. The length of everything follows from the head, so a file that was
-cut short anywhere is found out by its size; any flipped bit is by the last hash. What is damaged
-then, the inner checks tell: each record of a snapshot file has one of its own.
+All integers are little-endian. The stored lengths reveal a truncated file, and the final hash
+reveals any other damage. The checksums of the snapshot's records then locate that damage.
 
-A backup is written under another name and renamed when it is complete and durable: under its own
-name there is a whole one or none.
+A backup is written under a temporary name, and renamed once it is complete and durable. A partial
+backup therefore never appears under the final name.
 """
 
 from __future__ import annotations
@@ -58,17 +53,16 @@ class BackupResource:
     type_name: str
     version: int
     entries: int
-    """Entries that it is owed to; 0 where its state is small and of one piece."""
+    """The number of live log entries that hold its state, or 0 if it is stored as one record."""
     size_bytes: int
 
 
 @lazy_attrs.frozen
 class Description:
-    """A backup's header, beside its table."""
+    """A backup's metadata, which is stored after its files."""
 
     made_at: str
-    """When it was saved, by the clock of the machine that saved it: for people, and nothing else.
-    """
+    """When the backup was saved, by the clock of the saving host. Used only for display."""
     made_by: str
     sessions: int
     resources: tuple[BackupResource, ...]
@@ -81,13 +75,13 @@ class Description:
         return sum(one.entries for one in self.resources)
 
     def encode(self) -> bytes:
-        """Return its bytes."""
+        """Encode the description as msgpack."""
         resources = [list(attrs.astuple(one)) for one in self.resources]
         return pack([self.made_at, self.made_by, self.sessions, resources, list(self.hashes)])
 
     @classmethod
     def decode(cls, data: bytes) -> Description:
-        """Rebuild it. Raises ValueError."""
+        """Decode a description. Raises ValueError if it is malformed."""
         try:
             made_at, made_by, sessions, resources, hashes = unpack(data)
             found = cls(
@@ -110,16 +104,16 @@ class Description:
 
 
 class BackupWriter:
-    """Writes one backup, under `partial` until it is complete.
+    """Writes one backup, under the temporary name `partial` until it is complete.
 
-    - Bytes come in order: file after file, each from its beginning.
+    - The files must be appended in table order, each from start to end.
     """
 
     def __init__(self, files: Files, partial: str, table: bytes) -> None:
-        """Begin. Raises RemoteProtocolError for bytes that are no table, StorageError."""
+        """Create the file. Raises StorageError, or RemoteProtocolError if `table` is invalid."""
         self.table = ArchiveTable.decode(table)
         self.written_bytes = 0
-        """Of the files in the table."""
+        """The bytes of snapshot files written so far, excluding the backup's own metadata."""
         self._files = files
         self._partial = partial
         self._offset = 0
@@ -132,7 +126,7 @@ class BackupWriter:
         self._put(head + _CRC.pack(zlib.crc32(head)) + table)
 
     def append(self, file_number: int, data: bytes) -> None:
-        """Write the next bytes."""
+        """Append the next chunk of the snapshot file at position `file_number` in the table."""
         before = [one.entry.end for one in self.table.files[:file_number]]
         assert self._lengths[:file_number] == before, f"{file_number} of {self._lengths}, {before}"
         self._lengths[file_number] += len(data)
@@ -143,7 +137,7 @@ class BackupWriter:
         self._put(data)
 
     def source(self) -> StoredSnapshot:
-        """Return what was written, to be read back. Reading it verifies every byte."""
+        """Return a reader of the snapshot just written. Reading it verifies every byte."""
         assert self.written_bytes == self.table.size_bytes, f"{self._lengths} of {self.table}"
         first = self._offset - self.table.size_bytes
         return _BackupFiles(self._files, self._partial, self.table, first).source()
@@ -156,7 +150,7 @@ class BackupWriter:
         sessions: int,
         resources: Sequence[BackupResource],
     ) -> None:
-        """Write the description, make everything durable and give it its name."""
+        """Write the description and final hash, and durably rename the backup to `name`."""
         hashes = tuple(one.digest() for one in self._hashes)
         description = Description(made_at, made_by, sessions, tuple(resources), hashes).encode()
         self._put(description + _SIZE.pack(len(description)))
@@ -177,28 +171,28 @@ class BackupWriter:
 
 @lazy_attrs.define
 class Backup:
-    """A backup that is being read.
+    """A backup that is open for reading.
 
-    - The layout adds up, once it is there; only `verify` has looked at every byte.
+    - `open` has checked the header, table and length. Only `verify` checks every byte.
     """
 
     table: ArchiveTable
     id: bytes
-    """The archive's: equal ids mean equal content."""
+    """The archive's ID. Backups with equal IDs contain the same snapshot."""
     size_bytes: int
-    """Of the whole file."""
+    """The size of the whole backup file."""
     _files: Files = attrs.field(repr=False)
     _name: str
     _first: int
-    """Where the files begin."""
+    """The offset of the first snapshot file in the backup."""
     _description_at: int
 
     @classmethod
     def open(cls, files: Files, name: str) -> Backup:
-        """Read the head, and check that the file is as long as that says.
+        """Read the header and table, and check the file's length against them.
 
-        Raises StorageCorrupt, naming the offset, for what is no backup, or not all of one; and
-        StorageError for another version.
+        Raises StorageCorrupt, with an offset, if the file is not a complete backup. Raises
+        StorageError for an unsupported format version.
         """
         where = files.describe(name)
         head = files.read(name, 0, _HEAD.size)
@@ -228,7 +222,7 @@ class Backup:
         return cls(table, archive_id(encoded), size_bytes, files, name, first, description_at)
 
     def description(self) -> Description:
-        """Read what it says of itself. Raises StorageCorrupt."""
+        """Read the backup's metadata. Raises StorageCorrupt."""
         end = self.size_bytes - _TAIL_BYTES
         data = self._files.read(self._name, self._description_at, end - self._description_at)
         try:
@@ -258,7 +252,7 @@ class Backup:
             raise _damaged(where, self._description_at, why)
 
     def source(self) -> StoredSnapshot:
-        """Return the snapshot in it. Reading it verifies every record."""
+        """Return a reader of the backup's snapshot. Reading it verifies every record."""
         return self._parts().source()
 
     def read_file(self, file_number: int) -> Iterator[bytes]:
@@ -270,7 +264,7 @@ class Backup:
 
     @property
     def has_encrypted_files(self) -> bool:
-        """Whether files in it were encrypted on the server that it was saved from."""
+        """Whether any of the snapshot's files was encrypted on the server that supplied it."""
         return bool(self._files.keyring.file_keys)
 
     def blocks(self, file_number: int) -> Iterator[tuple[int, int, bytes]]:
@@ -279,14 +273,14 @@ class Backup:
         return read_blocks(self._parts().as_files(), _part(file_number), entry)
 
     def state_records(self) -> Iterator[list[tuple[int, int, bytes]]]:
-        """Yield the records of the state file, the liveness among them, block by block."""
+        """Yield the state file's records, including those for liveness, block by block."""
         return self._parts().state_records()
 
     def _parts(self) -> _BackupFiles:
         return _BackupFiles(self._files, self._name, self.table, self._first)
 
     def _find_damage(self) -> StorageCorrupt:
-        """Say where it is: the first record that does not verify, or behind all of them."""
+        """Return an error that points to the first invalid record, or else to the description."""
         where, parts, offset = self._files.describe(self._name), self._parts(), self._first
         for number, one in enumerate(self.table.files):
             try:
@@ -302,7 +296,7 @@ class Backup:
 
 
 def _check_length(files: Files, name: str, size_bytes: int, description_at: int) -> None:
-    """Check that a file ends where its description does."""
+    """Check that the file's size agrees with its table and the stored description length."""
     where = files.describe(name)
     least = description_at + _TAIL_BYTES
     if size_bytes < least:
@@ -316,7 +310,7 @@ def _check_length(files: Files, name: str, size_bytes: int, description_at: int)
 
 
 class _BackupFiles:
-    """The files in a backup, as if each lay by itself: what reading of `Files` needs, no more."""
+    """Presents the snapshot files inside a backup through the reading methods of `Files`."""
 
     def __init__(self, files: Files, name: str, table: ArchiveTable, first: int) -> None:
         self.keyring = files.keyring
@@ -329,15 +323,15 @@ class _BackupFiles:
             first += one.entry.end
 
     def describe(self, name: str) -> str:
-        """Name the file in the file, and where it begins there."""
+        """Return the backup's path, with the inner file's name and offset."""
         return f"{self._files.describe(self._name)}, {name} (begins at {self._places[name][0]})"
 
     def size(self, name: str) -> int:
-        """Return how long it is."""
+        """Return the size of an inner file."""
         return self._places[name][1]
 
     def read(self, name: str, offset: int = 0, size_bytes: int | None = None) -> bytes:
-        """Read from it, not beyond its end."""
+        """Read from an inner file, stopping at its end."""
         first, end = self._places[name]
         wanted = max(end - offset, 0)
         if size_bytes is not None:
@@ -345,11 +339,11 @@ class _BackupFiles:
         return self._files.read(self._name, first + offset, wanted)
 
     def as_files(self) -> Files:
-        """Return itself, for readers."""
+        """Cast this object to `Files`, for code that only reads."""
         return cast("Files", self)
 
     def source(self) -> StoredSnapshot:
-        """Return the snapshot that they are."""
+        """Return a reader of the snapshot that these files make up."""
         entries = [one.entry for one in self._table.files]
         return StoredSnapshot(self.as_files(), entries, list(self._places))
 

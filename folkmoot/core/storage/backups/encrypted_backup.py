@@ -1,16 +1,15 @@
-"""An encrypted backup: an ordinary one, cut into chunks that are encrypted for a public key.
+"""Encrypts a backup for a public key, in chunks.
 
-What it is: a view of one file through which `backup_file` writes and reads as if it were plain.
-What it is not: a signature. Whoever has the public key can make a backup for it.
+`backup_file.py` reads and writes plaintext through the `Files` wrappers defined here. Encryption
+does not prove who made a backup, since anyone with the public key can create one.
 
     0      magic 8 | version u32 | keys_bytes u32 | stamp 40 | crc32 u32 of the 56 bytes before it
     60     an envelope (cipher.py) of keys_bytes: stamp 40 | key 32, for each encrypted file inside
     ...    envelopes of 64 KiB of the backup each; only the last is shorter, and it may be empty
 
-The files inside are as they lay on the server, and their own keys come with them. So a backup needs
-the one key that it was encrypted for, whatever becomes of the cluster's keyring.
-
-Who drives it: `folkmoot snapshot`.
+The snapshot files inside keep the encryption that they had on the server, and their derived keys
+are included. Restoring therefore needs only the key for which the backup was encrypted, even if the
+cluster's keyring changes.
 """
 
 from __future__ import annotations
@@ -35,14 +34,14 @@ _HEAD_BYTES = _FIELDS.size + STAMP_BYTES + _CRC.size
 
 
 def encrypting(files: Files, public: PublicKey, file_keys: Mapping[bytes, bytes]) -> Files:
-    """Return what a `BackupWriter` writes one encrypted backup to."""
+    """Wrap `files` so that the one backup that a `BackupWriter` writes to it is encrypted."""
     return cast("Files", _Writer(files, public, file_keys))
 
 
 def decrypting(files: Files, name: str) -> Files:
-    """Return what the backup `name` is read from: `files` itself, unless it is encrypted.
+    """Wrap `files` to decrypt the backup `name`, or return `files` if it is not encrypted.
 
-    Raises KeyMissing, StorageCorrupt, and StorageError for another version.
+    Raises KeyMissing, StorageCorrupt, or StorageError for an unsupported format version.
     """
     head, where = files.read(name, 0, _HEAD_BYTES), files.describe(name)
     if not head.startswith(_MAGIC):
@@ -66,9 +65,9 @@ def decrypting(files: Files, name: str) -> Files:
 
 
 class _Reader:
-    """The part of `Files` that reading a backup needs.
+    """Implements the methods of `Files` that reading a backup needs, with decryption.
 
-    - The backup is `_count` full chunks in the file, then `_tail`, which is shorter than one.
+    - The plaintext consists of `_count` full chunks in the file, followed by the shorter `_tail`.
     """
 
     def __init__(self, files: Files, cipher: Cipher, keys_bytes: int) -> None:
@@ -82,7 +81,7 @@ class _Reader:
         self._tail = b""
 
     def load(self, name: str) -> None:
-        """Read the keys, and the last chunk: a file that was cut short has none that verifies."""
+        """Decrypt the file keys and the last chunk. The latter fails if the file is truncated."""
         keys = self._decrypt(name, _HEAD_BYTES, self._first - _HEAD_BYTES)
         self.keyring = Keyring(file_keys=dict(_FILE_KEY.iter_unpack(keys)))
         self._count = (self._files.size(name) - self._first) // self._stride
@@ -115,7 +114,7 @@ class _Reader:
 
 
 class _Writer(_Reader):
-    """The part of `Files` that writing a backup needs. What was written can be read back."""
+    """Adds the methods of `Files` that writing a backup needs. Written data can be read back."""
 
     def __init__(self, files: Files, public: PublicKey, file_keys: Mapping[bytes, bytes]) -> None:
         keys = b"".join(_FILE_KEY.pack(*pair) for pair in file_keys.items())
@@ -128,12 +127,12 @@ class _Writer(_Reader):
         self._head = body + _CRC.pack(zlib.crc32(body)) + cipher.encrypt(_HEAD_BYTES, keys)
 
     def create(self, name: str) -> None:
-        """Begin the file."""
+        """Create the file, and write its header and the encrypted file keys."""
         self._files.create(name)
         self._files.write(name, 0, self._head)
 
     def write(self, name: str, offset: int, data: bytes) -> None:
-        """Append; what does not fill a chunk waits in memory."""
+        """Append data. An incomplete last chunk is buffered in memory."""
         assert offset == self.size(name), f"a write at {offset} of {self.size(name)} bytes"
         self._tail += data
         while len(self._tail) >= CHUNK_BYTES:
@@ -142,7 +141,7 @@ class _Writer(_Reader):
             self._count += 1
 
     def rename(self, old: str, new: str) -> None:
-        """End the file with its last chunk, durably, and give it its name."""
+        """Write the last chunk, sync the file, and rename it."""
         self._put(old, self._tail)
         self._files.sync(old)
         self._files.rename(old, new)

@@ -55,7 +55,7 @@ def restore_points(files: Files) -> list[int]:
 
 
 def compacted_batches(files: Files, first_index: int) -> Iterator[Batch]:
-    """Return the log in the rescue folder, from the part that has an entry."""
+    """Return the rescue folder's log, starting with the part that contains `first_index`."""
 
     def read() -> Iterator[Batch]:
         return _read_parts(files, _read_past(files, current_manifest(files))[1], first_index)
@@ -101,7 +101,7 @@ def _open(files: Files, config: StorageConfig, entry: int | None) -> LogStore:
 
 
 def _open_whole(files: Files, config: StorageConfig, entry: int | None) -> LogStore:
-    """Open the latest snapshot before an entry from which the log reaches the present."""
+    """Open the latest snapshot before `entry` whose following log is complete."""
     current = rescue_folder.replay_manifest(current_manifest(files))
     if entry is None or entry > current.compaction.index:
         return _open_listed(files, config, current)
@@ -156,7 +156,7 @@ def _copy(files: Files, found: manifest.Manifest, sources: dict[str, str]) -> _C
 def _read_past(
     files: Files, current: manifest.Manifest
 ) -> tuple[dict[int, manifest.Manifest], list[Part]]:
-    """Read the rescue folder's past. A change during the listing would look like a gap."""
+    """Read the restore points and their log twice, as a concurrent change can look like a gap."""
     past = rescue_folder.read_past(files, current)
     if past != rescue_folder.read_past(files, current_manifest(files)):
         raise StorageError(f"{files.describe('')} was compacted while it was read: try again")

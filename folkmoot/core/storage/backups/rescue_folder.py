@@ -6,6 +6,8 @@ links to the files of that snapshot and to the log that follows it:
     S.manifest   is kept for a broken resource. It lists the segments up to the failure.
     S-KEY.past   is kept for a while, to undo a mistake. Its log is in the parts (`past_log.py`).
 
+In this module, "the past" means the restore points of the second kind together with their log.
+
 A manifest is written after its links are durable, and removed before them. A file that no restore
 point needs is removed. Recovery never reads the folder, and releases up to 0.6.0 ignore it.
 """
@@ -55,11 +57,11 @@ class RescueFolder:
         self._parts: list[Part] = []
         self._sizes: dict[str, int] = {}
         self._key: str | None = None
-        """The label of the key that the past is kept under, or None if it is not kept."""
+        """The encryption key label in the names of `.past` files, or None if none are kept."""
         self.fault_bytes = self._measure_faults()
         """The size of the files for broken resources, including those that are still in use."""
         self.past_bytes = 0
-        """The size of the past's files, except those of the current snapshot."""
+        """The size of the files for `.past` restore points, excluding the current snapshot's."""
 
     def keep_faults(self, current: Manifest, indexes: Collection[int], committed: int) -> None:
         """Keep what is needed to replay up to these failures, and nothing for other failures.
@@ -75,7 +77,7 @@ class RescueFolder:
             self._sweep(current)
 
     def keep_past(self, current: Manifest, *, is_wanted: bool) -> None:
-        """Continue the past that is in the folder, or remove it and keep none.
+        """Load and maintain the `.past` restore points, or delete them if not `is_wanted`.
 
         Files that lack the current key are removed, as are those before a gap in the log.
         """
@@ -89,7 +91,8 @@ class RescueFolder:
     def extend_past(self, current: Manifest, index: int, *, has_current_key: bool) -> None:
         """Preserve the log up to `index`. Call this before installing the snapshot at that index.
 
-        `has_current_key` says whether the snapshot and that log do. If not, the past ends here.
+        `has_current_key` says whether the current snapshot and that log use the current encryption
+        key. If not, all `.past` restore points are dropped instead.
         """
         if self._key is None or index == current.compaction.index:
             return
@@ -126,9 +129,10 @@ class RescueFolder:
         self._parts = [part for part in self._parts if part.first_index > oldest]
 
     def _reach_bytes(self, current: Manifest) -> int:
-        """Return the most log that a server which compacts by bytes alone has after its snapshot.
+        """Return how many bytes of log the restore points should cover.
 
-        That threshold does not count the framing of records, which adds up to a half.
+        This is the most log that would follow the snapshot if only size triggered compaction. The
+        size threshold excludes record framing, which adds up to 50%.
         """
         states = (one.files[0].end for one in (current, *self._for_past.values()) if one.files)
         threshold = max([self._config.compaction_log_bytes, *states])
@@ -149,9 +153,9 @@ class RescueFolder:
             self._parts[-len(small) :] = [joined]
 
     def _preserve(self, wanted: Iterable[tuple[str, str, int | None]]) -> None:
-        """Durably link files that no longer change, given their old and new names and their end.
+        """Durably hard-link immutable files, each given as (name, new name, length or None).
 
-        A file is copied instead if it is longer than that, or if the disk has no hard links.
+        A file is copied instead if it exceeds that length, or if the disk has no hard links.
         """
         files = self._files
         present = set(map(link_name, files.list(SUBDIR)))
@@ -170,7 +174,8 @@ class RescueFolder:
         present = set(map(link_name, files.list(SUBDIR)))
         for name in listed_files(manifest):
             if link_name(name) in present and name.startswith(layout.LOG_DIR):
-                files.unlink(link_name(name))  # in a copied directory, it has stopped growing
+                # Copying a directory breaks hard links, so this file may be outdated.
+                files.unlink(link_name(name))
                 present.remove(link_name(name))
             if link_name(name) not in present:
                 files.link(name, link_name(name))
@@ -215,7 +220,7 @@ class RescueFolder:
         return sum(map(self._files.size, self._fault_links().intersection(present)))
 
     def _size(self, name: str) -> int:
-        """Return the size of one of the past's files, which never changes."""
+        """Return the cached size of an immutable file of a `.past` restore point."""
         name = link_name(name)
         if name not in self._sizes:
             self._sizes[name] = self._files.size(name)
@@ -258,7 +263,7 @@ def latest_before(kept: Mapping[int, Manifest], index: int) -> int | None:
 
 
 def replay_manifest(whole: Manifest, last_index: int | None = None) -> Manifest:
-    """Return a manifest of the snapshot and the segments after it, up to the one with an entry."""
+    """Return a manifest of the snapshot and later segments, up to the one with `last_index`."""
     *sealed, last = (
         one
         for one in whole.without_retained_log().segments
@@ -292,7 +297,7 @@ def _fault_name(index: int) -> str:
 
 
 def _read_manifests(files: Files, names: Iterable[str]) -> dict[int, Manifest]:
-    """Return the undamaged ones, by the index of their snapshot."""
+    """Read these manifests, skipping corrupt ones, and key them by snapshot index."""
     found = {}
     for name in map(link_name, names):
         with suppress(StorageCorrupt):

@@ -1,11 +1,8 @@
-"""A member's data directory, made from a backup.
+"""Writes a new member's data directory from a backup.
 
-What it is: the files of the backup's snapshot, its state file written anew with some other records,
-a hard state, a log of one entry, and MANIFEST. What it is not: it decides nothing (`core/
-new_cluster.py` does), and verifies nothing: the backup has been read to the end before.
-
-The directory counts from MANIFEST on, which comes last. The caller builds it under another
-name, and renames it when it is complete.
+The directory gets the backup's snapshot with some state records replaced, a hard state, a log of
+one entry, and finally the manifest, which marks it as complete. The caller supplies the new
+contents as `FirstContent`, and must already have verified the backup.
 """
 
 from __future__ import annotations
@@ -36,15 +33,14 @@ _SYNC_BYTES = 4 << 20
 
 @lazy_attrs.frozen(kw_only=True)
 class FirstContent:
-    """The files of the directory that do not come from the backup."""
+    """The contents of a restored directory that do not come from the backup."""
 
     identity: Identity
-    """Of this member, whose cluster has no id yet: its first members agree on one when they start.
-    """
+    """The new member's identity. It has no cluster ID until the initial members agree on one."""
     epoch: int
     point: LogPoint
     records: Mapping[RecordKey, bytes]
-    """These take the place of the backup's."""
+    """State records that replace those with the same keys in the backup."""
     batch: Batch
     segment_bytes: int
 
@@ -52,10 +48,10 @@ class FirstContent:
 def write_directory(
     files: Files, backup: Backup, content: FirstContent
 ) -> Generator[int, None, None]:
-    """Write all of it into an empty directory; yields how many bytes are written so far."""
+    """Restore a backup into an empty directory, yielding the bytes written so far."""
     identity = content.identity
     owner = identity.directory_id, int(identity.node_id)
-    # Above every number in the backup, so that none comes twice among files that one node made.
+    # Start above all file IDs in the backup, so that (node ID, file ID) stays unique.
     first_id = max(one.entry.file_id for one in backup.table.files) + 1
     entries: list[SnapshotFileEntry] = []
     written = 0
@@ -67,7 +63,7 @@ def write_directory(
     for number in range(1, len(backup.table.files)):
         entry = attrs.evolve(backup.table.files[number].entry, file_id=first_id + number)
         if files.keyring.keys or backup.has_encrypted_files:
-            # The new directory needs its own key and no other.
+            # Re-encode the file, so that the new directory depends only on its own keyring.
             writer = SnapshotFileWriter(files, entry.kind, entry.file_id, entry.first_index, owner)
             for block in backup.blocks(number):
                 writer.append(encode_block(*block))
@@ -100,7 +96,10 @@ def write_directory(
 def _write_state(
     files: Files, backup: Backup, content: FirstContent, file_id: int, owner: tuple[bytes, int]
 ) -> Iterator[tuple[int, SnapshotFileEntry | None]]:
-    """Write the state file anew; yields (bytes so far, None), and at the end what it is."""
+    """Copy the state file, substituting `content.records`.
+
+    Yields (bytes so far, None) after each block, and finally (size, the file's manifest entry).
+    """
     writer = SnapshotFileWriter(files, FileKind.STATE, file_id, 1, owner)
     missing = set(content.records)
     for block in backup.state_records():
@@ -120,7 +119,7 @@ def _replaced(
 
 
 def _copy(files: Files, backup: Backup, number: int, entry: SnapshotFileEntry) -> Iterator[int]:
-    """Copy one file as it is: its header still says who made it. Yields the bytes of each step."""
+    """Copy a file unchanged, including the origin in its header. Yield each chunk's size."""
     name, offset, unsynced = file_name(entry.kind, entry.file_id), 0, 0
     files.create(name)
     for data in backup.read_file(number):
@@ -136,7 +135,7 @@ def _copy(files: Files, backup: Backup, number: int, entry: SnapshotFileEntry) -
 
 
 def _write_log(files: Files, content: FirstContent, owner: tuple[bytes, int]) -> SegmentEntry:
-    """Write the log of one entry; return what MANIFEST says of it."""
+    """Write a segment with the log's single entry, and return its manifest entry."""
     point = content.point
     entry = SegmentEntry(1, point.index + 1)
     segment = Segment(entry, 0, 0, point.term, *owner, content.segment_bytes, files.keyring)

@@ -1,15 +1,12 @@
-"""The lock of a data directory: one process at a time, also where the file LOCK is removed.
+"""Restricts a data directory to one process at a time, even if its LOCK file is deleted.
 
-Two locks, which end with the process however it ends:
+There are two locks, which the operating system releases however the process ends:
+- One is on the directory itself, so deleting a file cannot defeat it.
+- The other is on the LOCK file, which also names the holder. Earlier releases check only this lock,
+  and some file systems (NFS) cannot lock a directory. Neither can Windows, but there an open LOCK
+  file cannot be deleted.
 
-- on the DIRECTORY itself: it cannot be removed and made anew without being another one;
-- on LOCK in it, which says who holds the directory. Earlier releases look at nothing else, and some
-  file systems (NFS) cannot lock a directory. Neither can Windows, where nobody can remove LOCK
-  while it is open.
-
-What it is not: it guards against no process on another machine.
-
-Who drives it: `files.DirectoryFiles`. `check` may be called from any thread.
+The locks do not protect against processes on other hosts. `check` is safe in any thread.
 """
 
 from __future__ import annotations
@@ -29,10 +26,10 @@ from folkmoot.system.ownership import open_inheriting
 
 
 class DirectoryLock:
-    """Held from its making until `close`."""
+    """An exclusive lock on a data directory, held from construction until `close`."""
 
     def __init__(self, root: Path) -> None:
-        """Take it. Raises DirectoryLocked naming who has it, or OSError."""
+        """Acquire the lock. Raises DirectoryLocked, which names the holder, or OSError."""
         self._root = root
         self._process = os.getpid()
         self._mutex = threading.Lock()
@@ -47,10 +44,10 @@ class DirectoryLock:
             raise
 
     def check(self) -> None:
-        """Make sure that the directory is still the one that is locked, and put LOCK back.
+        """Check that the path still leads to the locked directory, and recreate a deleted LOCK.
 
-        Raises StorageError where it was replaced: what is written by name would go into another
-        one; DirectoryLocked where another process has made a LOCK of its own.
+        Raises StorageError if the directory was moved or replaced, because writes by path would go
+        elsewhere. Raises DirectoryLocked if another process has locked a new LOCK file.
         """
         with self._mutex:
             if self._directory is not None and not disk.is_at(self._directory, self._root):
@@ -63,7 +60,7 @@ class DirectoryLock:
                 self._lock_file()
 
     def close(self) -> None:
-        """Give it up."""
+        """Release both locks."""
         self._close_file()
         if self._directory is not None:
             self._unlock(self._directory)
@@ -75,7 +72,8 @@ class DirectoryLock:
                 raise self._held()
 
     def _lock_file(self) -> None:
-        # The system makes a failing disk read-only, and that is when its data is to be saved.
+        # Allow a read-only disk: the system remounts a failing disk that way, and its data must
+        # still be recoverable.
         is_writable = not volumes.is_read_only(self._root)
         if not is_writable and not (self._root / layout.LOCK).exists():
             return
@@ -95,7 +93,11 @@ class DirectoryLock:
             self._file = None
 
     def _unlock(self, handle: int) -> None:
-        """Closing alone leaves it locked while a fork has a copy; and a fork must not unlock."""
+        """Close a descriptor, and unlock it first unless this process is a forked child.
+
+        Closing alone would keep the lock while a child has a copy of the descriptor. Unlocking in a
+        child would release the parent's lock.
+        """
         if os.getpid() == self._process:
             with contextlib.suppress(OSError):
                 locks.unlock(handle)

@@ -1,24 +1,22 @@
-"""The port to the disk: a few synchronous file operations, and the real disk behind them.
+"""The `Files` protocol of synchronous file operations, and its implementation on a real disk.
 
-What it is: the only way in which the storage touches the outside. `DirectoryFiles` is the real one;
-`memory.MemoryFiles` is the same contract in memory, with faults. What it is not: it knows nothing
-of segments, batches or terms, and it never decides what to do about an error.
+Each durable step of the storage code is one call to `Files`. Tests can therefore inject a crash at
+any step, by having `MemoryFiles` cut the power at the nth call, and production code needs no
+failpoints.
 
-Who drives it: `LogStore`. What is done to one file is done by one thread at a time; to different
-ones, by the log's writer and by the housekeeping at once. `read` may be called from any thread.
-
-Because every durable step of the storage is one call here, this seam is also the place for
-failpoints: `MemoryFiles` counts the calls and cuts the power at the n-th. There are no others, and
-the real disk pays nothing for them.
+Only one thread at a time may change a given file, but the log writer and the housekeeper may work
+on different files concurrently. `read` is safe in any thread.
 
 A name is relative to the data directory, with at most one `/`. Files get mode 0600, directories
 0700. Under root, new ones get the owner of the locked directory.
 
-What is assumed of the disk and the file system (and no more than this):
-- after `sync(name)` returned, the bytes written to that file before survive a power cut;
-- after `sync_dir(subdir)` returned, the names created, renamed and unlinked there before do;
-- unsynced writes survive in any subset, in parts, in any order; `rename` is atomic, not durable;
-- writing to a byte range does not damage durable bytes beside it (SQLite's "powersafe overwrite").
+Storage assumes only the following of the disk and file system:
+- Once `sync(name)` returns, all earlier writes to that file survive a power cut.
+- Once `sync_dir(subdir)` returns, so do all earlier creations, renames and deletions in that
+  directory.
+- Unsynced writes may survive in any subset, in part, and in any order. `rename` is atomic, but not
+  durable by itself.
+- A write does not damage durable bytes outside its range (SQLite's "powersafe overwrite").
 """
 
 from __future__ import annotations
@@ -50,32 +48,31 @@ from folkmoot.system.processes import at_fork
 
 _ZEROS = bytes(1 << 20)
 SPARES = 8
-"""Descriptors that a locked directory keeps open, for when the process has run out of them: the log
-begins a new file now and then, and a server that cannot stops.
+"""The number of file descriptors that a locked directory holds in reserve.
+
+They let the log open new files when the process has run out, which would otherwise stop the server.
 """
 
 T = TypeVar("T")
 
 
 class Files(Protocol):
-    """The operations of a disk that the storage needs. Each method raises StorageError
-    (StorageFull).
-    """
+    """The file operations that storage needs. Failures raise StorageError or StorageFull."""
 
     keyring: Keyring
-    """The keys that go with this directory. The formats use them; the port stores what it gets."""
+    """This directory's encryption keys. Callers encrypt, and `Files` stores bytes unchanged."""
 
     def describe(self, name: str) -> str:
-        """Return `name` as an operator would look for it. For messages."""
+        """Return a file's location for use in messages."""
 
     def lock(self) -> None:
-        """Take the directory for life, or raise DirectoryLocked naming who has it."""
+        """Lock the directory until `close`, or raise DirectoryLocked, which names the holder."""
 
     def create(self, name: str, size_bytes: int = 0) -> None:
-        """Make a new file of `size_bytes` zeros that are really allocated. It must not exist."""
+        """Create a file of `size_bytes` zeros, allocated rather than sparse. It must not exist."""
 
     def extend(self, name: str, size_bytes: int) -> None:
-        """Grow a file to `size_bytes` with zeros that are really allocated. Never shrinks it."""
+        """Grow a file to at least `size_bytes` with zeros, allocated rather than sparse."""
 
     def write(self, name: str, offset: int, data: bytes) -> None:
         """Write all of `data`; a short write is continued. Not durable before `sync`."""
@@ -93,7 +90,7 @@ class Files(Protocol):
         """Make the file's bytes durable (fdatasync)."""
 
     def release(self, name: str) -> None:
-        """Give up the handle kept for a file that will not be written any more."""
+        """Close the cached handle of a file that will no longer be written."""
 
     def rename(self, old: str, new: str) -> None:
         """Rename atomically, replacing `new`. Not durable before `sync_dir`."""
@@ -114,14 +111,14 @@ class Files(Protocol):
         """Return how many more bytes the disk has room for. Safe in any thread."""
 
     def close(self) -> None:
-        """Give up every handle and the lock."""
+        """Close all handles and release the lock."""
 
 
 _OWN_NAME = re.compile(f"{layout.DATA_FILE_PATTERN}|{layout.INCOMING_FILE_PATTERN}")
 
 
 def own_names(files: Files, subdir: str) -> list[str]:
-    """List a subdirectory without what others have put there, which is never read or removed."""
+    """List Folkmoot's data files in a subdirectory. Foreign files are never read or deleted."""
     return [name for name in files.list(subdir) if _OWN_NAME.fullmatch(name)]
 
 
@@ -168,16 +165,16 @@ def remove_if_present(files: Files, name: str) -> None:
 
 
 class DirectoryFiles:
-    """A real directory.
+    """`Files` on a real directory.
 
     Invariants:
-    - a handle that was written to stays open until it was synced and released: closing it before
-      could lose the kernel's only report of a failed write-back;
-    - `read` opens a handle of its own, so a reader in another thread never meets a closed one;
-    - the lock is held exactly as long as this object may write, and so are the spares;
-    - nothing is made, renamed or removed in a directory that has taken the place of the locked one;
-    - in a fork it has no handles and does nothing: the directory is the parent's, which could not
-      be started again while a child held the lock.
+    - A handle stays open from a write until it is synced and released. Closing it earlier could
+      lose the kernel's only report of a failed write-back.
+    - `read` opens its own handle, so another thread cannot close it during the read.
+    - The lock and the spare descriptors are held from `lock` until `close`.
+    - If another directory replaces the locked one, no file in it is created, renamed or deleted.
+    - In a forked child, a locked instance closes its handles and refuses file access. If the child
+      kept the lock, the parent could not be restarted.
     """
 
     @staticmethod
@@ -186,15 +183,15 @@ class DirectoryFiles:
         return disk.write_at(handle, data, offset)
 
     def __init__(self, root: str | os.PathLike[str], keyring: Keyring = NO_KEYS) -> None:
-        """Make the directory (and its parents) where it is missing. Nothing is locked yet."""
+        """Create the directory and its parents if they are missing. This does not lock it."""
         self.keyring = keyring
         self._root = Path(root).absolute()  # the program may change its working directory
         self._process = 0
-        """Which has locked it."""
+        """The ID of the process that locked the directory."""
         self._is_fork = False
         self._handles: dict[str, int] = {}
         self._spares: deque[int] = deque()
-        """Open descriptors that give way where there are no others."""
+        """Reserve descriptors, which are closed when the process has none left to open a file."""
         self._lock: DirectoryLock | None = None
         try:
             if not self.root.is_dir():
@@ -214,7 +211,7 @@ class DirectoryFiles:
         return self._root
 
     def forked(self) -> None:
-        """Take note that this is the child of a fork, and let go of everything."""
+        """In a forked child, close the inherited handles of a locked directory and disable it."""
         if self._lock is not None:
             for handle in (*self._handles.values(), *self._spares):
                 os.close(handle)
@@ -229,10 +226,11 @@ class DirectoryFiles:
         return str(self.root / name)
 
     def lock(self) -> None:
-        """Take the directory: see `DirectoryLock`."""
+        """Lock the directory with a `DirectoryLock`."""
         assert self._lock is None, f"{self.root} is already locked by this object"
-        # An empty directory was made for us. One that is another user's, a volume say, keeps its
-        # mode: what is made in it is private all the same.
+        # Assume that an empty directory was created for Folkmoot, and make it private. If another
+        # user owns it, as with a mounted volume, it keeps its mode, but new files are still
+        # private.
         with contextlib.suppress(OSError):
             if not os.listdir(self.root):
                 make_private(self.root)
@@ -245,7 +243,7 @@ class DirectoryFiles:
         warn_if_doubtful(str(self.root))
 
     def create(self, name: str, size_bytes: int = 0) -> None:
-        """Make a new file; its directory too where it is missing, durably."""
+        """Create a file. If its directory is missing, create that durably first."""
         path = self.root / name
         assert name not in self._handles, f"{name} is already open"
         self._check_lock()
@@ -258,7 +256,7 @@ class DirectoryFiles:
         self.extend(name, size_bytes)
 
     def extend(self, name: str, size_bytes: int) -> None:
-        """Write zeros. (An allocation without writing them would make each later sync dearer.)"""
+        """Grow a file by writing zeros. Merely allocating the space would slow down later syncs."""
         offset = self.size(name)
         while offset < size_bytes:
             zeros = _ZEROS[: size_bytes - offset]
@@ -280,7 +278,7 @@ class DirectoryFiles:
             raise self._failed(what, error) from error
 
     def read(self, name: str, offset: int = 0, size_bytes: int | None = None) -> bytes:
-        """Read through a handle of its own. Safe in any thread."""
+        """Read through a separate handle. Safe in any thread."""
         path = self.root / name
         try:
             handle = self._open(path, os.O_RDONLY)
@@ -311,7 +309,7 @@ class DirectoryFiles:
             raise self._failed(f"cannot look at {path}", error) from error
 
     def truncate(self, name: str, size_bytes: int) -> None:
-        """Cut the file."""
+        """Shorten a file to at most `size_bytes`."""
         if self.size(name) <= size_bytes:
             return
         try:
@@ -320,7 +318,7 @@ class DirectoryFiles:
             raise self._failed(f"cannot cut {self.root / name} to {size_bytes}", error) from error
 
     def sync(self, name: str) -> None:
-        """Make it durable. An error is final: the kernel may have dropped the bytes."""
+        """Sync a file. Never retry after an error: the kernel may have dropped the data."""
         try:
             disk.sync_data(self._handle(name))
         except OSError as error:
@@ -336,7 +334,7 @@ class DirectoryFiles:
                 raise self._failed(f"cannot close {self.root / name}", error) from error
 
     def rename(self, old: str, new: str) -> None:
-        """Rename, into a directory that is made where it is missing. Kept handles are closed."""
+        """Rename a file, closing cached handles and creating the target directory if needed."""
         self._check_lock()
         self.release(old)
         self.release(new)
@@ -382,15 +380,16 @@ class DirectoryFiles:
             raise self._failed(f"cannot list {path}", error) from error
 
     def free_bytes(self) -> int:
-        """Return what the file system leaves to this user; a quota may leave less."""
-        self._check_lock()  # a server asks about once a second
+        """Return the free space available to this user. A quota may allow less."""
+        # A server calls this about once a second, so the lock is checked regularly.
+        self._check_lock()
         try:
             return shutil.disk_usage(self.root).free
         except OSError as error:
             raise self._failed(f"cannot ask how much is free at {self.root}", error) from error
 
     def close(self) -> None:
-        """Close everything; the lock goes last."""
+        """Close all files, and then release the lock."""
         for name in list(self._handles):
             self.release(name)
         if self._lock is not None:
@@ -428,7 +427,7 @@ class DirectoryFiles:
                 raise self._failed(f"cannot look after the lock of {self.root}", error) from error
 
     def _make_directory(self, path: Path) -> None:
-        """Make a directory where it is missing; its own name is durable then."""
+        """Durably create a subdirectory if it is missing."""
         if not path.is_dir():
             path.mkdir(mode=0o700, exist_ok=True)
             if self._lock is not None:
@@ -445,7 +444,8 @@ class DirectoryFiles:
             self._keep_spares()
 
     def _open(self, path: Path, flags: int) -> int:
-        if self._lock is None:  # not a data directory: a backup, for example, stays its creator's
+        # Outside a data directory, a file such as a backup belongs to its creator.
+        if self._lock is None:
             return self._spared(lambda: disk.open_file(path, flags))
         return self._spared(lambda: open_inheriting(path, flags))
 
@@ -455,7 +455,7 @@ class DirectoryFiles:
             self._keep_spares()
 
     def _spared(self, act: Callable[[], T]) -> T:
-        """Do what opens a file: where the process has no descriptor left, with a spare one."""
+        """Call `act`. If the process is out of descriptors, close a spare one and retry."""
         while True:
             try:
                 return act()
@@ -469,7 +469,7 @@ class DirectoryFiles:
                 os.close(spare)
 
     def _keep_spares(self) -> None:
-        """Open spare descriptors, as far as there are any."""
+        """Refill the reserve of descriptors as far as possible."""
         with contextlib.suppress(OSError):
             while self._lock is not None and len(self._spares) < SPARES:
                 if (spare := disk.open_directory(self.root)) is None:

@@ -1,22 +1,17 @@
-"""A disk in memory: the same contract as a directory, with faults.
+"""An in-memory implementation of `Files`, with fault injection.
 
-What it is: the storage of a member without a data directory, and the faulty disk of tests and of
-the simulator: the real segment code runs on it. What it is not: it never sleeps and draws no
-randomness of its own.
+It stores the data of a member that has no directory, and lets tests and the simulator run the real
+storage code on a faulty disk. It never sleeps, and takes all randomness from its caller.
 
-Who drives it: `LogStore`, like any other `Files`; and simulations, through `crash` and the
-faults.
+A simulated power cut follows this model (see ALICE, OSDI '14, on how real file systems behave):
+- Synced bytes survive. Each unsynced write survives or is lost independently, regardless of order.
+  It may also survive in part, as any prefix or any subset of its 512-byte blocks.
+- Synced names survive. Each unsynced create, rename or unlink survives or is lost independently. A
+  rename is atomic.
+- After a failed sync, the unwritten data is still readable but counts as clean. Later syncs succeed
+  and skip it until it is rewritten, as on Linux (bug F2).
 
-What a power cut does here (ALICE, OSDI'14, says which file systems do worse than one thinks):
-- synced bytes stay. Each unsynced write survives or is lost on its own, whatever its order; one
-  that survives may do so in part: any prefix, to the byte, or any subset of its 512-byte blocks;
-- synced names stay. Each unsynced create, rename or unlink survives or is lost on its own. A rename
-  is atomic: both its names change or neither;
-- after a failed sync what it should have made durable is still seen, and taken for clean: later
-  syncs succeed and skip it, until it is written again. Linux does that (bugs F2).
-
-Memory is taken for what was written, not for what was preallocated; nothing is copied but what a
-write replaces, until it is synced.
+Preallocated space uses no memory. The bytes that a write replaces are kept until the next sync.
 """
 
 from __future__ import annotations
@@ -32,11 +27,11 @@ from folkmoot.core.storage.keyring import NO_KEYS, Keyring
 
 _BLOCK_BYTES = 512
 UNLIMITED_BYTES = 1 << 62
-"""What is free on a disk in memory without a capacity."""
+"""The free space that is reported if no capacity is set."""
 
 
 class PowerCut(Exception):
-    """The power went instead of this operation. Nothing works until `MemoryFiles.crash`."""
+    """A simulated power cut prevented this operation. Call `MemoryFiles.crash` to restart."""
 
 
 @lazy_attrs.define
@@ -46,7 +41,7 @@ class _Change:
     offset: int
     before: bytes
     after: bytes | None
-    """None: the file was cut at `offset`."""
+    """The bytes written, or None if the file was truncated at `offset`."""
     length_before: int
     size_before: int
     size_after: int
@@ -60,7 +55,7 @@ class _Inode:
     size_bytes: int = 0
     pending: list[_Change] = attrs.field(factory=list)
     beneath: _Inode | None = None
-    """What is really on the disk, once a sync has failed."""
+    """The contents of the simulated disk, once a failed sync has made them differ from `data`."""
 
     def put(self, offset: int, data: bytes) -> None:
         if offset > len(self.data):
@@ -93,7 +88,7 @@ class _Inode:
         self.pending.clear()
 
     def fail_sync(self) -> None:
-        """Forget, as a kernel does, that what waits was never written."""
+        """Mark pending changes as clean without making them durable, as Linux does on failure."""
         waiting = self.undo_all()
         if self.beneath is None:
             self.beneath = _Inode(bytearray(self.data), self.size_bytes)
@@ -101,7 +96,7 @@ class _Inode:
             self.redo(change, [(0, len(change.after or b""))])
 
     def lose(self, rng: random.Random, survive: float) -> None:
-        """Come to what is on the disk, with what survives of the rest."""
+        """Simulate a power cut: keep the durable data and a random part of the pending changes."""
         waiting = self.undo_all()
         if self.beneath is not None:
             self.data, self.size_bytes = self.beneath.data, self.beneath.size_bytes
@@ -110,7 +105,7 @@ class _Inode:
             self.redo(change, _surviving_parts(rng, survive, len(change.after or b"")))
 
     def undo_all(self) -> list[_Change]:
-        """Go back to what is durable; return what was undone, oldest first."""
+        """Undo the pending changes, and return them, oldest first."""
         for change in reversed(self.pending):
             if change.after is None:
                 self.data.extend(change.before)
@@ -136,15 +131,16 @@ class _Inode:
 
 
 _Names = list[tuple[str, _Inode | None]]
-"""What becomes of some names, together: a file, or nothing."""
+"""One atomic directory change. Each name is bound to a file, or removed if paired with None."""
 
 
 class MemoryFiles:
-    """Files in memory. What was closed can be opened again: the files are still there.
+    """Files in memory. They persist after `close`, so the store can be reopened.
 
     Invariants:
-    - `_durable` names the files that a power cut leaves; `_name_changes` leads from it to `_names`;
-    - a file's durable bytes are its bytes with `pending` undone, newest first.
+    - `_durable` holds the synced names. Applying `_name_changes` to it gives `_names`.
+    - Undoing a file's `pending` changes, newest first, gives its durable bytes, unless a sync has
+      failed.
     """
 
     def __init__(
@@ -160,18 +156,18 @@ class MemoryFiles:
         self._off = False
         self._failures: dict[str, tuple[int, StorageError]] = {}
         self.operations = 0
-        """Calls so far that change something or make it durable: these are the failpoints."""
+        """The number of changes and syncs so far. Each is a possible crash point."""
         self.cut_power_at: int | None = None
         """PowerCut is raised instead of the operation with this number (the first is 1)."""
         self.capacity_bytes: int | None = None
-        """StorageFull is raised by a write beyond this many bytes in all files together."""
+        """The limit on the total size of all files. Exceeding it raises StorageFull."""
 
     def describe(self, name: str) -> str:
-        """Return the name, marked as one in memory."""
+        """Return the name with the prefix `memory:`."""
         return f"memory:{name}"
 
     def lock(self) -> None:
-        """Take the disk until `close` or `crash`."""
+        """Lock the files until `close`, `kill` or `crash`."""
         if self._locked:
             raise DirectoryLocked("this disk in memory is held by another log of this process")
         self._locked = True
@@ -224,7 +220,7 @@ class MemoryFiles:
         return self._find(name).size_bytes
 
     def truncate(self, name: str, size_bytes: int) -> None:
-        """Cut the file."""
+        """Shorten a file to at most `size_bytes`."""
         self._step("truncate", name)
         inode = self._find(name)
         if size_bytes < inode.size_bytes:
@@ -262,7 +258,8 @@ class MemoryFiles:
     def sync_dir(self, subdir: str = "") -> None:
         """Make the directory's names durable."""
         self._step("sync_dir", subdir)
-        # In place: another thread may be making files in another directory.
+        # Update the list in place, because another thread may be creating files in another
+        # directory.
         for change in [one for one in list(self._name_changes) if one[0] == subdir]:
             _apply(self._durable, change[1])
             self._name_changes.remove(change)
@@ -270,35 +267,35 @@ class MemoryFiles:
     def list(self, subdir: str = "") -> list[str]:
         """Return the names in a directory, sorted."""
         snapshot = f"{subdir}/" if subdir else ""
-        # A copy at once: another thread may be making files.
+        # Copy the names atomically, because another thread may be creating files.
         names = list(self._names)
         inside = (name[len(snapshot) :] for name in names if name.startswith(snapshot))
         return sorted(name for name in inside if "/" not in name)
 
     def free_bytes(self) -> int:
-        """Return what the capacity leaves."""
+        """Return the unused capacity."""
         if self.capacity_bytes is None:
             return UNLIMITED_BYTES
         return max(0, self.capacity_bytes - self._used_bytes())
 
     def close(self) -> None:
-        """Give the lock up."""
+        """Release the lock."""
         self._locked = False
 
     def kill(self) -> None:
-        """End the process that has it open, wherever it is; the machine lives on.
+        """Simulate a crash of the process, but not of its host.
 
-        What was written is still seen and still not durable: a power cut may come later.
+        Unsynced writes remain readable, and a later power cut can still lose them.
         """
         self._locked = self._off = False
         self._failures.clear()
         self.cut_power_at = None
 
     def crash(self, rng: random.Random, survive: float | None = None) -> None:
-        """Cut the power: lose what is not durable, then be ready to be opened again.
+        """Simulate a power cut and a reboot, after which the files can be opened again.
 
-        `survive` is the probability with which each unsynced change survives: 0 loses all, 1
-        none; None draws 0, 1 or something between.
+        Each unsynced change survives with probability `survive`. If that is None, it is chosen at
+        random, with extra weight on 0 and 1.
         """
         if survive is None:
             survive = rng.choice((0.0, rng.random(), rng.random(), 1.0))
@@ -320,7 +317,7 @@ class MemoryFiles:
         self._failures[operation] = (nth, error or default)
 
     def flip_bit(self, name: str, offset: int, bit: int = 0) -> None:
-        """Damage a byte for good, as rot does."""
+        """Flip one stored bit, to simulate disk corruption."""
         inode = self._find(name)
         byte = self.read(name, offset, 1)[0] ^ (1 << bit)
         size = inode.size_bytes
@@ -328,7 +325,7 @@ class MemoryFiles:
         assert inode.size_bytes == size, f"offset {offset} of {size}"
 
     def contents(self) -> dict[str, bytes]:
-        """Return a copy of every file as the program sees it; `MemoryFiles` takes it."""
+        """Return a copy of all current file contents, in the form that the constructor takes."""
         return {name: self.read(name) for name in self._names}
 
     def _find(self, name: str) -> _Inode:
@@ -350,11 +347,11 @@ class MemoryFiles:
                 raise StorageFull(f"the disk in memory is full: {full}")
 
     def _used_bytes(self) -> int:
-        # A copy at once, as in `list`.
+        # `set` copies the values atomically, and counts hard links only once.
         return sum(inode.size_bytes for inode in set(self._names.values()))
 
     def _step(self, operation: str, name: str) -> None:
-        """Count a failpoint, and fail where that was asked for."""
+        """Count an operation, and raise any failure that was scheduled for it."""
         self.operations += 1
         if self._off or self.operations == self.cut_power_at:
             self._off = True

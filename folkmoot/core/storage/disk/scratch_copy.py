@@ -1,12 +1,11 @@
-"""A data directory that can be worked on without changing it: what is written goes elsewhere.
+"""A copy-on-write view of a data directory, for offline commands that must not change it.
 
-What it is: the port of `files.py` over two others. What is there already is read from the one
-BENEATH; what is made, changed or removed is so only ABOVE, where a file is copied to when it is
-first written to. What it is not: durable. Nothing above is ever synced: it is a scratch copy, and
-goes when the work is done.
+Existing files are read from the original directory, `beneath`. All changes go to a scratch
+directory, `above`, into which a file is copied on its first write. The scratch directory is
+temporary, so it is never synced.
 
-Who drives it: a `LogStore`, for commands that need the state of a member that is stopped. The lock
-is the one of the directory beneath, so no server starts in it meanwhile. One thread at a time.
+Locking the view locks the original, so that no server can start in it. Use it from one thread at a
+time.
 """
 
 from __future__ import annotations
@@ -15,29 +14,29 @@ from folkmoot.core.storage.disk.files import Files
 
 
 class OverlayFiles:
-    """The files beneath, as they would be with the changes above.
+    """`Files` that overlays a scratch directory on an original one.
 
-    - Beneath, nothing is written but LOCK.
+    - No file in the original directory is written, except LOCK.
     """
 
     def __init__(self, beneath: Files, above: Files) -> None:
-        """`above` is an empty directory, and this object's alone."""
+        """`above` must be an empty directory that nothing else uses."""
         self.keyring = beneath.keyring
         self._beneath = beneath
         self._above = above
         self._changed: dict[str, bool] = {}
-        """Names that were made, changed or removed, and whether they are there now."""
+        """For each file that was created, changed or removed, whether it now exists."""
 
     def describe(self, name: str) -> str:
-        """Return the path of the file as it is read now."""
+        """Return the file's path in the directory that currently provides it."""
         return self._of(name).describe(name)
 
     def lock(self) -> None:
-        """Take the directory beneath."""
+        """Lock the original directory."""
         self._beneath.lock()
 
     def create(self, name: str, size_bytes: int = 0) -> None:
-        """Make a new file above."""
+        """Create a file in the scratch directory."""
         self._above.create(name, size_bytes)
         self._changed[name] = True
 
@@ -53,7 +52,7 @@ class OverlayFiles:
         self._above.write(name, offset, data)
 
     def read(self, name: str, offset: int = 0, size_bytes: int | None = None) -> bytes:
-        """Read from where the file is."""
+        """Read the scratch copy if the file has changed, and otherwise the original."""
         return self._of(name).read(name, offset, size_bytes)
 
     def size(self, name: str) -> int:
@@ -61,23 +60,23 @@ class OverlayFiles:
         return self._of(name).size(name)
 
     def truncate(self, name: str, size_bytes: int) -> None:
-        """Cut a file."""
+        """Shorten a file to at most `size_bytes`."""
         if self.size(name) > size_bytes:
             self._copy(name)
             self._above.truncate(name, size_bytes)
 
     def sync(self, name: str) -> None:
-        """Do nothing: what is above is not to survive."""
+        """Do nothing, because scratch files need not be durable."""
 
     def sync_dir(self, subdir: str = "") -> None:
         """Do nothing."""
 
     def release(self, name: str) -> None:
-        """Give up the handle."""
+        """Close the file's cached handle."""
         self._of(name).release(name)
 
     def rename(self, old: str, new: str) -> None:
-        """Rename a file above; what was beneath under its new name is replaced."""
+        """Rename a file's scratch copy, hiding any originals under either name."""
         self._copy(old)
         self._above.rename(old, new)
         self._changed |= {old: False, new: True}
@@ -89,7 +88,7 @@ class OverlayFiles:
         self._changed[new] = True
 
     def unlink(self, name: str) -> None:
-        """Remove a file above, and hide it beneath."""
+        """Delete a file's scratch copy, and hide its original."""
         if self._changed.get(name):
             self._above.unlink(name)
         self._changed[name] = False
@@ -101,11 +100,11 @@ class OverlayFiles:
         return sorted(name for name in found if self._changed.get(start + name, True))
 
     def free_bytes(self) -> int:
-        """Return how many more bytes there is room for above."""
+        """Return the free space in the scratch directory."""
         return self._above.free_bytes()
 
     def close(self) -> None:
-        """Give up every handle and the lock."""
+        """Close all handles and release the lock."""
         try:
             self._above.close()
         finally:
@@ -115,7 +114,10 @@ class OverlayFiles:
         return self._above if name in self._changed else self._beneath
 
     def _copy(self, name: str) -> None:
-        """Have a file above, so that it can be written to. The largest is the active segment."""
+        """Copy a file to the scratch directory before its first change.
+
+        It is read whole, because the largest file that changes is the active segment.
+        """
         if name not in self._changed:
             data = self._beneath.read(name)
             self.create(name)

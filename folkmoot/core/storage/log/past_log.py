@@ -35,14 +35,14 @@ class Part(NamedTuple):
 
 
 def key_label(key_id: str) -> str:
-    """Return how a file's name states its key. Plaintext is eight zeros."""
+    """Return the short form of a key ID for file names, or eight zeros if there is no key."""
     return key_id[:8] or "0" * 8
 
 
 def parts_up_to(names: Iterable[str], index: int) -> list[Part]:
-    """Return the longest run of parts without a gap that ends with an entry, oldest first.
+    """Return the longest contiguous run of parts that ends at `index`, oldest first.
 
-    After an interrupted concatenation, the result of it is used instead of its sources.
+    If a crash left both a concatenated part and its sources, the concatenated part is used.
     """
     matches = filter(None, map(_NAME.fullmatch, names))
     parts = sorted((Part(int(one[1]), int(one[2]), one[3]) for one in matches), reverse=True)

@@ -1,8 +1,4 @@
-"""Segments and records: how batches lie in a file.
-
-What it is: the format of one segment file, and `Segment`, which stands for one: its place in the
-log, its index of positions, and the batches staged for the next write. What it is not: it does not
-decide when to sync, to seal or to cut (`LogStore`), nor what a bad record means (`recovery`).
+"""The format of a log segment, and `Segment`, which represents one such file in memory.
 
     log/0000000007.seg
 
@@ -14,31 +10,31 @@ decide when to sync, to seal or to cut (`LogStore`), nor what a bad record means
     record   tag u32 | size_bytes u32 | previous u32 | durable u64 | check u32 | batch (size_bytes)
     mark     a record without a batch (size_bytes 0)
 
-- `tag` is the header's checksum, so it depends on the segment's id, first index, predecessor,
-  cluster and node. It is never 0. Zero-filled blocks and blocks of another or earlier file do not
-  carry it.
-- `previous` is the `check` of the record before (the tag for the first): the chain.
-  `previous_chain` in the header is where the segment before ended, so the chain runs through the
-  whole log.
-- `durable` is the highest index that was known durable here when the record was written. It is
-  always below the record's own first index. It is what tells a torn tail from corruption (bugs F1).
-- `check` is the crc32 of the four fields before it and of the batch's first 8 bytes, which are the
-  batch's own size and crc32. The batch's other bytes are covered by that crc32. This is as strong
-  as a crc32 over everything: each byte on the disk is covered by exactly one crc32 that is verified
-  whenever the record is read, a damaged batch that kept its crc fails the inner one, a damaged or
-  foreign inner crc fails the outer one, and either lets a random error pass with probability 2^-32.
-  The chain covers the batch's bytes through that crc. It saves a second pass over every batch.
-- A MARK stands where the next record will go, and the next record overwrites it. It says that
-  everything before it is durable, when nothing follows that could say so: after a clean close and
-  when idle.
-- The header is durable before the first record is written, so a segment that is listed in the
-  manifest has a valid header.
-- Bytes of a record are never overwritten with others. What is cut off (`LogStore` truncation) is
-  left behind in a sealed segment beyond its end, and appending goes on in a new one.
-- An ENCRYPTED segment has version 2, a stamp behind `node_id`, and an envelope in place of each
-  batch (`cipher`). It is never appended to after it was opened again.
+The fields before a record's batch are called its frame:
+- `tag` is the header's checksum, so it depends on the segment's ID, first index, predecessor,
+  directory and node. It is never 0. This distinguishes records from zero-filled blocks and from
+  blocks of other files.
+- `previous` is the `check` of the preceding record, or the tag for the first record. The checksums
+  thus form a chain. The header's `previous_chain` is the last `check` of the preceding segment, so
+  the chain covers the whole log.
+- `durable` is the highest index that was known to be durable when the record was written. It is
+  always below the record's first index. Recovery uses it to distinguish a torn tail from corruption
+  (bug F1).
+- `check` is the CRC-32 of the other four fields and of the batch's first 8 bytes, which hold the
+  batch's own size and CRC-32. This avoids a second pass over the batch, and is as strong as one
+  checksum of everything: every read verifies both checksums, each byte is covered by one of them,
+  and either misses a random error with probability 2^-32.
 
-Who drives it: `LogStore` and recovery.
+The last batch has no later record to show that it was synced. A mark serves that purpose. It is
+written after a sync, when the log is idle or closing, and the next record overwrites it.
+
+The header is durable before the manifest lists the segment and before any record is written.
+Records are never overwritten with other records: truncating the log seals the segment at the
+truncation point, and appending continues in a new segment.
+
+An encrypted segment has version 2, a stamp (key ID and salt) after `node_id`, and an envelope in
+place of each batch (see `cipher.py`). Once reopened, it is never appended to under the same salt,
+because that could reuse a nonce.
 """
 
 from __future__ import annotations
@@ -61,7 +57,7 @@ from folkmoot.core.storage.metadata.manifest import SegmentEntry
 SUBDIR = layout.LOG_DIR
 HEADER_BYTES = 512
 SHORT_BYTES = 1 << 20
-"""The least that is allocated for a segment that will probably be sealed early."""
+"""The minimum preallocation for a segment that will probably be sealed before it is full."""
 _MAGIC = b"FMSEGMNT"
 _VERSION = 1
 _ENCRYPTED_VERSION = 2
@@ -73,18 +69,18 @@ _INNER_BYTES = 8  # the batch's size and crc32
 
 
 def segment_name(segment_id: int) -> str:
-    """Return the file's name."""
+    """Return a segment's path within the data directory."""
     return f"{SUBDIR}/{segment_id:010d}.seg"
 
 
 def first_index_of(files: Files, name: str) -> int:
-    """Return the first index that a segment's header claims, unverified; 0 where there is none."""
+    """Return the unverified first index in a segment's header, or 0 if the file is too short."""
     head = files.read(name, 0, _HEADER.size)
     return int(_HEADER.unpack(head)[4]) if len(head) == _HEADER.size else 0
 
 
 def corrupt(where: str, offset: int, why: str) -> StorageCorrupt:
-    """Name the file, the offset, what is wrong there, and what to do."""
+    """Build the error for corruption at `offset` of the file `where`, including the remedy."""
     return StorageCorrupt(
         f"{where} at offset {offset}: {why}; durable bytes are damaged, nothing was cut: "
         "rebuild this member from the others, or restore a backup"
@@ -92,16 +88,16 @@ def corrupt(where: str, offset: int, why: str) -> StorageCorrupt:
 
 
 def encode_record(tag: int, previous: int, durable: int, data: bytes) -> tuple[bytes, int]:
-    """Return what stands before a batch's bytes, and its check, which is the chain's new value."""
+    """Return the frame for a batch, and its checksum, which the next record must chain to."""
     head = _RECORD.pack(tag, len(data), previous, durable)
     check = zlib.crc32(head + data[:_INNER_BYTES])
     return head + _CHECK.pack(check), check
 
 
 def decode_record(data: bytes, offset: int, tag: int) -> tuple[int, int, int, int] | str:
-    """Verify what stands before a batch at `offset`: (size_bytes, previous, durable, check).
+    """Verify the frame at `offset`, and return (size_bytes, previous, durable, check).
 
-    Returns instead, as a string, why it does not verify. The batch itself is not looked at.
+    If the frame is invalid, return the reason as a string. The batch itself is not verified.
     """
     if len(data) - offset < RECORD_BYTES:
         return f"{len(data) - offset} bytes are left, a record's frame has {RECORD_BYTES}"
@@ -118,7 +114,7 @@ def decode_record(data: bytes, offset: int, tag: int) -> tuple[int, int, int, in
 
 
 def goes_beyond(data: bytes, tag: int) -> bool:
-    """Say whether `data` begins with a record, and ends before that does."""
+    """Whether the record at the start of `data` extends past the end of `data`."""
     if len(data) < RECORD_BYTES:
         return True
     found, size_bytes, *_ = _RECORD.unpack_from(data)
@@ -129,23 +125,23 @@ def goes_beyond(data: bytes, tag: int) -> bool:
 
 
 class Segment:
-    """One segment file of the log.
+    """One segment file: its position in the log, its batch offsets, and any unwritten batches.
 
     Invariants:
-    - `firsts` and `offsets` have one item per batch, both strictly rising; they are derived data,
-      rebuilt from the file whenever it is opened (bugs F7);
-    - `end` is where the next record goes: all bytes in [512, end) are verified records;
-    - `chain`, `last_index`, `last_term` belong to the last record before `end`;
-    - published in this order, `offsets`, `end`, `firsts`, so that a reader in another thread which
-      takes the length of `firsts` first finds everything up to there written;
-    - nothing is staged while the segment is sealed, cut or read back by its writer.
+    - `firsts` and `offsets` hold each batch's first index and file offset, and strictly increase.
+      They are not stored, but rebuilt from the records whenever the file is opened (bug F7).
+    - All bytes in [512, `end`) are valid records. Staged records will be written at `end`.
+    - `chain`, `last_index` and `last_term` describe the last record, which may still be staged.
+    - The writer updates `offsets`, then `end`, then `firsts`. A reader in another thread takes the
+      length of `firsts` first, so every batch that it counts has been written.
+    - No batch is staged when the writer seals, truncates or reads the segment.
     """
 
     def __init__(
         self, entry: SegmentEntry, previous_id: int, previous_chain: int, last_term: int,
         directory_id: bytes, node_id: int, capacity: int, keys: Keyring | Cipher,
     ) -> None:  # fmt: skip
-        """`keys` is the keyring for a new segment, and the cipher of one that exists."""
+        """Pass a keyring as `keys` for a new segment, or the file's cipher for an existing one."""
         key_id = keys.current_id if isinstance(keys, Keyring) else keys.key_id
         fields = _HEADER.pack(
             _MAGIC, _ENCRYPTED_VERSION if key_id else _VERSION, HEADER_BYTES,
@@ -153,7 +149,7 @@ class Segment:
         )  # fmt: skip
         self.cipher = keys.new_cipher(fields) if isinstance(keys, Keyring) else keys
         self.overhead_bytes = RECORD_BYTES + self.cipher.overhead_bytes
-        """What a record takes beside its batch."""
+        """The size of a record in addition to its batch."""
         body = (fields + self.cipher.stamp).ljust(HEADER_BYTES - _CHECK.size, b"\0")
         crc = zlib.crc32(body)
         self.header = body + _CHECK.pack(crc)
@@ -162,10 +158,10 @@ class Segment:
         self.first_index = entry.first_index
         self.owner = directory_id, node_id
         self.link = previous_id, previous_chain
-        """Which segment it followed when it was started, and where that one's chain stood."""
+        """The ID and final checksum of the segment that preceded this one at its creation."""
         self.tag = crc or 1
         self.capacity = capacity
-        """Bytes that the file has room for, including the header."""
+        """The preallocated size of the file in bytes, including the header."""
         self.firsts = array("Q")
         self.offsets = array("Q")
         self.end = HEADER_BYTES
@@ -175,9 +171,9 @@ class Segment:
         self.last_log_time = 0
         """Log time of the last batch; not known while the segment is empty."""
         self.marked = False
-        """Whether a mark stands at `end`, or there is no room for one."""
+        """Whether a durability mark was written at `end`, or was skipped for lack of space."""
         self.known_durable_index = 0
-        """The highest index that a record read by recovery says was durable."""
+        """The highest `durable` field that recovery found in this segment's records."""
         self._parts: list[bytes] = []
         self._staged_firsts: list[int] = []
         self._staged_offsets: list[int] = []
@@ -186,7 +182,7 @@ class Segment:
 
     @classmethod
     def load(cls, files: Files, entry: SegmentEntry, last_term: int, capacity: int) -> Segment:
-        """Read the header; the index is still empty. Raises StorageCorrupt, KeyMissing."""
+        """Read a segment's header, but not its records. Raises StorageCorrupt or KeyMissing."""
         name = segment_name(entry.segment_id)
         data = files.read(name, 0, HEADER_BYTES)
         found = cls.decode(data, files.describe(name), files.keyring, entry)
@@ -229,11 +225,11 @@ class Segment:
 
     @property
     def point(self) -> LogPoint:
-        """The last entry's place in the log."""
+        """The index, term and log time of the last entry."""
         return LogPoint(self.last_index, self.last_term, self.last_log_time)
 
     def entry(self, *, sealed: bool) -> SegmentEntry:
-        """Return what the manifest says of it."""
+        """Return this segment's entry for the manifest."""
         if not sealed:
             return SegmentEntry(self.segment_id, self.first_index)
         return SegmentEntry(
@@ -241,7 +237,7 @@ class Segment:
         )
 
     def stage(self, batch: Batch, durable: int) -> None:
-        """Put a batch behind the last one, for the next `flush`."""
+        """Append a batch in memory, for the next `flush` to write."""
         assert durable < batch.first_index, f"durable {durable} at batch {batch.first_index}"
         data = batch.data
         if self.cipher is not PLAIN:  # saves a call in the hot path
@@ -257,7 +253,7 @@ class Segment:
         assert self.staged_end <= self.capacity, f"{self.staged_end} of {self.capacity} bytes"
 
     def flush(self, files: Files) -> int:
-        """Write what is staged, in one write, and publish it to readers. Returns the bytes."""
+        """Write all staged batches at once, publish them to readers, and return the byte count."""
         if not self._parts:
             return 0
         data = b"".join(self._parts)
@@ -273,7 +269,7 @@ class Segment:
         return len(data)
 
     def mark(self, files: Files) -> None:
-        """Write a mark that everything before is durable, if there is room. It may get lost."""
+        """Write a mark that all earlier records are durable, if it fits. It is not synced."""
         assert not self._parts, f"{len(self._parts)} parts are staged"
         if self.end + RECORD_BYTES <= self.capacity:
             frame, _ = encode_record(self.tag, self.chain, self.last_index, b"")
@@ -281,7 +277,7 @@ class Segment:
         self.marked = True
 
     def place(self, batch: Batch, offset: int, check: int) -> None:
-        """Take a batch that recovery has read and verified at `offset` into the index."""
+        """Add a batch that recovery has verified at `offset` to the in-memory index."""
         assert offset == self.end == self.staged_end, f"{offset} {self.end} {self.staged_end}"
         self.offsets.append(offset)
         self.end = self.staged_end = offset + self.overhead_bytes + len(batch.data)
@@ -292,7 +288,7 @@ class Segment:
         self.last_log_time = batch.log_time
 
     def cut_after(self, files: Files, index: int) -> Segment:
-        """Return this segment as it is when it ends with `index`, the end of an earlier batch."""
+        """Return a copy that ends at `index`, which must end a batch other than the last."""
         assert not self._parts, f"{len(self._parts)} parts are staged"
         count = bisect_right(self.firsts, index)
         assert 0 < count < len(self.firsts), f"cut after {index}, {self.entry(sealed=True)}"
@@ -313,9 +309,10 @@ class Segment:
         return cut
 
     def span(self, first_index: int, bytes_max: int) -> tuple[int, int]:
-        """Return the offsets from the batch with `first_index` to about `bytes_max` further.
+        """Return a byte range of whole batches, starting with the one that holds `first_index`.
 
-        At least one batch is spanned if one ends at or after `first_index`. Safe in any thread.
+        The range is limited to about `bytes_max`, but includes at least one batch if any ends at or
+        after `first_index`. Safe in any thread.
         """
         count = len(self.firsts)
         end = self.end
@@ -338,9 +335,9 @@ class Segment:
 def read_batch(
     data: bytes, offset: int, size_bytes: int, cipher: Cipher = PLAIN, start: int = 0
 ) -> Batch | str:
-    """Verify and decode the batch of a record at `offset`; or return why it does not verify.
+    """Decode the batch of the record at `offset` in `data`, or return why it is invalid.
 
-    `data` was read from `start` of the file on.
+    `start` is the file offset at which `data` begins.
     """
     body = offset + RECORD_BYTES
     if size_bytes > len(data) - body:
@@ -360,9 +357,9 @@ def read_batch(
 def read_records(
     data: bytes, segment: Segment, start: int, where: str, previous: int | None = None
 ) -> Iterator[Batch]:
-    """Yield the batches of `data`, which was read from `start` on and holds whole records only.
+    """Yield the batches in `data`, which consists of whole records from file offset `start`.
 
-    Every frame, the chain between them and every batch are verified; raises StorageCorrupt.
+    Raises StorageCorrupt if a frame, a batch or the checksum chain is invalid.
     """
     offset = 0
     while offset < len(data):
@@ -384,9 +381,10 @@ def read_records(
 def read_batches(
     files: Files, segments: Sequence[Segment], first_index: int, bytes_max: int
 ) -> list[Batch]:
-    """Return batches from the one that holds `first_index`: about `bytes_max`, at least one.
+    """Read about `bytes_max` of batches, starting with the one that holds `first_index`.
 
-    Any thread may call it, with a list of segments that does not change meanwhile.
+    That batch is returned even if it is larger. Any thread may call this, provided that the list
+    `segments` does not change during the call.
     """
     found: list[Batch] = []
     for one in _from_index(segments, first_index):
@@ -398,7 +396,7 @@ def read_batches(
             data = files.read(one.name, start, end - start)
             found += read_records(data, one, start, files.describe(one.name))
         if end < one.end:
-            break  # else a small batch of the next segment would fit, and leave a hole
+            break  # a small batch from the next segment might still fit, but would leave a gap
     return found
 
 

@@ -1,22 +1,18 @@
-"""The log's segments, and MANIFEST, which says what they are.
+"""The log as a sequence of segments: appending, sealing, truncating and trimming.
 
-What it is: appending, sealing, truncating and trimming, as steps on the disk that a crash leaves
-either undone or done. What it is not: no fail-stop, no hard state, no numbers of writes: that is
-`LogStore`'s, and so is the order in which all of it happens.
+Each change to the list of segments is committed by one atomic replacement of the manifest, so a
+crash leaves either the old log or the new one:
+- Sealing syncs the active segment, writes and syncs the next segment's header, and then replaces
+  the manifest.
+- Truncation seals a segment after the last surviving batch and starts a new one. The same manifest
+  drops all segments in between. Their files are then deleted, newest first (bug F5), and the sealed
+  file is shortened. A crash before the manifest is replaced brings back the whole untruncated log.
+  That is safe, because no later write has been acknowledged.
+- Trimming drops the oldest segments once the snapshot covers them.
+- Restarting drops all segments in favour of a snapshot from another member.
 
-- SEALING: sync the segment; write and sync the next one's header; replace MANIFEST. That
-  replacement is the moment. Before it the old segment is the last one, after it the new one is.
-- TRUNCATION is sealing earlier: the segment that holds the last surviving batch is sealed at its
-  end, a new one is started behind it, and the MANIFEST that says so drops the segments in between
-  in the same step. Then their files are removed, newest first (bugs F5), and what was cut off is
-  shorn. Nothing is overwritten, so a crash leaves either the log before the truncation, whole, or
-  the log after it. The log before it may thus come back, as it was, if the crash comes before the
-  MANIFEST: consensus copes with it as with any message that arrives late, because nothing that
-  follows has been acknowledged.
-- TRIMMING drops the oldest segments, once the snapshot speaks for them; RESTARTING drops
-  all of them for a snapshot that goes further. In both MANIFEST alone decides, too.
-
-Who drives it: `LogStore`. Methods that say so are safe in any thread.
+`LogStore` orders these operations and handles their failures. A method is thread-safe only if its
+docstring says so.
 """
 
 from __future__ import annotations
@@ -45,9 +41,9 @@ from folkmoot.core.storage.metadata.manifest import Manifest, SegmentEntry, repl
 from folkmoot.core.storage.recovery import start_segment
 
 SMALL_SEGMENTS_MAX = 256
-"""So many segments are enough log to keep, however small they are."""
+"""This many segments satisfy the log retention setting, however small they are."""
 REWRITE_BYTES_MAX = 128 << 10
-"""The largest encrypted segment that a start writes again, instead of sealing it."""
+"""The largest encrypted active segment that is rewritten at startup instead of being sealed."""
 
 
 @lazy_attrs.define
@@ -64,15 +60,15 @@ class Counters:
 
 
 class SegmentedLog:
-    """The segments of one directory.
+    """The log segments of one data directory.
 
     Invariants:
-    - `durable_index <= last_index`; what is at or below `durable_index` survives a power cut;
-    - indexes have no gap behind the start point, and terms never fall;
-    - the last of `segments` is the active one, all others are sealed and durable in full;
-    - `segments` is replaced, never changed in place, so a reader in another thread keeps a whole
-      one; and it is replaced before the file of a segment that is dropped goes;
-    - `manifest` is what MANIFEST says, durable.
+    - `durable_index <= last_index`, and entries up to `durable_index` survive a power cut.
+    - Indexes are consecutive after `manifest.start`, and terms never decrease.
+    - The last of `segments` is active. All others are sealed and fully durable.
+    - `segments` is replaced rather than mutated, so readers in other threads see a consistent list.
+      It is replaced before the file of a dropped segment is deleted.
+    - `manifest` equals the durable contents of the MANIFEST file.
     """
 
     def __init__(
@@ -114,10 +110,10 @@ class SegmentedLog:
     # -- appending -----------------------------------------------------------------------------
 
     def append(self, batches: Sequence[Batch], state: HardState) -> None:
-        """Put batches behind the log, for the next flush. `state` is the durable one."""
+        """Stage batches for the next `flush`. `state` is the durable term and vote."""
         active, durable = self.active, self.durable_index
         for batch in batches:
-            # A hole here would spread to others later (bugs E8).
+            # A gap in this log would later be replicated to other members (bug E8).
             assert batch.first_index == active.last_index + 1, (
                 f"batch from {batch.first_index} behind index {active.last_index}"
             )
@@ -131,7 +127,7 @@ class SegmentedLog:
             active.stage(batch, durable)
 
     def flush(self) -> None:
-        """Write what was appended."""
+        """Write the staged batches, without syncing them."""
         size_bytes = self.active.flush(self._files)
         if size_bytes:
             self._dirty = True
@@ -142,16 +138,16 @@ class SegmentedLog:
         """Make everything that was flushed durable, by at most one fdatasync."""
         index = self.active.last_index
         self._sync_active()
-        # Only what was written before this sync, and only because it succeeded (bugs F9).
+        # Advance only after a successful sync, and only over entries written before it (bug F9).
         self.durable_index = index
 
     @property
     def wants_mark(self) -> bool:
-        """Say whether `mark` has something to do."""
+        """Whether the active segment's last batch is synced but has no durability mark yet."""
         return bool(self.active.firsts) and not (self.active.marked or self._dirty)
 
     def mark(self) -> None:
-        """Note behind the last record that it is durable. The note may get lost."""
+        """Write a durability mark after the last record if one is due. The mark is not synced."""
         if self.wants_mark:
             self.active.mark(self._files)
 
@@ -174,10 +170,11 @@ class SegmentedLog:
     # -- sealing, truncating, trimming -----------------------------------------------------------
 
     def roll(self, *, is_routine: bool = False) -> None:
-        """Seal the active segment where it is, unless it is empty.
+        """Seal the active segment now and start a new one, unless the active one is empty.
 
-        After a routine roll, the next segment will probably end as early. It then gets less than
-        `segment_bytes`, because writing zeros would be most of the cost of a small compaction.
+        After a routine roll, the next segment will probably be sealed early too. It may then get
+        less than `segment_bytes`, because preallocation would dominate the cost of a small
+        compaction.
         """
         if self.active.firsts:
             short_bytes = max(3 * self.active.end, SHORT_BYTES, self.next.allocated_bytes)
@@ -185,7 +182,7 @@ class SegmentedLog:
 
     @property
     def can_rewrite_active(self) -> bool:
-        """Whether the active segment is so small that `rewrite_active` is better than `renew`."""
+        """Whether the active segment has the current key and is small enough to rewrite."""
         active = self.active
         is_small = active.end <= min(REWRITE_BYTES_MAX, self._config.segment_bytes // 4)
         return is_small and active.cipher.key_id == self._files.keyring.current_id
@@ -209,7 +206,7 @@ class SegmentedLog:
         self._use([*self.segments[:-1], new])
 
     def renew(self) -> None:
-        """Go on in a new segment, which takes the place of the active one if that is empty."""
+        """Start a new segment. The active one is sealed, or deleted if it is empty."""
         old = self.active
         if old.firsts:
             self.roll()
@@ -218,13 +215,13 @@ class SegmentedLog:
             self._remove([old])
 
     def truncate_after(self, index: int) -> None:
-        """Cut everything above `index`, which must end a batch."""
+        """Remove all entries after `index`, which must be the last index of a batch."""
         self.flush()
         if index >= self.last_index:
             return
         compaction = self.manifest.compaction
         assert index >= compaction.index, f"cut at {index}, compacted to {compaction}"
-        # What is cut may have been acknowledged as durable: never again (bugs B7).
+        # New entries will reuse the truncated indexes, and must not count as durable (bug B7).
         self.durable_index = min(self.durable_index, index)
         keep = [one for one in self.segments if one.firsts and one.first_index <= index]
         dropped = self.segments[len(keep) :]
@@ -242,7 +239,7 @@ class SegmentedLog:
         self._counters.truncations += 1
 
     def trim(self, index: int) -> list[Segment]:
-        """Drop the segments that end at or before `index`. Their files are the caller's now."""
+        """Drop and return sealed segments that end by `index`. The caller deletes their files."""
         compaction = self.manifest.compaction
         assert index <= compaction.index, f"trim to {index}, compacted to {compaction}"
         dropped = [one for one in self.segments[:-1] if one.last_index <= index]
@@ -258,7 +255,7 @@ class SegmentedLog:
         return dropped
 
     def restart(self, manifest: Manifest) -> None:
-        """Drop everything, and go on behind the start point of `manifest`, which says why."""
+        """Install `manifest`, and replace the whole log with an empty one after its `start`."""
         dropped = self.segments
         self._dirty = False
         self._start_segment(manifest, (), None)
@@ -266,12 +263,12 @@ class SegmentedLog:
         self._remove(dropped)
 
     def replace_manifest(self, replacement: Manifest) -> None:
-        """Make MANIFEST say something else."""
+        """Replace the manifest atomically and durably."""
         replace_manifest(self._files, replacement)
         self.manifest = replacement
 
     def _seal(self, capacity: int | None) -> None:
-        """Make the active segment durable in full, which is what sealed means; start the next."""
+        """Sync and seal the active segment, and start the next one."""
         self._sync_active()
         self.durable_index = self.last_index
         old = self.active
@@ -281,9 +278,10 @@ class SegmentedLog:
     def _start_segment(
         self, manifest: Manifest, keep: Sequence[Segment], capacity: int | None
     ) -> None:
-        """Make `keep`, all sealed, and a new segment the log. `manifest` says all the rest.
+        """Commit a log that consists of the segments `keep`, sealed, and a new active segment.
 
-        A `capacity` of None means `segment_bytes`.
+        The other fields of the new manifest come from `manifest`. A `capacity` of None means
+        `segment_bytes`.
         """
         previous = keep[-1] if keep else None
         before = previous.point if previous else manifest.start
@@ -314,35 +312,36 @@ class SegmentedLog:
             self._files.sync_dir(layout.LOG_DIR)
 
     def _shear(self, sealed: Segment) -> None:
-        """Give the space behind a sealed segment's end back, and its handle."""
+        """Free the space after a sealed segment's last record, and close its file."""
         self._files.truncate(sealed.name, sealed.end)
         self._files.release(sealed.name)
 
-    # -- looking at the segments -----------------------------------------------------------------
+    # -- queries ---------------------------------------------------------------------------------
 
     def boundary_from(self, index: int) -> int | None:
-        """Return the end of the first sealed segment that ends at or behind `index`, if any.
+        """Return the last index of the first sealed segment that ends at or after `index`.
 
-        Safe in any thread.
+        Returns None if there is no such segment. Safe in any thread.
         """
         segments = self.segments[:-1]
         at = bisect_left(segments, index, key=_last_index)
         return segments[at].last_index if at < len(segments) else None
 
     def stale_index(self) -> int:
-        """Return where the last segment ends that lacks the current key, or 0. In any thread."""
+        """Return the last index in segments without the current key, or 0. Safe in any thread."""
         key_id = self._files.keyring.current_id
         ends = (one.last_index for one in self.segments if one.cipher.key_id != key_id)
         return max(ends, default=0)
 
     def trim_target(self, keep_bytes: int, keep_bytes_max: int, needed: int | None) -> int | None:
-        """Return up to where `trim` may go, or None where that is nowhere.
+        """Return the highest index to pass to `trim`, or None if no segment can be dropped.
 
-        At least `keep_bytes` of log stay, and what a follower at `needed` needs (None: there is
-        none), but of that no more than `keep_bytes_max`. Safe in any thread.
+        The log retains `keep_bytes`, and the entries after `needed` for a lagging follower, if
+        there is one. Both are limited to about `keep_bytes_max`. Entries after the snapshot are
+        always retained. Safe in any thread.
 
-        A small segment counts for more than it has: each backup may seal one, and they cost time.
-        A stale one stays only for a follower that needs it.
+        Small segments are counted at a minimum size, because every backup may seal one and each
+        costs time. `keep_bytes` does not retain segments that lack the current encryption key.
         """
         manifest, kept_bytes, least_bytes = (
             self.manifest,
@@ -369,16 +368,15 @@ def _last_index(segment: Segment) -> int:
 
 
 _STEP_BYTES = 1 << 20
-"""One step of preallocating: some milliseconds between two commits."""
+"""The bytes preallocated in one step, which takes a few milliseconds between two commits."""
 
 
 class NextSegment:
-    """The file that will be the next segment: made in small steps, before it is needed.
+    """Preallocates the next segment in small steps, so that sealing need not wait for that.
 
-    So sealing need not wait for zeros to be written. MANIFEST does not list it yet, and a crash
-    leaves a file that recovery removes.
+    The manifest does not list the file yet, so recovery removes it after a crash.
 
-    - `allocated_bytes` zeros of it are allocated and durable; at 0 there is no file yet.
+    - The file has `allocated_bytes` durable zeros. If that is 0, the file does not exist.
     """
 
     __slots__ = ("_files", "_target", "allocated_bytes", "is_wanted", "segment_id")
@@ -389,15 +387,15 @@ class NextSegment:
         self.segment_id = segment_id
         self.allocated_bytes = 0
         self.is_wanted = True
-        """Whether `step` has work. Once the disk was full, the rest is left to the seal."""
+        """Whether `step` has work to do. If the disk fills up, allocation is left to sealing."""
 
     @property
     def is_ready(self) -> bool:
-        """Say whether all of it is allocated."""
+        """Whether the file has reached its full size."""
         return self.allocated_bytes >= self._target
 
     def step(self) -> None:
-        """Allocate some more, up to the size of a segment. A full disk removes the file again."""
+        """Preallocate the next part of the file. If the disk is full, delete the file instead."""
         name = segment_name(self.segment_id)
         try:
             self._allocate(name)
@@ -419,6 +417,6 @@ class NextSegment:
             self.allocated_bytes = size_bytes
 
     def advance(self) -> None:
-        """It has become a segment: go on to the one behind it."""
+        """Move on to the next ID, now that this file has become the active segment."""
         self.segment_id += 1
         self.allocated_bytes, self.is_wanted = 0, True

@@ -1,7 +1,8 @@
 """The empty file `unsynced.TERM`: entries of that term may have been acknowledged and then lost.
 
-See docs/internals/unsynced.md. Removing it needs no sync, because a marker that returns only causes
-another skip.
+A server that finds the marker of its last term skips the indexes that those entries may have used
+(see docs/internals/unsynced.md). Removing a marker needs no sync: if it reappears after a crash,
+the server at worst skips more indexes.
 """
 
 from __future__ import annotations
@@ -11,9 +12,13 @@ from folkmoot.core.storage import layout
 from folkmoot.core.storage.disk.files import Files
 
 TAIL_ENTRIES_MAX = 1024
-"""The most entries that are acknowledged but not durable."""
+"""The maximum number of entries that may be acknowledged before they are durable."""
 SKIPPED_INDEXES = 4096
-"""More than the indexes and tokens of any tail. This is part of the storage format."""
+"""How many indexes are skipped after a possible loss of unsynced entries.
+
+This exceeds the indexes and fencing tokens that they can have used, and is part of the storage
+format.
+"""
 
 
 class TailMarker:
@@ -29,9 +34,9 @@ class TailMarker:
         return f"{layout.TAIL_MARKER_PREFIX}{term}" in self._files.list()
 
     def try_create(self, term: int) -> bool:
-        """Make a marker durable. Return False if the disk is full."""
+        """Create a durable marker. Return False if the disk is full or the file already exists."""
         if self.exists(term):
-            return False  # its sync has failed, so a second one would prove nothing
+            return False  # an earlier sync failed, and a retry could report a false success
         try:
             self._files.create(name := f"{layout.TAIL_MARKER_PREFIX}{term}")
             self._files.sync(name)

@@ -1,29 +1,26 @@
-"""The hard state: term and vote, durable before any message that reveals them (§3.8, figure 3.1).
+"""Raft's term and vote, which must be durable before any message reveals them (§3.8).
 
-What it is: one file of two slots, each in a block of its own:
+The file has two slots, in separate disk blocks:
 
     offset 0     slot 0   magic 8 | version u32 | reserved u32 | sequence u64 | directory_id 16
                           | node_id u64 | term u64 | voted_for u64 (0: no vote) | crc32 u32
     offset 4096  slot 1   the same
 
-What it is not: it does not judge terms against the log; recovery does.
+A change is written and synced to slot 0, and then to slot 1. Only then does it count as durable.
+The second sync costs about 0.2 ms per election.
 
-Who drives it: `LogStore.write`, before it writes batches of the new term, and recovery.
+Alternating between the slots would save that sync, but is unsafe. A torn write looks the same as
+later corruption of a durable slot. Falling back to the older slot is right in the first case, but
+in the second it forgets a vote, so the server could vote twice. Writing both slots removes the
+ambiguity:
+- If only slot 0 is valid, it is used. It is written first, so it is at least as new as slot 1.
+- If only slot 1 is valid, it is used. Any newer state in slot 0 was never acknowledged.
+- If both are valid, the higher sequence number wins. A difference means that a change was
+  interrupted.
+- If neither is valid, or they differ under the same sequence number, loading raises StorageCorrupt.
 
-A CHANGE GOES TO SLOT 0, IS SYNCED, THEN TO SLOT 1, IS SYNCED, and only then counts as durable.
-Writing the slots alternately (one sync per change) looks cheaper and is not enough: a slot that was
-torn while being written (never acknowledged: the older one is right) and a slot that was durable
-and has rotted (the older one would forget a vote, and the server could vote twice) look the same.
-With both slots written before anything is said, there is nothing to tell apart:
-
-    slot 0 valid, slot 1 not    slot 0 is written first, so it is at least as new: right
-    slot 0 not, slot 1 valid    what slot 0 held beyond slot 1 was never acknowledged: right
-    both valid, they differ     the higher sequence is right: a change was cut short between them
-    both valid, same sequence, other content; or none valid        StorageCorrupt
-
-What this cannot see: both copies lost or set back together, as by a restored backup. For that there
-is a last line: no entry's term is above the durable term (bugs A2), and recovery refuses where one
-is. The second sync costs about 0.2 ms per election.
+The slots cannot reveal that both were rolled back, for example by restoring an old copy of the
+file. As a last defence, recovery refuses a log with a term above the stored one (bug A2).
 """
 
 from __future__ import annotations
@@ -59,7 +56,7 @@ class Slot:
 
 
 def encode_slot(slot: Slot) -> bytes:
-    """Encode one slot, without the padding behind it."""
+    """Encode one slot, without its trailing padding."""
     state = slot.state
     body = _SLOT.pack(
         _MAGIC, _VERSION, 0, slot.sequence, slot.directory_id, slot.node_id,
@@ -69,7 +66,7 @@ def encode_slot(slot: Slot) -> bytes:
 
 
 def decode_slot(data: bytes) -> Slot | None:
-    """Decode one slot; None where the bytes do not verify."""
+    """Decode one slot, or return None if it is invalid."""
     if len(data) < _USED_BYTES:
         return None
     body = data[: _SLOT.size]
@@ -87,19 +84,19 @@ def decode_slot(data: bytes) -> Slot | None:
 
 
 class HardStateFile:
-    """The file and what is durable in it.
+    """Reads and updates the `hard_state` file.
 
     Invariants:
-    - `slot` is what both slots hold, durable;
-    - the sequence grows by one with each change;
-    - slot 0 is never older than slot 1, except where a write to slot 0 was lost or damaged.
+    - `slot` equals the durable contents of both slots.
+    - The sequence number increases by one with each change.
+    - Slot 0 is never older than slot 1, unless a write to slot 0 was lost or damaged.
     """
 
     def __init__(self, files: Files, slot: Slot, repaired: str = "") -> None:
         self._files = files
         self.slot = slot
         self.repaired = repaired
-        """What `load` had to repair, in words; empty if nothing."""
+        """A description of the repair that `load` made, or ""."""
 
     @property
     def state(self) -> HardState:
@@ -108,7 +105,7 @@ class HardStateFile:
 
     @classmethod
     def create(cls, files: Files, directory_id: bytes, node_id: int) -> HardStateFile:
-        """Make the file, durable with term 0. Its name is not: the caller syncs the directory."""
+        """Create and sync the file with term 0. The caller must sync the directory."""
         slot = Slot(1, directory_id, node_id, HardState())
         files.create(NAME, 2 * SLOT_BYTES)
         files.write(NAME, 0, encode_slot(slot))
@@ -118,7 +115,7 @@ class HardStateFile:
 
     @classmethod
     def load(cls, files: Files) -> HardStateFile:
-        """Read and choose, repair the other slot, and make both durable."""
+        """Load the newest valid slot, and durably write it to both slots."""
         if NAME not in files.list():
             raise StorageCorrupt(
                 f"{files.describe(NAME)} at offset 0: the file is missing, so term and vote are "
@@ -128,7 +125,9 @@ class HardStateFile:
         first = decode_slot(data[:SLOT_BYTES])
         second = decode_slot(data[SLOT_BYTES:])
         slot = _choose(files, first, second)
-        # The right one first. It too: what was read may be in memory only (see recovery).
+        # Rewrite the chosen slot too, because it may exist only in the page cache (see
+        # `recovery.py`). It goes first, so that a durable copy exists when the other slot is
+        # overwritten.
         slots = sorted(enumerate((first, second)), key=lambda one: one[1] != slot)
         repaired = ""
         for number, found in slots:
@@ -140,7 +139,7 @@ class HardStateFile:
         return cls(files, slot, repaired)
 
     def replace(self, state: HardState) -> None:
-        """Make a new term or vote durable: two writes, two syncs, in this order."""
+        """Durably store a new term or vote, by writing and syncing each slot in turn."""
         old = self.slot.state
         assert old.may_become(state.term, state.voted_for), (
             f"hard state {old} cannot become {state}"

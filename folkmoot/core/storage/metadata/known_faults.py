@@ -1,16 +1,15 @@
-"""The file in which an operator has marked resources as broken: `known_faults`.
+"""The file `known_faults`, which lists the state machine calls that an operator has quarantined.
 
-What it is: a small durable list in a data directory, which a server heeds when it starts, like the
-faults that the log tells of (core/state/machine_faults/). What it is not: needed while servers
-run. It is the way out where none can start any more, as a machine stops each of them at the same
-entry: then that entry's fault is written here, on ALL members alike, and they start without calling
-the machine.
+It is the remedy for a state machine that stops every server at the same entry, so that none can
+start. The operator records that entry's fault on every member, with an offline command that locks
+the directory. A starting server treats it like a fault recorded in the log, and skips the call.
 
-    known_faults    magic 8 bytes | crc32 u32 of all behind it | msgpack: [[index, resource, call,
+    known_faults    magic 8 bytes | crc32 u32 of the rest | msgpack: [[index, resource, call,
                     error], ...]
-    encrypted       another magic | crc32 | stamp | an envelope of the same: a call may name a key
 
-Who drives it: an offline command writes it, while the directory is locked; `LogStore` reads it.
+    encrypted       another magic | crc32 | stamp | an envelope of the same list (`cipher.py`)
+
+The list is encrypted if there is a keyring, because a call may contain user data such as a key.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ _HEAD = struct.Struct("<8sI")
 
 
 def read_known_faults(files: Files) -> list[Fault]:
-    """Return what is marked in a data directory. Raises StorageCorrupt, KeyMissing."""
+    """Return a directory's quarantined calls. Raises StorageCorrupt or KeyMissing."""
     if NAME not in files.list():
         return []
     data = files.read(NAME)
@@ -62,7 +61,7 @@ def renew_known_faults(files: Files) -> None:
 
 
 def write_known_faults(files: Files, faults: Sequence[Fault]) -> None:
-    """Replace what is marked, durably. Cut short anywhere, the old list or the new one stands."""
+    """Replace the list of quarantined calls atomically and durably."""
     magic = _ENCRYPTED_MAGIC if files.keyring.keys else _MAGIC
     cipher = files.keyring.new_cipher(magic)
     body = cipher.stamp + cipher.encrypt(0, pack([fault.pack() for fault in faults]))

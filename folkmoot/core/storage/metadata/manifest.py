@@ -1,12 +1,9 @@
-"""MANIFEST: which files make up the log and its snapshot.
+"""The MANIFEST file, which lists the files that make up the log and the snapshot.
 
-What it is: the one truth about which files exist. It is small and replaced as a whole: write
-MANIFEST.new, sync, rename, sync the directory. That rename is the moment at which a segment is
-sealed, a log is truncated or trimmed, and a snapshot becomes live. A file in `log/` or
-`prefix/` that is not listed does not exist, and is removed at the next opening: it is left over
-from a crash. A file that is listed and missing is corruption.
-
-What it is not: it holds no state that changes with every write.
+The manifest is replaced as a whole: write MANIFEST.new, sync it, rename it, and sync the directory.
+The rename commits each sealing, truncation, trimming or new snapshot. Ordinary appends do not
+change the manifest. An unlisted data file in `log/` or `prefix/` is a leftover, which the next
+start removes. A listed file that is missing means corruption.
 
     magic 8 | version u32 | size_bytes u32 (of all) | directory_id 16 | node_id u64 | epoch u64
     | restore_id 16 | compaction point | start point
@@ -17,18 +14,16 @@ What it is not: it holds no state that changes with every write.
                  | chain u32 | 4 zeros
     segment      id u64 | first_index u64 | last_index u64 | end u64 | chain u32 | 4 zeros
 
-The COMPACTION POINT is the last entry that the snapshot files speak for. The START POINT is the
-last entry before the first segment: usually an earlier one, as segments stay for followers that
-lag.
+The compaction point is the last entry that the snapshot covers. The start point is the last entry
+before the first segment. It is usually earlier, because segments are retained for lagging
+followers.
 
-Segments stand in log order. All but the last are SEALED: `end`, `chain` and `last_index` say
-exactly where they end, and whatever lies behind that end in the file is not part of the log. The
-last one is ACTIVE: its end is found by reading.
+Segments are listed in log order. All but the last are sealed: `end`, `chain` and `last_index` give
+their final offset, checksum and index, and any later bytes in the file are ignored. The last
+segment is active, and recovery finds its end by reading it.
 
-Version 2 had no ids of directories: the cluster's, which was known from the beginning, stood in its
-files. Version 1 had one point, always 0, and no snapshot files. Both are still read.
-
-Who drives it: `LogStore` and recovery.
+Two earlier versions are still read. Version 2 has no directory ID, and its files carry the cluster
+ID instead. Version 1 also has no snapshot files, and a single point that is always 0.
 """
 
 from __future__ import annotations
@@ -72,19 +67,18 @@ class SegmentEntry:
 
 @lazy_attrs.frozen
 class Manifest:
-    """The whole content.
+    """The decoded contents of the MANIFEST file.
 
     Invariants:
-    - there is at least one segment, and exactly the last is active (`end` 0);
-    - ids differ; from the start point on segments follow one another without a gap;
-    - the start point is not behind the compaction point, which is the start point itself or the end
-      of a sealed segment;
-    - above compaction index 0 the first snapshot file is the state file, of exactly that index; the
-      others are items files in order of index, at or below it, without overlap.
+    - There is at least one segment, and only the last one is active (its `end` is 0).
+    - Segment IDs are unique, and the segments follow the start point without a gap.
+    - The compaction point is either the start point or the end of a sealed segment.
+    - If there is a snapshot, its first file is the state file for the compaction index. The others
+      are items files, whose index ranges ascend without overlap up to at most that index.
     """
 
     directory_id: bytes
-    """What the files of this directory say that they belong to, with the node id."""
+    """Stored in file headers with the node ID, to detect files from another directory."""
     node_id: int
     bootstrap: bytes
     segments: tuple[SegmentEntry, ...]
@@ -94,14 +88,14 @@ class Manifest:
     epoch: int = 0
     """How often this cluster's state was restored from a backup."""
     restore_id: bytes = NEVER_RESTORED
-    """Names the restore that this cluster began with."""
+    """Identifies the restore from which this cluster was created."""
     cluster_id: bytes = NO_CLUSTER
     is_founded: bool = False
-    """All first members have stored the cluster's id, so this one may vote."""
+    """Whether all initial members have stored the cluster ID, so that this member may vote."""
 
     @property
     def identity(self) -> Identity:
-        """Whose directory it is."""
+        """The member and cluster that this directory belongs to."""
         owner = self.directory_id, NodeId(self.node_id), self.bootstrap
         return Identity(*owner, self.cluster_id, self.is_founded, self.restore_id)
 
@@ -111,7 +105,7 @@ class Manifest:
         return attrs.evolve(self, start=self.compaction, segments=later)
 
     def check(self) -> str:
-        """Return what is wrong with it; empty if nothing."""
+        """Describe the first violated invariant, or return "" if the manifest is valid."""
         return self._check_segments() or self._check_files()
 
     def _check_segments(self) -> str:
@@ -143,7 +137,7 @@ class Manifest:
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
-    """Encode it with its checksum."""
+    """Encode a manifest, including its checksum."""
     wrong = manifest.check()
     assert not wrong, wrong
     m, bootstrap = manifest, manifest.bootstrap
@@ -244,7 +238,7 @@ def _corrupt(where: str, offset: int, why: str) -> StorageCorrupt:
 
 
 def load_manifest(files: Files) -> Manifest:
-    """Read, verify, and make sure that it is durable under its name."""
+    """Read and verify the manifest, and make the rename that installed it durable."""
     manifest = decode_manifest(files.read(NAME), files.describe(NAME))
     # A rename that is visible need not be durable yet: the writer may have been killed before it
     # synced.
@@ -253,11 +247,11 @@ def load_manifest(files: Files) -> Manifest:
 
 
 def is_outdated(files: Files) -> bool:
-    """Say whether the file, which has been verified, is in an earlier version of its format."""
+    """Whether the manifest, which must already be verified, has an earlier format version."""
     version: int = struct.unpack_from("<8sI", files.read(NAME))[1]
     return version < _VERSION
 
 
 def replace_manifest(files: Files, manifest: Manifest) -> None:
-    """Replace the file, durably. Cut short anywhere, the old one or the new one stands."""
+    """Replace the manifest durably. A crash leaves either the old one or the new one."""
     write_and_rename(files, NAME, encode_manifest(manifest), NEW_NAME)

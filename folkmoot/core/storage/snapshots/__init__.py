@@ -5,6 +5,10 @@ which hold log entries that the state still depends on, and one state file, whic
 the state and marks which of those entries are live. Finished files never change, so successive
 snapshots can share them. `core/snapshot` decides when to compact or transfer.
 
+An item is a piece of state, such as one key of a map. It is owned by the entry that created it, and
+identified by that entry's index and an ordinal, because one entry can create several items. An item
+dies when a later command supersedes it. An entry is live as long as any of its items is.
+
 Read the modules in this order:
 
 1. `snapshot_blocks.py` and `snapshot_file.py` define the format.

@@ -1,15 +1,11 @@
-"""An archive: a snapshot as a table of files and their bytes, for a follower or a backup.
+"""Exposes a snapshot as a table of files and their bytes, for a follower or a backup.
 
-What it is: the one form in which a snapshot leaves a server. A table says which files there are,
-how long they are and what their chain is at the end; the bytes are those of the files, read in any
-order. What it is not: a copy. The files stay where they are, pinned until the archive is closed.
+An archive is not a copy: the snapshot's files are pinned in place until it is closed. They can be
+read in any order, from any thread.
 
-The id of an archive is a hash of its table, which names every file by who made it, its number
-there, its size and its chain. So equal ids mean equal bytes, and a file with the same line in two
-tables need not be sent again.
-
-Who drives it: the server that sends a snapshot, and `folkmoot snapshot`. `read` is safe in any
-thread.
+The table identifies each file by the node that created it, its ID on that node, its size and its
+final checksum. The archive's ID is a hash of the table. Equal IDs therefore mean equal contents,
+and a file that appears in two tables need not be sent twice.
 """
 
 from __future__ import annotations
@@ -27,11 +23,11 @@ from folkmoot.core.storage.snapshots.snapshot_store import SnapshotStore
 class Archive:
     """A snapshot that is open for reading.
 
-    - Its files stay as they are until `close`, whatever is compacted meanwhile.
+    - Its files remain readable until `close`, even if a compaction replaces them.
     """
 
     def __init__(self, files: Files, store: SnapshotStore, manifest: Manifest) -> None:
-        """Take the listed snapshot, of which there must be one, and it must stay."""
+        """Pin the manifest's snapshot, which must exist and not be replaced during this call."""
         assert manifest.files, "an archive of a snapshot that does not exist"
         self._files = files
         self._store = store
@@ -41,9 +37,9 @@ class Archive:
         self._headers = [read_header(files, name) for name in self._names]
         keys, ciphers = files.keyring.keys, [header.cipher for header in self._headers]
         self.public_key = str(keys[-1].public) if keys else ""
-        """What a backup of it is encrypted for, unless another is named; empty without keys."""
+        """The default public key for encrypting a backup, or "" if there is no keyring."""
         self.file_keys = [[one.stamp, one.key] for one in ciphers if one.stamp]
-        """Stamp and key of each encrypted file, for a backup. They open no other file."""
+        """The stamp and derived key of each encrypted file. These keys decrypt no other files."""
         self.table = ArchiveTable(
             manifest.cluster_id,
             manifest.epoch,
@@ -55,9 +51,9 @@ class Archive:
         self.is_open = True
 
     def read(self, file_number: int, offset: int, size_bytes: int) -> bytes:
-        """Return bytes of the file that stands at `file_number` in the table; fewer at its end.
+        """Read up to `size_bytes` from the file at position `file_number` in the table.
 
-        Only who reads back what it got verifies them. Raises StorageCorrupt for a short file.
+        Verifying the bytes is left to the receiver. Raises StorageCorrupt if the file is truncated.
         """
         name, end = self._names[file_number], self._entries[file_number].end
         data = self._files.read(name, offset, size_bytes)
@@ -73,12 +69,12 @@ class Archive:
             pass
 
     def close(self) -> None:
-        """Let the files go. Does nothing twice."""
+        """Unpin the files. Idempotent."""
         if self.is_open:
             self.is_open = False
             self._store.unpin(self._entries)
 
     def _described(self, at: int) -> ArchiveFile:
-        """Name a file as its maker does: that is what its header says."""
+        """Return a file's table entry, with the original node and file IDs from its header."""
         header = self._headers[at]
         return ArchiveFile(header.node_id, attrs.evolve(self._entries[at], file_id=header.file_id))

@@ -1,26 +1,24 @@
-"""Compaction by cleaning: from the last snapshot and the log behind it to the next snapshot.
+"""Builds the next snapshot from the previous one and the log after it (log cleaning, §5.3).
 
-What it is: one compaction as a sequence of bounded steps, from frozen liveness to files that are
-complete and durable. What it is not: it decides nothing about when, makes nothing live (`LogStore`
-does, by one MANIFEST), and knows nothing of what entries mean: what lives was written down while
-they were applied (core/protocol/snapshot_data.py).
+Compaction does not interpret entries. While they were applied, a ledger recorded which items they
+created and superseded (`core/protocol/snapshot_data.py`). Below, `=` is a live entry and `.` a dead
+one:
 
     before   snapshot to 400:  [1..180 = = .][181..400 . = .]      log: [401..900][901..1300][1301..
                                      many are dead ^
     after    snapshot to 1300: [1..180 = = .][181..1300 = = = = =]
 
-    mark    each superseded item is looked up in the file of its owner; its entry may die with it
-    plan    files with enough dead weight, and runs of small neighbours, are rewritten, as far as
-            the disk has room for it (core/storage/snapshots/compaction_plan.py)
-    copy    what lives of those, and of the log up to the compaction index, goes into new files
-    state   records that changed are written, the others carried over; and what lives, per file
+There are four phases:
+- Mark: record each superseded item as dead, and its entry too if no other item of it is live.
+- Plan: choose the files to rewrite, within the available disk space (`compaction_plan.py`).
+- Copy: write the live entries of those files, and of the log up to the compaction index, to new
+  files.
+- State: write the state file, with all current records and the liveness of each items file.
 
-Each step holds the interpreter for a few milliseconds at most, so that the driver can let
-the server's loop run in between. Nothing that exists is changed, in the files or in memory: a
-compaction that is given up leaves files that are not listed, and what was frozen goes into the
-next.
-
-Source: §5.3 (log cleaning). `core/server/housekeeper.py` runs the steps.
+`core/server/housekeeper.py` runs the phases in steps of a few milliseconds, so that the server's
+loop can run in between. The new files take effect only in `LogStore.install`. Until then the
+current snapshot is unchanged, on disk and in memory. An abandoned compaction leaves only unlisted
+files, and its input is merged into the next one.
 """
 
 from __future__ import annotations
@@ -53,16 +51,16 @@ from folkmoot.core.storage.snapshots.stored_snapshot import ItemsFile
 from folkmoot.transport.codec import pack, unpack
 
 STEP_COUNT = 1024
-"""Entries that one step looks at: about a millisecond."""
+"""The number of entries processed in one step, which takes about a millisecond."""
 _RAW_BYTES = 64 << 10
 
 
 def merged(frozen: Sequence[Frozen], installed: int = 0) -> Frozen:
-    """Make one of several that follow one another: the last one's index, the changes of all.
+    """Merge consecutive frozen states into one with the last index and all of their changes.
 
-    What was frozen before the snapshot reached `installed` is in it, or of no use: another server's
-    snapshot came. One that was frozen there has no changes, and is for a compaction that makes
-    room.
+    States at or below `installed`, the current snapshot's index, are skipped: that snapshot
+    includes them, whether it was built here or received. If none is later, the last state is
+    returned, for a compaction that only reclaims space.
     """
     assert frozen[-1].index >= installed, f"{frozen[-1].index}, the snapshot speaks for {installed}"
     frozen = [one for one in frozen if one.index > installed] or frozen[-1:]
@@ -77,11 +75,11 @@ def merged(frozen: Sequence[Frozen], installed: int = 0) -> Frozen:
 
 
 class Compaction:
-    """One compaction. `steps` does it; then `entries` and `items_files` are the new snapshot.
+    """One compaction. Once `steps` is exhausted, `entries` and `items_files` are the result.
 
-    - Items files, kept and new, follow one another in order of index and end at or below `index`.
-    - An entry of the log is copied exactly if one of its items was retained and not superseded,
-      both at or below `index`.
+    - The items files, both reused and new, are in index order and end at or below `index`.
+    - A log entry is copied if and only if, as of `index`, one of its items is retained and not
+      superseded.
     """
 
     def __init__(
@@ -102,12 +100,12 @@ class Compaction:
         self.entries: list[SnapshotFileEntry] = []
         self.items_files: list[ItemsFile] = []
         self.rewritten = 0
-        """Items files that were read and written anew."""
+        """The number of existing items files that were rewritten or dropped."""
         self.after = after
         self.log_bytes = sum(one.end for one in segments)
-        """About how much log there is to go through."""
+        """The approximate size of the log to be compacted."""
         self.already_dead = 0
-        """Items that machines have superseded and that did not live: passed over."""
+        """The number of items that a machine superseded although they were not live."""
         self._files = files
         self._store = store
         self._segments = segments
@@ -122,12 +120,12 @@ class Compaction:
         self._dead: set[int] = set()
         """Entries of the log, above `after`, whose item 0 is superseded."""
         self._masks: dict[int, bytearray] = {}
-        """Of those that own several items: a byte per ordinal, 0 where that is superseded."""
+        """For log entries with several items, one byte per item: 0 if superseded, otherwise 1."""
         self._deleted = frozenset(frozen.ledger.deleted)
         self._output = ItemsOutput(files, store, owner, config.segment_bytes, check_space)
 
     def steps(self) -> Iterator[int]:
-        """Do it; yields after each step how many bytes were written so far."""
+        """Run the compaction, yielding the total bytes written after each step."""
         for _ in self._mark():
             yield self._output.written_bytes
         for _ in self._mark_deleted():
@@ -147,13 +145,13 @@ class Compaction:
         yield written_bytes
 
     def abandon(self) -> None:
-        """Leave it unfinished. Its files go with the next `sweep`."""
+        """Abandon the compaction. The next `sweep` deletes its files."""
         self._store.abandon()
 
     # -- mark ----------------------------------------------------------------------------------
 
     def _mark(self) -> Iterator[None]:
-        """Note in the files, and for the log in `_dead` and `_masks`, what is superseded."""
+        """Mark superseded items in copies of the `ItemsFile`s, or in `_dead` and `_masks`."""
         ledger = self._frozen.ledger
         firsts = [one.entry.first_index for one in self._old]
         found = {at: array("Q") for at in range(-1, len(firsts))}  # lists would be slow to free
@@ -192,7 +190,7 @@ class Compaction:
                 yield
 
     def _mark_deleted(self) -> Iterator[None]:
-        """Look through all files for what a deleted resource owned: that is rare enough."""
+        """Mark the entries of deleted resources as dead. This reads all files, but is rare."""
         if not self._deleted:
             return
         for at, one in enumerate(self._old):
@@ -248,25 +246,25 @@ class Compaction:
             yield
 
     def _refresh_parts(self, one: ItemsFile, block: ItemsBlock, position: int) -> None:
-        """Bring the ordinals that live up to date, and trim entries that have lost some."""
+        """Update the item masks of a block's entries, and trim the entries that lost items."""
         for at, mask in list(block.parts.items()):
             living = one.parts.get(position + at)
             if living is None:
-                del block.parts[at]  # dead, or it would be among the parts
+                del block.parts[at]  # the whole entry is dead
             elif living != mask:
                 block.parts[at] = bytes(living)
                 resource, data = block.resources[at], block.operations[at]
                 block.operations[at] = self._trimmed(resource, data, block.parts[at])
 
     def _trimmed(self, resource: int, data: bytes, mask: bytes) -> bytes:
-        """Leave out of an operation what only its dead items needed."""
+        """Re-encode an operation without the arguments that only its dead items need."""
         if all(mask):
             return data
         _, name, args, *_ = unpack(data)
         return pack([resource, *self._frozen.trim(resource, name, args, _ordinals(mask))])
 
     def _copy_segment(self, segment: Segment) -> Iterator[None]:
-        """Copy what lives in one segment of the log, jumping over what does not."""
+        """Copy the live entries of one log segment, skipping ranges that have none."""
         live: list[int] = []
         for chunk in self._retained(segment):
             live += chunk
@@ -283,7 +281,7 @@ class Compaction:
             yield
 
     def _retained(self, segment: Segment) -> Iterator[list[int]]:
-        """Yield the entries of a segment that own something still, in order."""
+        """Yield the indexes of a segment's live entries, in ascending chunks."""
         dead, ones, many = self._dead, self._frozen.ledger.retained, self._many
         first, last = max(segment.first_index, self.after + 1), min(segment.last_index, self.index)
         at, end = bisect_left(ones, first), bisect_right(ones, last)
@@ -302,14 +300,14 @@ class Compaction:
             many_at += len(more)
 
     def _mask(self, index: int) -> bytes:
-        """Return a byte per ordinal for an entry that owns several items; empty if all are dead."""
+        """Return a multi-item entry's mask (1 per live item), or b"" if all items are dead."""
         mask = self._masks.get(index) or bytearray(b"\1" * self._frozen.ledger.retained_many[index])
         if index in self._dead:
             mask[0] = 0
         return bytes(mask) if any(mask) else b""
 
     def _copy_batch(self, batch: Batch, live: Sequence[int], at: int) -> Generator[None, None, int]:
-        """Copy the entries of a batch that live, from `live[at]` on; returns the next position."""
+        """Copy a batch's live entries, starting at `live[at]`. Return the next value of `at`."""
         first = batch.first_index
         for group in batch.groups:
             end = bisect_left(live, first + group.count, at)
@@ -331,7 +329,7 @@ class Compaction:
     def _copy_entries(
         self, chunk: Sequence[int], time: int, session: int, spans: OperationSpans, first: int
     ) -> None:
-        """Copy some entries of one client's frame, whose first entry is `first`."""
+        """Copy the entries in `chunk` from one client frame, which starts at index `first`."""
         ledger, deleted = self._frozen.ledger, self._deleted
         taken = [spans.take(index - first) for index in chunk]
         resources = [reference for reference, _, _ in taken]
@@ -371,11 +369,11 @@ def _chunks(values: Iterable[object]) -> Iterator[Sequence[Any]]:
 
 
 class OperationSpans:
-    """The place of each operation in a client's frame, so that it can be copied as it is.
+    """Locates the operations in a client's frame, so that they can be copied without re-encoding.
 
-    They are taken in rising order. One pass of msgpack's own parser over the bytes builds nothing
-    but the first field of those that are taken. It checks nothing: that was done when the frame
-    came.
+    Operations must be taken in ascending order. A single pass of the msgpack parser decodes only
+    the resource and fence of each one taken. There is no validation, because the frame was
+    validated on arrival.
     """
 
     def __init__(self, payload: bytes, offset: int) -> None:
@@ -387,7 +385,7 @@ class OperationSpans:
         self._next = 0
 
     def take(self, position: int) -> tuple[int | None, bytes, int]:
-        """Return the resource's ID (None if it is named), the bytes, and the lease or 0."""
+        """Return an operation's resource ID (None if given by name), bytes, and lease ID or 0."""
         parser = self._parser
         while self._next < position:
             parser.skip()

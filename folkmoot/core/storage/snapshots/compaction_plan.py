@@ -1,16 +1,14 @@
-"""The choice of snapshot files to rewrite, so that what is dead in them becomes room.
+"""Chooses which snapshot files a compaction rewrites to reclaim the space of dead entries.
 
 Pure: no I/O, no clock, no randomness.
 
-What is rewritten is on the disk twice until the new snapshot is installed. So one compaction takes
-on no more than there is room for, the emptiest files first; those that are left are rewritten with
-the room that this has made, at the same compaction index. On a disk that is nearly full what is
-deleted thus becomes room step by step, however large the snapshot is:
+A rewritten file and its copy both occupy the disk until the new snapshot is installed. A compaction
+therefore rewrites only as many files as fit, starting with the lowest share of live data. Further
+compactions at the same index use the freed space for the remaining files. Even a nearly full disk
+can thus be cleaned step by step, however large the snapshot is:
 
     free 100    [90 of 100 dead] [60 dead] [60 dead] [5 dead]     copies 10 and 40, removes 200
     free 250                 [50 live]     [60 dead] [5 dead]     copies 40, removes 100
-
-Who drives it: `compaction` asks what to rewrite, `LogStore` whether there is more to do.
 """
 
 from __future__ import annotations
@@ -22,24 +20,24 @@ from folkmoot.core.budget.disk import RewriteAllowance
 from folkmoot.core.config import StorageConfig
 
 LEAST_DEAD_SHARE = 0.05
-"""While the disk is low, files with this much dead weight are rewritten, if no others are left."""
+"""While disk space is low, a file is worth rewriting if this share of it may be dead."""
 _SMALL_PART = 4
-"""A file is small below this part of a segment ..."""
+"""A file is small if its live bytes are below `segment_bytes` divided by this number."""
 _SMALL_RUN = 4
-"""... and so many small neighbours are merged, so that an entry is not copied every time."""
+"""Small files are merged only in runs of this length, to avoid copying them at every compaction."""
 
 
 class Weighed(Protocol):
-    """The part of an items file (`ItemsFile`) that the plan looks at."""
+    """The sizes of an `ItemsFile` that planning needs."""
 
     @property
     def live_bytes(self) -> int:
-        """Bytes of the living entries."""
+        """The estimated size of the live entries."""
         ...
 
     @property
     def maybe_dead_bytes(self) -> int:
-        """So many of these may be dead all the same: only rewriting tells."""
+        """The part of `live_bytes` that may turn out to be dead when the file is rewritten."""
         ...
 
     @property
@@ -54,7 +52,7 @@ class Weighed(Protocol):
 
     @property
     def copy_bytes(self) -> int:
-        """The most that it takes once it is rewritten. A plan that does not fit fails for ever."""
+        """An upper bound on the rewritten size. An underestimate could make every retry fail."""
         ...
 
 
@@ -67,11 +65,11 @@ def to_rewrite(
     stale: Set[int] = frozenset(),
     pinned: Set[int] = frozenset(),
 ) -> set[int]:
-    """Return the positions of the files to be rewritten, as far as there is room for them.
+    """Return the positions of the files to rewrite within the space that `allowance` grants.
 
-    `merges`: also runs of small neighbours, which are to become one file. The files at
-    `stale` lack the current key, and are rewritten however much of them lives. Those at `pinned`
-    stay on the disk until a reader is done, so on a low disk a copy of them would only take room.
+    With `merges`, runs of small adjacent files are included too. The files at the positions in
+    `stale` lack the current encryption key, and qualify even if they are fully live. Those in
+    `pinned` cannot be deleted until a reader finishes, so they are skipped while disk space is low.
     """
     single_bytes, total_bytes = allowance.single_bytes, allowance.total_bytes
     lacking_bytes = allowance.deficit_bytes
@@ -91,7 +89,8 @@ def to_rewrite(
         copied_bytes += copy_bytes
         lacking_bytes -= one.size_bytes - copy_bytes
     if too_large and not chosen and not merges:
-        # None is sure to fit, so try the emptiest. Not together with the log: that must not fail.
+        # No file is certain to fit, so try the emptiest. This risk is not taken in a compaction
+        # that also copies the log, because that one must succeed.
         one = files[too_large[0]]
         return {too_large[0]} if one.size_bytes * _live_share(one) <= single_bytes else chosen
     more = _with_small_runs(files, config, chosen) if merges and not spared else chosen
@@ -99,7 +98,7 @@ def to_rewrite(
 
 
 def _pays(one: Weighed, config: StorageConfig, *, is_disk_low: bool) -> bool:
-    """Say whether so much of a file is dead that it is worth copying the rest."""
+    """Whether enough of a file is dead to justify copying the rest."""
     if is_disk_low:
         return one.live_bytes - one.maybe_dead_bytes <= (1.0 - LEAST_DEAD_SHARE) * one.total_bytes
     return one.live_bytes <= (1.0 - config.compaction_dead_share) * one.total_bytes
@@ -114,7 +113,7 @@ def _with_small_runs(files: Sequence[Weighed], config: StorageConfig, chosen: Se
         if len(run) >= _SMALL_RUN:
             plan.update(run)
         run = []
-    if len(run) >= _SMALL_RUN - 1:  # the log's part comes behind it
+    if len(run) >= _SMALL_RUN - 1:  # the entries copied from the log count as one more file
         plan.update(run)
     return plan
 

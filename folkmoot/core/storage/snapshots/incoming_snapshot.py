@@ -1,21 +1,18 @@
-"""A snapshot that is being received: written down piece by piece, resumed after a crash, installed.
+"""Stores a snapshot as it arrives from another member, and resumes the transfer after a crash.
 
-What it is: the files in `incoming/`, with the table that says what they will be. What it is not: it
-asks no server for anything (`core/snapshot/receiver.py` does), and nothing of it counts before
-MANIFEST lists it (`LogStore.write` with an install).
+`core/snapshot/receiver.py` requests the data. The snapshot takes effect only when `LogStore`
+installs it in the manifest. Use this module from one thread at a time.
 
     incoming/TABLE                            the archive's table, durable before the first file
-    incoming/3-0000000017-9f3a22c1.part       file 17 of node 3, as far as it has come
-    incoming/3-0000000018-00c1d204.whole      file 18 of node 3, all of it, durable
+    incoming/3-0000000017-9f3a22c1.part       file 17 of node 3, partly received
+    incoming/3-0000000018-00c1d204.whole      file 18 of node 3, complete and durable
 
-- A file is named by who made it, its number there and its chain: another table keeps the files that
-  it lists as well, whole or in part. So a leader that has compacted meanwhile, or that was elected
-  anew, sends what is missing only.
-- After a crash a part is as long as its records verify, and it goes on from there.
-- An install moves the files away before MANIFEST lists them. One that is cut short in between has
-  them taken back at the next start, before anything else is done to them.
-
-Who drives it: `LogStore`'s owner, from one thread at a time.
+- A file is named by the node that created it, its ID there and its final checksum. If the table
+  changes, because of a compaction or an election, files that both tables list are kept, and only
+  the missing data is sent.
+- After a crash, a partial file resumes from the end of its valid records.
+- Installation moves the files to `prefix/` before the manifest lists them. If a crash comes in
+  between, the next start moves them back.
 """
 
 from __future__ import annotations
@@ -57,26 +54,27 @@ def _whole(one: ArchiveFile) -> str:
 
 
 class Incoming:
-    """The part of an archive that has arrived.
+    """The received part of a snapshot archive.
 
-    - `received[n]` bytes of file n are written, from its beginning.
-    - A file that is `.whole` is as long as the table says, and durable; only reading it back
-      verifies it. It is complete when all files are.
+    - The first `received[n]` bytes of file n have been written.
+    - A `.whole` file is durable and has the size given in the table, but is verified only when it
+      is read back. The snapshot is complete when all files are whole.
     """
 
     def __init__(self, files: Files, compaction_index: int) -> None:
-        """Find out what an earlier life has received, as long as it would be an advance."""
+        """Resume a previous run's transfer, if its snapshot is newer than `compaction_index`."""
         self._files = files
         self._unsynced = 0
         self.table: ArchiveTable | None = None
         self.id = b""
         self.received: list[int] = []
         self.source: StoredSnapshot | None = None
-        """What reads the complete snapshot back, once `read_back` was called."""
+        """The reader of the complete snapshot, once `read_back` has been called."""
         encoded = _read_table(files)
         table = None if encoded is None else _decoded(encoded)
         if encoded is None or table is None or table.point.index <= compaction_index:
-            # Installed, or never durable, or rotten: nothing of it was promised.
+            # The table is obsolete, missing or corrupt. No acknowledged data depends on these
+            # files.
             self.discard()
         else:
             self._take(table, encoded, {})
@@ -84,7 +82,7 @@ class Incoming:
                 self._drop_stale(table)
 
     def _drop_stale(self, table: ArchiveTable) -> None:
-        """Remove what lacks the current key: if the transfer does not go on, it would stay."""
+        """Delete files without the current key, which would linger if no transfer resumes."""
         for number, one in enumerate(table.files):
             if not self.received[number]:
                 continue
@@ -98,18 +96,18 @@ class Incoming:
 
     @property
     def received_bytes(self) -> int:
-        """Bytes that are here."""
+        """The number of bytes received so far."""
         return sum(self.received)
 
     @property
     def missing_bytes(self) -> int:
-        """Bytes that are not."""
+        """The number of bytes still to be received."""
         return 0 if self.table is None else self.table.size_bytes - self.received_bytes
 
     def begin(self, encoded: bytes) -> None:
-        """Receive the archive with this table, keeping what is here of it.
+        """Start receiving the archive with this table, reusing any of its data already received.
 
-        Raises RemoteProtocolError for bytes that are no table; nothing changes then.
+        Raises RemoteProtocolError, and changes nothing, if `encoded` is not a valid table.
         """
         table = ArchiveTable.decode(encoded)
         if archive_id(encoded) == self.id:
@@ -126,12 +124,12 @@ class Incoming:
         known = {}
         if self.table is not None:
             known = dict(zip(map(_name, self.table.files), self.received, strict=True))
-        # Should a full disk end this, then what is here is looked at anew the next time.
+        # Reset first, so that the next call rescans the files if a full disk interrupts this one.
         self.table, self.id, self.received, self.source = None, b"", [], None
         self._take(table, encoded, known)
 
     def gap(self) -> tuple[int, int, int] | None:
-        """Return what is missing next as (file number, offset, bytes); None when nothing is."""
+        """Return the next missing range as (file number, offset, size), or None if complete."""
         assert self.table is not None, "no archive is being received"
         for number, one in enumerate(self.table.files):
             if self.received[number] < one.entry.end:
@@ -139,7 +137,7 @@ class Incoming:
         return None
 
     def write(self, file_number: int, offset: int, data: bytes) -> bool:
-        """Take bytes of a file; False where they are not its next ones: then nothing happens."""
+        """Append a chunk to a file. Return False if it is empty, out of order or too long."""
         assert self.table is not None, "no archive is being received"
         one = self.table.files[file_number]
         if offset != self.received[file_number] or offset + len(data) > one.entry.end or not data:
@@ -160,7 +158,7 @@ class Incoming:
         return True
 
     def drop(self, file_number: int) -> None:
-        """Remove what has come of a file."""
+        """Delete the received data of one file."""
         assert self.table is not None, "no archive is being received"
         one = self.table.files[file_number]
         remove_if_present(self._files, _part(one))
@@ -168,7 +166,7 @@ class Incoming:
         self.received[file_number] = self._unsynced = 0
 
     def check(self) -> list[int]:
-        """Verify what is whole, and drop what is damaged; return which files that was."""
+        """Verify the complete files, delete the damaged ones, and return their numbers."""
         assert self.table is not None, "no archive is being received"
         damaged = []
         for number, one in enumerate(self.table.files):
@@ -195,7 +193,7 @@ class Incoming:
         return self.source
 
     def move(self, store: SnapshotStore) -> list[SnapshotFileEntry]:
-        """Move the files to where MANIFEST may list them, and say what it is to list."""
+        """Move the files to the snapshot folder, and return their entries for the manifest."""
         assert self.table is not None, "no archive is being received"
         assert self.source is not None, "moved before it was read back"
         assert self.source.is_read, "moved before all of it was read back"
@@ -211,22 +209,23 @@ class Incoming:
         return entries
 
     def discard(self) -> None:
-        """Remove everything: it was installed, or is not what it should be."""
+        """Delete the table and all received files."""
         for name in own_names(self._files, SUBDIR):
             self._files.unlink(f"{SUBDIR}/{name}")
         self.table, self.id, self.received, self.source = None, b"", [], None
 
     def discard_to(self, compaction_index: int) -> None:
-        """Remove what would be no advance: an earlier life began it, and the log came after all.
+        """Discard the transfer if the local snapshot, at `compaction_index`, makes it obsolete.
 
-        What is being read back stays, for as long as its owner wants to.
+        This happens if a previous run began the transfer, and the member then caught up from the
+        log. A snapshot that is being read back is left for its reader to discard.
         """
         is_late = self.table is not None and self.table.point.index <= compaction_index
         if is_late and self.source is None:
             self.discard()
 
     def _take(self, table: ArchiveTable, encoded: bytes, known: Mapping[str, int]) -> None:
-        """Go over to a table, which is durable; `known` files need not be looked at."""
+        """Switch to a durable table. `known` gives the sizes of files that need no rescan."""
         names = {_name(one) for one in table.files}
         for name in own_names(self._files, SUBDIR):
             path = f"{SUBDIR}/{name}"
@@ -237,7 +236,7 @@ class Incoming:
         self.table, self.id, self.source = table, archive_id(encoded), None
 
     def _present_bytes(self, one: ArchiveFile, present: set[str], known: Mapping[str, int]) -> int:
-        """Return how much of a file is here."""
+        """Return how many bytes of a file have already been received."""
         if _name(one) in known:
             return known[_name(one)]
         if _whole(one) in present:
@@ -247,15 +246,15 @@ class Incoming:
         return self._verified(one) if _part(one) in present else 0
 
     def _verified(self, one: ArchiveFile) -> int:
-        """Cut a part behind its last record that verifies; return its length."""
+        """Truncate a partial file after its valid records, sync it, and return its size."""
         name = _part(one)
         try:
             size_bytes = verified_bytes(self._files, name, one.entry)
-        except (StorageCorrupt, KeyMissing):  # nothing of it was promised
+        except (StorageCorrupt, KeyMissing):  # the file can be fetched again
             size_bytes = 0
         self._files.truncate(name, size_bytes)
-        # What was read may be in memory only, and called clean after a failed sync: a sync alone
-        # would then do nothing (bugs F2). So it is written again.
+        # Rewrite the data. After a failed sync it may exist only in cached pages that are marked
+        # clean, which another sync would skip (bug F2).
         for offset in range(0, size_bytes, _COPY_BYTES):
             data = self._files.read(name, offset, min(_COPY_BYTES, size_bytes - offset))
             self._files.write(name, offset, data)
@@ -266,9 +265,9 @@ class Incoming:
         return size_bytes
 
     def _complete(self, one: ArchiveFile) -> None:
-        """Make a part that is all there durable, and give it the name that says so.
+        """Sync a fully received file, and rename it from `.part` to `.whole`.
 
-        After a power cut it may have its old name: then it is read once more.
+        The rename is not synced. If a power cut undoes it, the next start verifies the file again.
         """
         self._files.sync(_part(one))
         self._unsynced = 0
@@ -277,9 +276,10 @@ class Incoming:
 
 
 def take_back(files: Files, names: Sequence[str]) -> list[str]:
-    """Take back, of files in `prefix/` that MANIFEST does not list, what an install had moved.
+    """Move the files of an interrupted installation back to `incoming/`.
 
-    Returns those that are in `incoming/` again.
+    `names` are the files in `prefix/` that the manifest does not list. Returns those that were
+    moved.
     """
     encoded = _read_table(files) if names else None
     table = None if encoded is None else _decoded(encoded)
@@ -296,7 +296,7 @@ def take_back(files: Files, names: Sequence[str]) -> list[str]:
         one = wanted.get((header.node_id, header.file_id))
         if one is None or _whole(one).rpartition("/")[2] in present:
             continue
-        # It was durable, and read back to its end, before it was moved: if it was this one.
+        # A received file was synced and verified before it was moved, so it must match in full.
         if verified_bytes(files, name, one.entry) == one.entry.end == files.size(name):
             files.rename(name, _whole(one))
             taken.append(name)

@@ -1,21 +1,22 @@
-"""Blocks: how entries and records of the snapshot are packed into the files in `prefix/`.
+"""Encodes a snapshot's entries and records as the blocks that snapshot files contain.
 
-Pure: no I/O, no clock, no randomness. Decoding foreign bytes raises ValueError and nothing else,
-and takes memory in proportion to them.
+Pure: no I/O, no clock, no randomness. Decoding untrusted bytes raises only ValueError, and uses
+memory in proportion to their size.
 
-    block    size_bytes u32 | crc32 u32 (of all behind it) | kind u8 | 3 zeros | count u32 | body
+    block    size_bytes u32 | crc32 u32 (of the rest) | kind u8 | 3 zeros | count u32 | body
     ITEMS    base_index u64 | base_time u64 | offsets u32[count] | times u32[count]
              | sessions u64[count] | resources u64[count] | sizes u32[count]
              | parts_bytes u32 | parts | operations
     RECORDS  record ...: kind u8 | 7 zeros | id u64 | size_bytes u32 | bytes
 
-- Columns come first, so what lives can be judged without looking at the operations. An operation is
-  as the client sent it, msgpack [resource, name, arguments, perhaps a fence], or what trimming left
-  of it. Its index is base_index + offset, its log time base_time + time.
-- `parts` is msgpack [[position, bytes], ...] for entries that own several items: one byte for each
-  ordinal, 1 where it lived when this was written.
+- The columns come first, so liveness can be determined without decoding operations. An entry's
+  index is base_index + offset, and its log time is base_time + time.
+- An operation is msgpack [resource, name, arguments, optional fence]. It is stored as the client
+  sent it, unless its machine has restated or trimmed it.
+- `parts` is msgpack [[position, mask], ...] for the entries that own several items. A mask has one
+  byte per item, which is 1 if the item was live when the block was written.
 
-All integers are little-endian. Who drives it: `snapshot_file`, `snapshot_output`.
+All integers are little-endian.
 """
 
 from __future__ import annotations
@@ -33,11 +34,11 @@ from folkmoot.core.errors import RemoteProtocolError
 from folkmoot.transport.codec import pack, unpack
 
 BLOCK_BYTES = 64 << 10
-"""A block is closed when it has about so many: one step of writing or reading."""
+"""The target size of a block, which is written or read in one step."""
 ENTRY_BYTES = 28
-"""What an entry takes in the columns."""
+"""The size of one entry's columns, excluding its operation."""
 RECORD_HEAD_BYTES = 20
-"""What a record takes beside its bytes."""
+"""The size of a record's header."""
 ITEMS_BLOCK = 1
 RECORDS_BLOCK = 2
 CRC_FROM = 8
@@ -62,14 +63,14 @@ class ItemsBlock:
     resources: array[int]
     operations: list[bytes]
     parts: dict[int, bytes]
-    """Position -> one byte per ordinal, for the entries that own several items."""
+    """For each entry with several items, by position: one byte per item, 1 if it is live."""
 
     def __len__(self) -> int:
         return len(self.indexes)
 
     @classmethod
     def empty(cls) -> ItemsBlock:
-        """Make one to add to."""
+        """Create an empty block."""
         return cls(array("Q"), [], array("Q"), array("Q"), [], {})
 
     def extend(self, more: ItemsBlock) -> None:
@@ -84,7 +85,7 @@ class ItemsBlock:
         self.operations.extend(more.operations)
 
     def select(self, chosen: Sequence[int]) -> ItemsBlock:
-        """Return the entries for which `chosen` has no 0."""
+        """Return a block of the entries whose position in `chosen` is nonzero."""
         places = {at: place for place, at in enumerate(compress(range(len(self)), chosen))}
         return ItemsBlock(
             array("Q", compress(self.indexes, chosen)),
@@ -117,14 +118,14 @@ def encode_items(block: ItemsBlock) -> bytes:
 
 
 def fits_behind(block: ItemsBlock, index: int, time: int) -> bool:
-    """Say whether an entry may still be added: the columns hold differences of 32 bits."""
+    """Whether an entry's index and time fit in 32 bits, relative to the block's first entry."""
     if not block.indexes:
         return True
     return index - block.indexes[0] <= _COLUMN_MAX and time - block.times[0] <= _COLUMN_MAX
 
 
 def decode_items(body: bytes, count: int) -> ItemsBlock:
-    """Decode the body of an ITEMS block. Raises ValueError where it does not add up."""
+    """Decode the body of an ITEMS block. Raises ValueError if it is malformed."""
     try:
         return _decode_items(body, count)
     except (TypeError, OverflowError, struct.error, RemoteProtocolError) as error:
@@ -162,7 +163,7 @@ def _decode_items(body: bytes, count: int) -> ItemsBlock:
 
 
 def decode_parts(found: Any, count: int) -> dict[int, bytes]:
-    """Rebuild which ordinals of which positions live. Raises ValueError or TypeError."""
+    """Validate [position, mask] pairs and return a dict. Raises ValueError or TypeError."""
     parts: dict[int, bytes] = {}
     last = -1
     for position, mask in found:
@@ -184,7 +185,7 @@ def encode_records(records: Sequence[Record]) -> bytes:
 
 
 def decode_records(body: bytes, count: int) -> list[Record]:
-    """Decode the body of a RECORDS block. Raises ValueError where it does not add up."""
+    """Decode the body of a RECORDS block. Raises ValueError if it is malformed."""
     records = []
     at = 0
     for _ in range(count):

@@ -1,29 +1,24 @@
-"""Snapshot files: how the snapshot lies on the disk.
+"""The format of the snapshot files in `prefix/`, with a writer and readers.
 
-What it is: the format of the files in `prefix/`, a writer and a reader. What it is not: it does not
-decide what is kept (`compaction`), nor which files count (`manifest`).
-
-    prefix/0000000007.items      live entries, in order of index
-    prefix/0000000009.state      records, and which entries of each items file live
+    prefix/0000000007.items      entries that were live when the file was written, in index order
+    prefix/0000000009.state      state records, and which entries of each items file are live
 
     0        header: magic 8 | version u32 | kind u32 | file_id u64 | first_index u64 | node_id u64
              | directory_id 16 | zeros | crc32 u32 of the 124 bytes before it
     128      record | record | ... to the end of the file
 
-    record   the log's frame (segment.py: tag, size, previous, durable 0, check), then a block
-             (snapshot_blocks.py), in an items file of entries, in a state file of records
+    record   a frame as in `log/segment.py`, with durable = 0, then a block (`snapshot_blocks.py`)
 
-- A file is written once, from its header to its end, and never changed. MANIFEST says where it ends
-  and what its chain is there, so a file that is too short, too long or another one is found out.
-- Records stand in order of (kind, id). The kinds are `RecordKind`, and one of the storage's
-  own behind them: LIVENESS, for each items file (its id is that file's first index), says
-  what lives of it: msgpack [zlib of one byte per entry, parts as in the blocks]. It is frozen with
-  the compaction index, never recomputed.
-- An ENCRYPTED file has version 2, a stamp behind `directory_id`, and an envelope in place of each
-  block (`cipher`).
+- A file is written sequentially and never changed. The manifest has its size and final checksum, so
+  a truncated, extended or substituted file is detected.
+- State records are sorted by (kind, id). After the kinds in `RecordKind` comes one `LIVENESS`
+  record per items file, whose ID is that file's first index. It contains msgpack [one byte per
+  entry compressed with zlib, parts as in a block]. Liveness is recorded as of the compaction index,
+  and never recomputed.
+- An encrypted file has version 2, a stamp (key ID and salt) after `directory_id`, and an envelope
+  in place of each block (see `cipher.py`).
 
-All integers are little-endian. Who drives it: `snapshot_output`,
-`stored_snapshot`, `archive`, `incoming`.
+All integers are little-endian.
 """
 
 from __future__ import annotations
@@ -53,7 +48,7 @@ from folkmoot.core.storage.snapshots.snapshot_blocks import (
 SUBDIR = layout.SNAPSHOT_DIR
 HEADER_BYTES = FILE_HEADER_BYTES
 LIVENESS = 5
-"""Kind of the records that are the storage's own."""
+"""The kind of the state record that marks the live entries of one items file."""
 _READ_BYTES = 1 << 20
 _MAGIC = b"FMPREFIX"
 _VERSION = 1
@@ -72,11 +67,11 @@ def file_name(kind: FileKind, file_id: int) -> str:
 
 
 class SnapshotFileWriter:
-    """Writes one file, block by block, from its header to its end.
+    """Writes one snapshot file sequentially, block by block.
 
-    - Nothing of it counts before MANIFEST lists it; `close` makes it durable, the names in the
-      directory are the caller's to sync.
-    - Written bytes are synced in portions, so that the last sync is no long one beside the log's.
+    - The file has no effect until the manifest lists it. `close` syncs its contents, and the caller
+      must sync the directory.
+    - Data is synced in portions, so that no long final sync delays the log's syncs.
     """
 
     def __init__(
@@ -108,14 +103,14 @@ class SnapshotFileWriter:
         files.create(self.name)
 
     def append(self, block: bytes) -> None:
-        """Put an encoded block behind the last one."""
+        """Buffer an encoded block for the next `flush`."""
         block = self._cipher.encrypt(self.size_bytes, block)
         frame, self._chain = encode_record(self._tag, self._chain, 0, block)
         self._parts += (frame, block)
         self.size_bytes += len(frame) + len(block)
 
     def flush(self, sync_bytes: int) -> int:
-        """Write what was appended, and sync once more than `sync_bytes` wait. Returns the bytes."""
+        """Write the buffer and return its size. Sync if more than `sync_bytes` are unsynced."""
         data = b"".join(self._parts)
         if data:
             if self._check_space is not None:
@@ -130,14 +125,14 @@ class SnapshotFileWriter:
         return len(data)
 
     def close(self, last_index: int) -> SnapshotFileEntry:
-        """Make the file durable and return what MANIFEST is to say of it."""
+        """Sync and close the file, and return its entry for the manifest."""
         self.flush(0)
         self._files.sync(self.name)
         self._files.release(self.name)
         return self.entry(last_index)
 
     def entry(self, last_index: int) -> SnapshotFileEntry:
-        """Return what MANIFEST would say if the file ended here."""
+        """Return a manifest entry for the blocks appended so far."""
         return SnapshotFileEntry(
             self._kind, self._file_id, self._first_index, last_index, self.size_bytes, self._chain
         )
@@ -151,7 +146,7 @@ class FileHeader:
     file_id: int
     first_index: int
     node_id: int
-    """Who wrote it: another member, where it was received."""
+    """The node that created the file. For a received file, that is another member."""
     directory_id: bytes
     tag: int
     cipher: Cipher
@@ -184,7 +179,7 @@ def read_header(files: Files, name: str) -> FileHeader:
 
 
 class _Window:
-    """A part of a file in memory, moved along as it is read."""
+    """A read-ahead buffer for reading a file sequentially."""
 
     def __init__(self, files: Files, name: str) -> None:
         self._files = files
@@ -193,7 +188,10 @@ class _Window:
         self.data = b""
 
     def at(self, offset: int, size_bytes: int) -> int:
-        """Return where in `data` the file's `offset` is, with `size_bytes` behind it if there."""
+        """Buffer `size_bytes` from file offset `offset`, and return their position in `data`.
+
+        Fewer bytes are available at the end of the file.
+        """
         at = offset - self._start
         if at + size_bytes > len(self.data):
             self.data = self._files.read(self._name, offset, max(size_bytes, _READ_BYTES))
@@ -204,9 +202,9 @@ class _Window:
 def read_blocks(
     files: Files, name: str, entry: SnapshotFileEntry
 ) -> Iterator[tuple[int, int, bytes]]:
-    """Yield (kind, count, body) of each block, verified; at the end the whole file is.
+    """Verify each block and yield its (kind, count, body), then verify the final checksum.
 
-    Raises StorageCorrupt naming file and offset. Reads about a mebibyte at a time.
+    Raises StorageCorrupt with the file and offset. Reads about a mebibyte at a time.
     """
     where = files.describe(name)
     size_bytes = files.size(name)
@@ -224,9 +222,9 @@ def read_blocks(
 
 
 def verified_bytes(files: Files, name: str, entry: SnapshotFileEntry) -> int:
-    """Return how long the part of a file is, from its beginning, that verifies.
+    """Return the length of a file's valid prefix.
 
-    A whole file that does not end as `entry` says counts as nothing.
+    Returns 0 for a complete file whose final checksum differs from the one in `entry`.
     """
     offset = chain = 0
     for found in _walk(files, name, entry):
@@ -239,9 +237,9 @@ def verified_bytes(files: Files, name: str, entry: SnapshotFileEntry) -> int:
 def _walk(
     files: Files, name: str, entry: SnapshotFileEntry
 ) -> Iterator[tuple[int, int, tuple[int, int, bytes] | None] | str]:
-    """Yield (end, chain there, block) of the header (no block) and of each record behind it.
+    """Yield (end offset, checksum, block) for the header, whose block is None, and each record.
 
-    Ends where the file is to end, or with the reason why the next record does not verify.
+    Stops at `entry.end`, or after yielding a string that says why the next record is invalid.
     """
     header = read_header(files, name)
     if (header.kind, header.first_index) != (entry.kind, entry.first_index):
@@ -272,7 +270,7 @@ def _walk(
 
 
 def read_items(files: Files, name: str, entry: SnapshotFileEntry) -> Iterator[ItemsBlock]:
-    """Yield the blocks of an items file, in order of index within what it speaks for."""
+    """Yield the blocks of an items file, checking that they ascend within its index range."""
     last_index = entry.first_index - 1
     for kind, count, body in read_blocks(files, name, entry):
         try:

@@ -1,9 +1,6 @@
-"""The output of a compaction: items files with the live entries, and the state file.
+"""Writes the output of a compaction: items files with the live entries, and the state file.
 
-It decides nothing about what is copied, and does not look into a record
-(core/state/snapshot_freeze.py makes them).
-
-Who drives it: `compaction`.
+`compaction.py` chooses the entries. State records come from `core/state`, and are opaque here.
 """
 
 from __future__ import annotations
@@ -35,15 +32,15 @@ from folkmoot.core.storage.snapshots.snapshot_store import SnapshotStore
 from folkmoot.core.storage.snapshots.stored_snapshot import ItemsFile
 
 _SYNC_BYTES = 1 << 20
-"""So much is synced at once: the log's own syncs wait behind no more than that."""
+"""Output is synced in portions of about this size, to limit how long it delays the log's syncs."""
 
 
 class ItemsOutput:
-    """Makes items files, one after another.
+    """Writes entries to a sequence of items files.
 
-    - Entries come in order of index, so the files' ranges follow one another.
-    - `files` are complete and durable, but for the names in their directory; an entry is in one of
-      them once `cut` was called behind it.
+    - Entries arrive in index order, so the files' index ranges ascend without overlap.
+    - The files in `files` are complete and synced, but their directory is not. After `cut`, they
+      contain every entry added so far.
     """
 
     def __init__(
@@ -80,14 +77,14 @@ class ItemsOutput:
             self._end_block()
 
     def flush(self) -> None:
-        """Write finished blocks to the disk. One step."""
+        """Write the finished blocks, and close the file if it has reached its target size."""
         if self._writer is not None:
             self._writer.flush(_SYNC_BYTES)
             if self._writer.size_bytes >= self._file_bytes:
                 self._end_file(self._last_index)
 
     def cut(self, last_index: int) -> None:
-        """End the file, if there is one: it speaks for everything up to `last_index`."""
+        """Close any open file with a range ending at `last_index`. The next starts after it."""
         self._end_block()
         if self._writer is not None:
             self._end_file(last_index)
@@ -123,7 +120,7 @@ class ItemsOutput:
 
 
 _RUN_COUNT = 1024
-"""So many changes are sorted in one step."""
+"""The number of changed records that are sorted in one step."""
 
 
 def write_state(
@@ -134,11 +131,10 @@ def write_state(
     owner: tuple[bytes, int],
     check_space: SpaceCheck = None,
 ) -> Iterator[tuple[int, SnapshotFileEntry | None]]:
-    """Write the state file: all records of the snapshot, and which entries of it live.
+    """Write the state file: the snapshot's records, and the liveness of its items files.
 
-    Records stand in order of (kind, id), so those of the last state file and the changes are merged
-    in one pass, and what is not new is carried over as it is. Yields (bytes so far, None) after
-    each step, and at the end what MANIFEST says of the file.
+    Records are sorted by (kind, id), so one pass merges the changes with the previous state file.
+    Yields (bytes so far, None) after each step, and finally (size, the file's manifest entry).
     """
     file_id = store.begin_file(FileKind.STATE)
     writer = SnapshotFileWriter(files, FileKind.STATE, file_id, 1, owner, check_space)
@@ -165,7 +161,7 @@ def _all_records(
     changes: Mapping[RecordKey, bytes | None],
     items_files: Sequence[ItemsFile],
 ) -> Iterator[Record | None]:
-    """Yield all records in order, and None where a step has done enough without one."""
+    """Yield the merged records in order, and None wherever the caller should end a step."""
     runs: list[list[RecordKey]] = []
     keys = list(changes)
     for start in range(0, len(keys), _RUN_COUNT):
@@ -200,7 +196,7 @@ def _new_records(
 
 
 def _old_records(files: Files, store: SnapshotStore) -> Iterator[list[Record]]:
-    """Yield the records of the last state file, without the liveness, which stands last."""
+    """Yield the records of the previous state file, except its liveness records."""
     if not store.entries:
         return
     state = store.entries[0]

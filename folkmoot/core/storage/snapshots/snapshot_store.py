@@ -1,14 +1,8 @@
-"""The snapshot of one member: its files, what of them lives, and who still needs old ones.
+"""Tracks a member's current snapshot files, and deletes replaced ones.
 
-What it is: the owner of `prefix/`. It has the snapshot read back at a start (`StoredSnapshot`),
-keeps what is known of each items file, and removes files that MANIFEST no longer lists once no
-reader reads them. What it is not: it writes no snapshot (`compaction`), and MANIFEST is
-`LogStore`'s.
-
-Who drives it: `LogStore`. `pin`, `unpin` and `read` may be called from any thread.
-
-A file may be under way to a follower or into a backup when a compaction replaces it. Who reads PINS
-it; a replaced file goes when its last pin does (bugs E14), or at the next start.
+A compaction may replace a file while it is being sent to a follower or saved in a backup. Readers
+therefore pin their files. A replaced file is deleted by the first `sweep` after its last pin is
+released (bug E14), or at the next start. `pin` and `unpin` are safe in any thread.
 """
 
 from __future__ import annotations
@@ -26,11 +20,11 @@ from folkmoot.core.storage.snapshots.stored_snapshot import ItemsFile, StoredSna
 
 
 class SnapshotStore:
-    """The snapshot files of one directory.
+    """The snapshot files of one data directory.
 
-    - `entries` are those that MANIFEST lists, the state file first; `items_files` stand for the
-      others, and are there once the snapshot was read back, or made by a compaction.
-    - A file is removed when it is neither listed nor pinned.
+    - `entries` are the files that the manifest lists, with the state file first. `items_files`
+      describes the others, once the snapshot has been loaded or replaced.
+    - A file is deleted only when it is neither listed nor pinned.
     """
 
     def __init__(self, files: Files, manifest: Manifest) -> None:
@@ -39,12 +33,12 @@ class SnapshotStore:
         self._pins: dict[str, int] = {}
         self._doomed: set[str] = set()
         self._begun: list[str] = []
-        """Files of a compaction under way, which MANIFEST does not list yet."""
+        """The files of the running compaction, which the manifest does not list yet."""
         self.temporary_bytes = 0
-        """The output of the running compaction, or the files that it has just replaced."""
+        """The size of the running compaction's output, or of the files it has just replaced."""
         self.entries = manifest.files
         self.key_ids: dict[SnapshotFileEntry, str] = {}
-        """The key of each listed file, empty for a plain one. Replaced, never changed in place."""
+        """Each listed file's key ID, or "" if unencrypted. The dict is replaced, never mutated."""
         self._find_keys()
         self.items_files: list[ItemsFile] = []
         self.is_loaded = not self.entries
@@ -52,9 +46,9 @@ class SnapshotStore:
         self._ids = itertools.count(highest + 1)
 
     def new_id(self) -> int:
-        """Return an id that no file has. Ids of files that were never listed may come again.
+        """Return an unused file ID. Safe in any thread.
 
-        Safe in any thread.
+        The ID of a file that the manifest never listed may be reused after a restart.
         """
         return next(self._ids)
 
@@ -65,17 +59,17 @@ class SnapshotStore:
         return file_id
 
     def read_back(self) -> StoredSnapshot:
-        """Return the listed snapshot as a source; `loaded` takes it when it was read to the end."""
+        """Return a reader of the current snapshot. Pass it to `loaded` once it is exhausted."""
         return StoredSnapshot(self._files, self.entries)
 
     def loaded(self, source: StoredSnapshot) -> None:
-        """Take over what reading has found out about the files."""
+        """Adopt the per-file liveness that `source` collected while it was read."""
         assert source.is_read, f"{file_names(self.entries)} were not read to the end"
         self.items_files = source.items_files
         self.is_loaded = True
 
     def replace(self, entries: Sequence[SnapshotFileEntry], items_files: list[ItemsFile]) -> None:
-        """Go over to the files that MANIFEST lists now; the others go with the next `sweep`."""
+        """Switch to the files that the manifest now lists, and leave the old ones for `sweep`."""
         kept = set(file_names(entries))
         old = zip(file_names(self.entries), self.entries, strict=True)
         replaced = {name: entry.end for name, entry in old if name not in kept}
@@ -100,29 +94,29 @@ class SnapshotStore:
         return {entry for entry, key_id in self.key_ids.items() if key_id != current_id}
 
     def stale_among(self, items_files: Sequence[ItemsFile]) -> set[int]:
-        """Return the positions of those that are stale. Safe in any thread."""
+        """Return the positions of the files that lack the current key. Safe in any thread."""
         stale = self.stale()
         return {at for at, one in enumerate(items_files) if one.entry in stale}
 
     def abandon(self) -> None:
-        """Forget the files of a compaction under way; they go with the next `sweep`."""
+        """Leave the files of the running compaction for the next `sweep` to delete."""
         with self._lock:
             self._doomed.update(self._begun)
         self._begun.clear()
 
     def pin(self, entries: Sequence[SnapshotFileEntry]) -> None:
-        """Keep these files until as many `unpin`s as pins have come."""
+        """Protect these files from deletion until a matching `unpin`. Pins are counted."""
         with self._lock:
             for name in file_names(entries):
                 self._pins[name] = self._pins.get(name, 0) + 1
 
     def pinned_among(self, files: Sequence[ItemsFile]) -> set[int]:
-        """Return the positions of those that somebody reads."""
+        """Return the positions of the files that a reader has pinned."""
         with self._lock:
             return {at for at, one in enumerate(files) if one.name in self._pins}
 
     def unpin(self, entries: Sequence[SnapshotFileEntry]) -> None:
-        """Let go of these files. Those that are not listed any more go with the next `sweep`."""
+        """Release one pin on each file. `sweep` deletes replaced files that have no pins left."""
         with self._lock:
             for name in file_names(entries):
                 self._pins[name] -= 1
@@ -134,7 +128,7 @@ class SnapshotStore:
         with self._lock:
             free = sorted(self._doomed - set(self._pins))
             self._doomed.difference_update(free)
-        # A disk that is full may have refused to make a file that a compaction had begun.
+        # On a full disk, a compaction may have registered a file and then failed to create it.
         present = {
             f"{layout.SNAPSHOT_DIR}/{name}" for name in own_names(self._files, layout.SNAPSHOT_DIR)
         }
@@ -151,11 +145,11 @@ class SnapshotStore:
 
     @property
     def state_bytes(self) -> int:
-        """Bytes of the state file, which each compaction writes anew."""
+        """The size of the state file, which every compaction rewrites."""
         return self.entries[0].end if self.entries else 0
 
     def status(self) -> dict[str, int]:
-        """Return what an operator wants to know: sizes in bytes."""
+        """Return the snapshot's part of the status report."""
         return {
             "snapshot_files": len(self.entries),
             "snapshot_bytes": self.size_bytes,

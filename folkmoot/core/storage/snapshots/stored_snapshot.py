@@ -1,14 +1,10 @@
-"""A snapshot on the disk, read back, and what of its entries lives.
+"""Reads a snapshot from disk, and tracks which of its entries are live.
 
-What it is: a `SnapshotSource` over files, and `ItemsFile`, what is kept in memory of each items
-file, so that a compaction need not read what it leaves alone. What it is not: it decides nothing,
-and writes nothing.
+A server reads a `StoredSnapshot` at startup and after receiving a snapshot. Reading also builds an
+`ItemsFile` summary of each items file, so that a compaction need not read the files that it keeps.
 
-Every byte of every file is verified on the way. Whatever does not add up is StorageCorrupt, also
-where all checksums fit: files come from other members and out of backups, too.
-
-Who drives it: a starting server and one that has received a snapshot, through `snapshot_store` and
-`incoming`; `compaction` changes copies of the `ItemsFile`s.
+Every byte is verified. Inconsistent contents raise StorageCorrupt even if all checksums match,
+because files also come from other members and from backups.
 """
 
 from __future__ import annotations
@@ -45,12 +41,13 @@ from folkmoot.transport.codec import pack, unpack
 
 @lazy_attrs.define(eq=False)
 class ItemsFile:
-    """One items file and what of it lives, as of the compaction index.
+    """An in-memory summary of one items file, with its liveness as of the compaction index.
 
-    - `indexes`, `sizes` and `alive` have one item per entry of the file, in order.
-    - `parts` has the ordinals of each living entry that owns several items; one of them lives.
-    - `live_count` is that of the living entries, `total_bytes` are those of all; `live_bytes` those
-      of the living ones, of an entry that has lost some of its items in proportion.
+    - `indexes`, `sizes` and `alive` have one element per entry, in file order.
+    - `parts` maps the position of each live multi-item entry to a mask with one byte per item. At
+      least one of those items is live.
+    - `live_count` and `live_bytes` cover the live entries, and `total_bytes` covers all. An entry
+      that has lost some of its items counts proportionally in `live_bytes`.
     """
 
     entry: SnapshotFileEntry
@@ -60,14 +57,14 @@ class ItemsFile:
     alive: bytearray = attrs.field(factory=bytearray, repr=False)
     parts: dict[int, bytes] = attrs.field(factory=dict, repr=False)
     written: dict[int, int] = attrs.field(factory=dict, repr=False)
-    """For those in `parts`: how many of their items lived when they were written."""
+    """For each entry in `parts`, how many of its items were live when the file was written."""
     total_bytes: int = 0
     live_count: int = 0
     live_bytes: int = 0
     maybe_dead_bytes: int = 0
-    """What of `live_bytes` may be dead: the items that an entry has lost may be its largest."""
+    """The part of `live_bytes` that may be dead, since an entry may have lost its largest items."""
     dead_bytes: int = 0
-    """Of the entries of which nothing lives."""
+    """The size of the entries that have no live item."""
 
     @property
     def name(self) -> str:
@@ -81,14 +78,14 @@ class ItemsFile:
 
     @property
     def copy_bytes(self) -> int:
-        """What it takes at most once it is rewritten: the items lost may also be the smallest."""
+        """An upper bound on the size after rewriting. Partly dead entries count in full."""
         if not self.live_count:
             return 0
         dead_count = len(self.indexes) - self.live_count
         return self.size_bytes - self.dead_bytes - ENTRY_BYTES * dead_count
 
     def copy(self) -> ItemsFile:
-        """Return one whose liveness may be changed without changing this."""
+        """Return a copy whose liveness can be changed independently."""
         return attrs.evolve(
             self,
             alive=bytearray(self.alive),
@@ -97,7 +94,7 @@ class ItemsFile:
         )
 
     def add(self, block: ItemsBlock) -> None:
-        """Take the columns of the next block that was written, all of it alive."""
+        """Account for a newly written block, all of whose entries are live."""
         position = len(self.indexes)
         for at, mask in block.parts.items():
             self.parts[position + at] = mask
@@ -112,9 +109,9 @@ class ItemsFile:
         self.live_count += len(sizes)
 
     def supersede_all(self, indexes: Sequence[int]) -> int:
-        """Note that the items 0 of these entries are dead. The bulk of a compaction's marking.
+        """Mark item 0 of each of these entries as dead. This is the hot path of marking.
 
-        Returns how many of them did not live: a machine has superseded what was not there.
+        Returns how many of the items were already dead or did not exist.
         """
         own, alive, sizes, parts = self.indexes, self.alive, self.sizes, self.parts
         dead_bytes = dead_count = already_dead = 0
@@ -136,7 +133,10 @@ class ItemsFile:
         return already_dead
 
     def supersede(self, index: int, ordinal: int) -> bool:
-        """Note that an item is dead, and its entry with the last one; False: it did not live."""
+        """Mark an item as dead, and its entry too if no live item remains.
+
+        Returns False if the item was not live.
+        """
         position = bisect_left(self.indexes, index)
         if self.indexes[position : position + 1] != array("Q", [index]) or not self.alive[position]:
             return False
@@ -145,7 +145,7 @@ class ItemsFile:
             return False
         if position in self.parts:
             left = mask[:ordinal] + b"\0" + mask[ordinal + 1 :]
-            if b"\1" in left:  # a search at the speed of memory; `any` is none
+            if b"\1" in left:  # much faster than `any`
                 before = self._live_bytes_of(position)
                 self.maybe_dead_bytes -= self._doubtful_of(position)
                 self.parts[position] = left
@@ -156,7 +156,7 @@ class ItemsFile:
         return True
 
     def kill(self, position: int) -> None:
-        """Note that an entry owns nothing any more."""
+        """Mark the entry at `position` as dead, with all of its items."""
         assert self.alive[position], f"entry {self.indexes[position]} died twice"
         self.live_bytes -= self._live_bytes_of(position)
         self.dead_bytes += self.sizes[position]
@@ -167,7 +167,7 @@ class ItemsFile:
             del self.parts[position], self.written[position]
 
     def _live_bytes_of(self, position: int) -> int:
-        """Return what a living entry would take if what only its dead items needed were gone."""
+        """Estimate a live entry's size without its dead items, assuming items of equal size."""
         mask = self.parts.get(position)
         size_bytes = self.sizes[position]
         return size_bytes if mask is None else size_bytes * mask.count(1) // self.written[position]
@@ -178,7 +178,7 @@ class ItemsFile:
         return self.sizes[position] * count // written if count < written else 0
 
     def take(self, block: ItemsBlock) -> None:
-        """Take the columns of the next block that was read, of which it is known what lives."""
+        """Account for a block that was read from disk. Call `restore_liveness` first."""
         position, count = len(self.indexes), len(block)
         alive = self.alive[position : position + count]
         sizes = [len(operation) for operation in block.operations]
@@ -196,14 +196,14 @@ class ItemsFile:
                 self.maybe_dead_bytes += self._doubtful_of(position + at)
 
     def liveness(self) -> bytes:
-        """Encode what lives, for the state file."""
+        """Encode which entries and items are live, for the state file."""
         parts = [[position, mask] for position, mask in sorted(self.parts.items())]
         return pack([zlib.compress(self.alive, 1), parts])
 
     def restore_liveness(self, data: bytes) -> None:
-        """Take what `liveness` gave, before the columns are read.
+        """Load the result of `liveness`, before any block of the file is read.
 
-        Raises ValueError, TypeError or RemoteProtocolError for what that cannot have been.
+        Raises ValueError, TypeError or RemoteProtocolError if `data` is malformed.
         """
         packed, parts = unpack(data)
         count_max = (self.entry.end - HEADER_BYTES) // ENTRY_BYTES
@@ -214,7 +214,7 @@ class ItemsFile:
 
 
 def _inflated(packed: bytes, size_bytes_max: int) -> bytes:
-    """Decompress what may not become larger than that. Raises ValueError or TypeError."""
+    """Decompress data of at most `size_bytes_max` bytes. Raises ValueError or TypeError."""
     parser = zlib.decompressobj()
     try:
         data = parser.decompress(packed, size_bytes_max + 1)
@@ -226,15 +226,15 @@ def _inflated(packed: bytes, size_bytes_max: int) -> bytes:
 
 
 class StoredSnapshot:
-    """A snapshot on the disk, read back: a `SnapshotSource`.
+    """A `SnapshotSource` that reads and verifies snapshot files.
 
-    Every byte of every file is verified on the way; what is read builds the `ItemsFile`s, too.
+    Exhaust `records` first, and then `items`. Reading also fills in `items_files`.
     """
 
     def __init__(
         self, files: Files, entries: Sequence[SnapshotFileEntry], names: Sequence[str] = ()
     ) -> None:
-        """The state file is first; `names` says where the files lie if not in `prefix/`."""
+        """`entries` starts with the state file. `names` gives the paths if not in `prefix/`."""
         self._files = files
         self._state, *items = entries
         self._names = dict(zip(entries, names or file_names(entries), strict=True))
@@ -242,16 +242,16 @@ class StoredSnapshot:
         self.items_files = list(self._by_first.values())
         """Complete once `items` is exhausted."""
         self.configuration = b""
-        """Consensus's own record, once `records` is exhausted."""
+        """The encoded Raft configuration, once `records` is exhausted."""
         self.live_count: int | None = None
-        """How many entries live, once `records` is exhausted."""
+        """The number of live entries, once `records` is exhausted."""
         self.record_bytes = 0
-        """Of what `records` has yielded so far."""
+        """The total size of the records that `records` has yielded so far."""
         self.is_read = False
-        """Whether all of it was read, so that all of it is what it should be."""
+        """Whether the whole snapshot has been read, and therefore verified."""
 
     def records(self) -> Iterator[Record]:
-        """Yield the records of the state file, but for the liveness and the configuration."""
+        """Yield the state file's records, except those for liveness and the configuration."""
         name = self._names[self._state]
         missing = set(self._by_first)
         for block in read_records(self._files, name, self._state):
@@ -277,7 +277,7 @@ class StoredSnapshot:
             raise self._corrupt(name, f"liveness of the file from {key}: {error}") from error
 
     def items(self) -> Iterator[Items]:
-        """Yield what lives, block by block."""
+        """Yield the live entries, block by block."""
         for one in self.items_files:
             name, position, parts_count = self._names[one.entry], 0, 0
             for block in read_items(self._files, name, one.entry):
@@ -293,7 +293,7 @@ class StoredSnapshot:
         self.is_read = True
 
     def _ordinals(self, one: ItemsFile, block: ItemsBlock, position: int) -> dict[int, list[int]]:
-        """Return which items live, of those entries of the block that live and own several."""
+        """Return the ordinals of the live items of each live multi-item entry in the block."""
         found = {}
         for at, mask in block.parts.items():
             if one.alive[position + at]:
@@ -345,5 +345,5 @@ def unpack_operations(operations: Sequence[bytes]) -> list[list[object]]:
 
 
 def file_names(entries: Iterable[SnapshotFileEntry]) -> list[str]:
-    """Return where these files lie, once MANIFEST lists them."""
+    """Return the paths of these snapshot files within the data directory."""
     return [file_name(entry.kind, entry.file_id) for entry in entries]
