@@ -733,7 +733,7 @@ def _(it: ItemsFile) -> None:
     alive = [position for position in range(len(it.alive)) if it.alive[position]]
     assert it.live_bytes == sum(map(it._live_bytes_of, alive))
     assert it.dead_bytes == it.total_bytes - sum(it.sizes[position] for position in alive)
-    assert it.maybe_dead_bytes == sum(map(it._doubtful_of, it.parts))
+    assert it.maybe_dead_bytes == sum(map(it._maybe_dead_bytes_of, it.parts))
 
 
 # -- a client's session ------------------------------------------------------------------------

@@ -115,22 +115,22 @@ def examine(files: Files) -> Iterator[Examination]:
 
     Raises KeyMissing instead of recording a finding, because a missing key is not damage.
     """
-    seen = Examination()
-    _examine_manifest(files, seen)
-    yield seen
-    _examine_hard_state(files, seen)
-    found = seen.manifest
+    report = Examination()
+    _examine_manifest(files, report)
+    yield report
+    _examine_hard_state(files, report)
+    found = report.manifest
     for entry in _unlisted(files) if found is None else found.segments:
-        _examine_segment(files, seen, entry)
-        yield seen
-    _check_term(seen)
+        _examine_segment(files, report, entry)
+        yield report
+    _check_term(report)
     if found is not None:
-        _check_links(seen, found)
-        _examine_rest(files, seen, found)
-        seen.files = [ExaminedFile(entry) for entry in found.files]
-        yield from _examine_snapshot(files, seen)
-        _drop_replaced(files, seen)
-    yield seen
+        _check_links(report, found)
+        _examine_other_files(files, report, found)
+        report.files = [ExaminedFile(entry) for entry in found.files]
+        yield from _examine_snapshot(files, report)
+        _drop_replaced(files, report)
+    yield report
 
 
 def size_bytes_of(files: Files) -> int:
@@ -143,14 +143,14 @@ def size_bytes_of(files: Files) -> int:
     return active + sum(one.end for one in found.segments) + sum(one.end for one in found.files)
 
 
-def _examine_manifest(files: Files, seen: Examination) -> None:
+def _examine_manifest(files: Files, report: Examination) -> None:
     try:
-        seen.manifest = decode_manifest(files.read(layout.MANIFEST), layout.MANIFEST)
+        report.manifest = decode_manifest(files.read(layout.MANIFEST), layout.MANIFEST)
     except StorageError as error:
-        seen.add_finding(layout.MANIFEST, 0, str(error))
+        report.add_finding(layout.MANIFEST, 0, str(error))
 
 
-def _examine_hard_state(files: Files, seen: Examination) -> None:
+def _examine_hard_state(files: Files, report: Examination) -> None:
     name = layout.HARD_STATE
     try:
         data = files.read(name)
@@ -159,33 +159,35 @@ def _examine_hard_state(files: Files, seen: Examination) -> None:
             for at in (0, hard_state.SLOT_BYTES)
         ]
     except StorageError as error:
-        seen.add_finding(name, 0, str(error))
+        report.add_finding(name, 0, str(error))
         return
     good = [one for one in slots if one is not None]
     if not good:
-        seen.add_finding(name, 0, "neither slot verifies: term and vote are unknown")
+        report.add_finding(name, 0, "neither slot verifies: term and vote are unknown")
         return
     for number, one in enumerate(slots):
         if one is None:
             why = f"slot {number} does not verify; the other one is used"
-            seen.add_finding(name, number * hard_state.SLOT_BYTES, why, is_damage=False)
-    _choose_slot(seen, good)
+            report.add_finding(name, number * hard_state.SLOT_BYTES, why, is_damage=False)
+    _choose_slot(report, good)
 
 
-def _choose_slot(seen: Examination, good: list[Slot]) -> None:
+def _choose_slot(report: Examination, good: list[Slot]) -> None:
     first, last = good[0], good[-1]
     newest = max(good, key=lambda one: one.sequence)
-    seen.hard_state = newest.state
+    report.hard_state = newest.state
     if first != last:
         same = first.sequence == last.sequence
         why = f"the slots hold {first.state} and {last.state}, sequences {first.sequence} and "
         what = f"{why}{last.sequence}" + ("" if same else ": a change was cut short")
-        seen.add_finding(layout.HARD_STATE, hard_state.SLOT_BYTES, what, is_damage=same)
-    found = seen.manifest
+        report.add_finding(layout.HARD_STATE, hard_state.SLOT_BYTES, what, is_damage=same)
+    found = report.manifest
     if found and (newest.directory_id, newest.node_id) != (found.directory_id, found.node_id):
-        mine = f"node {newest.node_id}, directory {newest.directory_id.hex()}"
-        theirs = f"node {found.node_id}, directory {found.directory_id.hex()}"
-        seen.add_finding(layout.HARD_STATE, 0, f"it is of {mine}, MANIFEST of {theirs}")
+        slot_owner = f"node {newest.node_id}, directory {newest.directory_id.hex()}"
+        manifest_owner = f"node {found.node_id}, directory {found.directory_id.hex()}"
+        report.add_finding(
+            layout.HARD_STATE, 0, f"it is of {slot_owner}, MANIFEST of {manifest_owner}"
+        )
 
 
 # -- the log ---------------------------------------------------------------------------------------
@@ -199,13 +201,13 @@ def _unlisted(files: Files) -> Iterator[SegmentEntry]:
             yield SegmentEntry(int(stem), first_index_of(files, f"{layout.LOG_DIR}/{name}"))
 
 
-def _examine_segment(files: Files, seen: Examination, entry: SegmentEntry) -> None:
+def _examine_segment(files: Files, report: Examination, entry: SegmentEntry) -> None:
     """Read one segment, up to the first record that does not verify."""
-    one, found = ExaminedSegment(entry), seen.manifest
-    before = seen.segments[-1].segment if seen.segments else None
+    one, found = ExaminedSegment(entry), report.manifest
+    before = report.segments[-1].segment if report.segments else None
     start_term = found.start.term if found else 0
     term = before.last_term if before is not None else start_term
-    seen.segments.append(one)
+    report.segments.append(one)
     name = segment_name(entry.segment_id)
     try:
         data = files.read(name)
@@ -213,98 +215,98 @@ def _examine_segment(files: Files, seen: Examination, entry: SegmentEntry) -> No
     except KeyMissing:
         raise
     except StorageError as error:
-        seen.add_finding(name, 0, str(error))
+        report.add_finding(name, 0, str(error))
         return
-    seen.read_bytes += len(data)
+    report.read_bytes += len(data)
     why = walk(segment, data[: entry.end] if one.is_sealed else data)
     one.segment, one.size_bytes = segment, segment.end
     one.entries = segment.last_index - segment.first_index + 1
     if found is not None and segment.owner != (found.directory_id, found.node_id):
         owner = f"node {segment.owner[1]}, directory {segment.owner[0].hex()}"
-        seen.add_finding(name, 0, f"it is of {owner}, MANIFEST of another")
+        report.add_finding(name, 0, f"it is of {owner}, MANIFEST of another")
     if one.is_sealed:
         ends = segment.end, segment.chain, segment.last_index
         if why or ends != (entry.end, entry.chain, entry.last_index):
             ended = f"it ends with index {segment.last_index}, MANIFEST says {entry}"
-            seen.add_finding(name, segment.end, why or ended)
+            report.add_finding(name, segment.end, why or ended)
     elif why and (damage := damage_in_tail(segment, data, why)):
-        seen.add_finding(name, segment.end, damage)
+        report.add_finding(name, segment.end, damage)
     elif why:
         used = len(data[segment.end :].rstrip(b"\0"))
         what = f"a torn tail of {used} bytes, never acknowledged: {why}"
-        seen.add_finding(name, segment.end, what, is_damage=False)
+        report.add_finding(name, segment.end, what, is_damage=False)
 
 
-def _examine_rest(files: Files, seen: Examination, found: Manifest) -> None:
+def _examine_other_files(files: Files, report: Examination, found: Manifest) -> None:
     """Check the files outside the manifest that can prevent a start."""
     with suppress(StorageError):  # a running server may delete a segment during the check
         for name in newer_segments(files, found):
-            seen.add_finding(name, HEADER_BYTES, STALE_MANIFEST)
+            report.add_finding(name, HEADER_BYTES, STALE_MANIFEST)
     try:
         known_faults.read_known_faults(files)
     except StorageCorrupt as error:
-        seen.add_finding(layout.KNOWN_FAULTS, 0, str(error))
+        report.add_finding(layout.KNOWN_FAULTS, 0, str(error))
 
 
-def _check_links(seen: Examination, found: Manifest) -> None:
+def _check_links(report: Examination, found: Manifest) -> None:
     """Check that each readable segment's header names its predecessor's ID and last checksum."""
-    for before, one in zip(seen.segments, seen.segments[1:], strict=False):
+    for before, one in zip(report.segments, report.segments[1:], strict=False):
         segment = one.segment
         if segment is None:
             continue
         link = before.entry.segment_id, before.entry.chain
         if segment.link != link:
-            said = f"segment {segment.link[0]} (chain {segment.link[1]:08x})"
-            why = f"it was started behind {said}, and is behind {link[0]} ({link[1]:08x})"
-            seen.add_finding(segment.name, 0, why)
-    first = seen.segments[0].segment
+            expected = f"segment {segment.link[0]} (chain {segment.link[1]:08x})"
+            why = f"it was started behind {expected}, and is behind {link[0]} ({link[1]:08x})"
+            report.add_finding(segment.name, 0, why)
+    first = report.segments[0].segment
     if first is not None and not found.start.index and first.link != (0, 0):
-        seen.add_finding(
+        report.add_finding(
             first.name, 0, f"it was started behind segment {first.link[0]}, which is gone"
         )
 
 
-def _check_term(seen: Examination) -> None:
-    terms = [one.segment.last_term for one in seen.segments if one.segment is not None]
-    if seen.hard_state is not None and max(terms, default=0) > seen.hard_state.term:
-        why = f"term {seen.hard_state.term}, and the log has an entry of term {max(terms)}"
-        seen.add_finding(layout.HARD_STATE, 0, why)
+def _check_term(report: Examination) -> None:
+    terms = [one.segment.last_term for one in report.segments if one.segment is not None]
+    if report.hard_state is not None and max(terms, default=0) > report.hard_state.term:
+        why = f"term {report.hard_state.term}, and the log has an entry of term {max(terms)}"
+        report.add_finding(layout.HARD_STATE, 0, why)
 
 
 # -- the snapshot ----------------------------------------------------------------------------------
 
 
-def _examine_snapshot(files: Files, seen: Examination) -> Iterator[Examination]:
+def _examine_snapshot(files: Files, report: Examination) -> Iterator[Examination]:
     """Read the snapshot as a starting server would. If that fails, check each file separately."""
-    if not seen.files:
+    if not report.files:
         return
-    source = StoredSnapshot(files, [one.entry for one in seen.files])
-    before = len(seen.findings)
-    state, *items = seen.files
+    source = StoredSnapshot(files, [one.entry for one in report.files])
+    before = len(report.findings)
+    state, *items = report.files
     try:
         state.records = 0
         for _ in source.records():
             state.records += 1
-        seen.read_bytes += state.entry.end
-        yield seen
+        report.read_bytes += state.entry.end
+        yield report
         for _ in source.items():
-            yield seen
+            yield report
     except KeyMissing:
         raise
     except StorageError as error:
-        yield from _examine_files(files, seen)
-        if len(seen.findings) == before:  # the files are valid individually, but inconsistent
-            seen.add_finding(file_name(state.entry.kind, state.entry.file_id), 0, str(error))
+        yield from _examine_files(files, report)
+        if len(report.findings) == before:  # the files are valid individually, but inconsistent
+            report.add_finding(file_name(state.entry.kind, state.entry.file_id), 0, str(error))
         return
     for one, known in zip(items, source.items_files, strict=True):
-        seen.read_bytes += one.entry.end
+        report.read_bytes += one.entry.end
         one.entries, one.live = len(known.indexes), known.live_count
         one.total_bytes, one.live_bytes = known.total_bytes, known.live_bytes
 
 
-def _examine_files(files: Files, seen: Examination) -> Iterator[Examination]:
+def _examine_files(files: Files, report: Examination) -> Iterator[Examination]:
     """Find out which files are damaged, and where."""
-    for one in seen.files:
+    for one in report.files:
         entry, name = one.entry, file_name(one.entry.kind, one.entry.file_id)
         try:
             if entry.kind is FileKind.STATE:
@@ -313,9 +315,9 @@ def _examine_files(files: Files, seen: Examination) -> Iterator[Examination]:
                 one.entries = sum(len(block) for block in read_items(files, name, entry))
         except StorageError as error:
             one.records = one.entries = None
-            seen.add_finding(name, _good_bytes(files, name, entry), str(error))
-        seen.read_bytes += entry.end
-        yield seen
+            report.add_finding(name, _good_bytes(files, name, entry), str(error))
+        report.read_bytes += entry.end
+        yield report
 
 
 def _good_bytes(files: Files, name: str, entry: SnapshotFileEntry) -> int:
@@ -325,16 +327,16 @@ def _good_bytes(files: Files, name: str, entry: SnapshotFileEntry) -> int:
         return 0
 
 
-def _drop_replaced(files: Files, seen: Examination) -> None:
+def _drop_replaced(files: Files, report: Examination) -> None:
     """Drop findings that were caused by a running server replacing files during the check."""
     try:
         now = decode_manifest(files.read(layout.MANIFEST))
     except StorageError:
         return
-    if now == seen.manifest:
+    if now == report.manifest:
         return
-    seen.findings = [one for one in seen.findings if one.what != STALE_MANIFEST]
+    report.findings = [one for one in report.findings if one.what != STALE_MANIFEST]
     listed = {segment_name(one.segment_id) for one in now.segments}
     listed |= {file_name(one.kind, one.file_id) for one in now.files}
     listed |= {layout.MANIFEST, layout.HARD_STATE, layout.KNOWN_FAULTS}
-    seen.findings = [one for one in seen.findings if one.file in listed]
+    report.findings = [one for one in report.findings if one.file in listed]

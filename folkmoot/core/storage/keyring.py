@@ -62,9 +62,9 @@ class PublicKey:
 
     def new_cipher(self, header: bytes) -> Cipher:
         """Return the cipher for a new backup. Its salt is the public half of a one-time key."""
-        once = Key.generate()
-        salt = once.public.data
-        key = derive(once.exchange(self.data), salt + self.data, header)
+        ephemeral = Key.generate()
+        salt = ephemeral.public.data
+        key = derive(ephemeral.exchange(self.data), salt + self.data, header)
         return AesCipher(self.id + salt, key, is_new=True)
 
 

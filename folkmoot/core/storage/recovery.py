@@ -90,20 +90,20 @@ def open_directory(
     """Create or recover the log in a directory that is already locked."""
     started_s = time.perf_counter()
     if identity is not None and identity.is_founded:
-        _forget_unused(files, identity)
+        _reset_unused(files, identity)
     created = layout.MANIFEST not in files.list()
     if created:
         _create(files, config, identity)
     found = manifest.load_manifest(files)
     if identity is not None:
-        found = _identified(files, found, identity)
+        found = _check_identity(files, found, identity)
     state = HardStateFile.load(files)
     repaired = [state.repaired] if state.repaired else []
     if (state.slot.directory_id, state.slot.node_id) != (found.directory_id, found.node_id):
-        mine = f"node {state.slot.node_id}, directory {state.slot.directory_id.hex()}"
-        theirs = f"node {found.node_id}, directory {found.directory_id.hex()}"
+        slot_owner = f"node {state.slot.node_id}, directory {state.slot.directory_id.hex()}"
+        manifest_owner = f"node {found.node_id}, directory {found.directory_id.hex()}"
         where = files.describe(layout.HARD_STATE)
-        raise corrupt(where, 0, f"it is of {mine}, MANIFEST of {theirs}")
+        raise corrupt(where, 0, f"it is of {slot_owner}, MANIFEST of {manifest_owner}")
     repaired += _remove_leftovers(files, found)
     needed = found.without_retained_log() if _drops_retained_log(files, config, found) else found
     segments, torn_tail = _load_segments(files, config, needed)
@@ -155,7 +155,7 @@ def start_segment(files: Files, new: Segment, *, allocated: bool = False) -> Non
 
 def _create(files: Files, config: StorageConfig, identity: Identity | None) -> None:
     """Initialize a directory. The manifest is written last, and marks it as complete."""
-    _check_nothing_was_promised(files)
+    _check_has_no_data(files)
     if identity is None:
         where = files.describe("")
         raise StorageError(f"{where} holds no log yet: an identity is needed to make one")
@@ -176,7 +176,7 @@ def _create(files: Files, config: StorageConfig, identity: Identity | None) -> N
     manifest.replace_manifest(files, made)
 
 
-def _check_nothing_was_promised(files: Files) -> None:
+def _check_has_no_data(files: Files) -> None:
     """Raise StorageCorrupt if a directory without a manifest has a term, vote or records.
 
     Only the remains of an interrupted initialization may be overwritten.
@@ -243,7 +243,7 @@ def discard_log(files: Files, config: StorageConfig, own: Identity) -> None:
         files.close()
 
 
-def _forget_unused(files: Files, identity: Identity) -> None:
+def _reset_unused(files: Files, identity: Identity) -> None:
     """Reset an unused directory whose server has joined a cluster under a new identity.
 
     The directory ID stays the same only if an earlier join was abandoned after contact with a
@@ -253,11 +253,11 @@ def _forget_unused(files: Files, identity: Identity) -> None:
         return
     found = manifest.load_manifest(files)
     if found.directory_id != identity.directory_id:
-        is_forgotten = is_unused(files)
+        should_reset = is_unused(files)
     else:
         is_other = (found.node_id, found.cluster_id) != (identity.node_id, identity.cluster_id)
-        is_forgotten = is_other and found.is_founded and has_no_log(files, found)
-    if not is_forgotten:
+        should_reset = is_other and found.is_founded and has_no_log(files, found)
+    if not should_reset:
         return
     if layout.NEW_MANIFEST in files.list():
         files.unlink(layout.NEW_MANIFEST)
@@ -279,7 +279,7 @@ def _forget_unused(files: Files, identity: Identity) -> None:
             files.sync_dir()
 
 
-def _identified(files: Files, found: Manifest, identity: Identity) -> Manifest:
+def _check_identity(files: Files, found: Manifest, identity: Identity) -> Manifest:
     """Check that the directory is this node's. If it is still blank, update its `bootstrap`."""
     if identity.node_id and found.node_id != identity.node_id:
         raise StorageError(
@@ -308,20 +308,20 @@ def _remove_leftovers(files: Files, found: Manifest) -> list[str]:
     leftover = sorted((name for name in present if name not in live), reverse=True)
     if layout.NEW_SEGMENT.rpartition("/")[2] in files.list(layout.LOG_DIR):
         leftover.append(layout.NEW_SEGMENT)
-    said = []
+    repairs = []
     if layout.NEW_MANIFEST in files.list():
         files.unlink(layout.NEW_MANIFEST)
         files.sync_dir()
-        said.append(f"{layout.NEW_MANIFEST} removed: its replacement was cut short")
+        repairs.append(f"{layout.NEW_MANIFEST} removed: its replacement was cut short")
     taken = take_back(files, unlisted)
-    said += [f"{name} taken back: its installation was cut short" for name in taken]
+    repairs += [f"{name} taken back: its installation was cut short" for name in taken]
     for name in [*leftover, *(name for name in unlisted if name not in taken)]:
         files.unlink(name)
-        said.append(f"{name} removed: MANIFEST does not list it")
+        repairs.append(f"{name} removed: MANIFEST does not list it")
     files.sync_dir(layout.LOG_DIR)
     if unlisted:
         files.sync_dir(layout.SNAPSHOT_DIR)
-    return said
+    return repairs
 
 
 def newer_segments(files: Files, found: Manifest) -> list[str]:
@@ -428,8 +428,8 @@ def _check_links(files: Files, found: Manifest, segments: list[Segment]) -> None
             owner = f"node {one.owner[1]}, directory {one.owner[0].hex()}"
             raise corrupt(where, 0, f"it is of {owner}, MANIFEST of another")
         if one.link != link:
-            said = f"segment {one.link[0]} (chain {one.link[1]:08x})"
-            why = f"it was started behind {said}, and is behind {link[0]} ({link[1]:08x})"
+            expected = f"segment {one.link[0]} (chain {one.link[1]:08x})"
+            why = f"it was started behind {expected}, and is behind {link[0]} ({link[1]:08x})"
             raise corrupt(where, 0, why)
         link = one.segment_id, one.chain
 

@@ -40,13 +40,13 @@ class _Probe:
     sync: Callable[[], None]
 
 
-class _Token:
+class _Sentinel:
     """A sentinel job that wakes or stops the worker."""
 
 
-_WAKE = _Token()
-_STOP = _Token()
-_Job = Sequence[Write] | _Probe | _Token
+_WAKE = _Sentinel()
+_STOP = _Sentinel()
+_Job = Sequence[Write] | _Probe | _Sentinel
 
 
 class StorageWriter:
@@ -78,8 +78,8 @@ class StorageWriter:
         self._lock = native.Lock()
         self._submitted = 0  # changed by the server's thread only
         self._finished = 0  # changed by the worker only
-        self._watching = False  # the worker is waiting with a timeout, so it will wake by itself
-        self._woken = False  # a `_WAKE` job is already queued
+        self._has_idle_timeout = False  # whether the waiting worker will wake by itself
+        self._wake_queued = False  # a `_WAKE` job is already queued
         self._failure: BaseException | None = None
         self._closed = False
         self.sync_ewma_s = 0.0
@@ -146,8 +146,8 @@ class StorageWriter:
         except BaseException as error:
             self._failure = error
             raise
-        if not self._woken and (self._store.wants_prepare or not self._watching):
-            self._woken = True
+        if not self._wake_queued and (self._store.wants_prepare or not self._has_idle_timeout):
+            self._wake_queued = True
             self._jobs.put(_WAKE)
         return number
 
@@ -201,18 +201,18 @@ class StorageWriter:
 
     def _run(self) -> None:
         try:
-            while self._turn():
+            while self._run_once():
                 pass
         except BaseException as error:  # noqa: BLE001 - every failure must reach the server
             self._failure = error
             self._on_error(error)
 
-    def _turn(self) -> bool:
+    def _run_once(self) -> bool:
         """Commit all waiting writes as one group. Return False to end the thread."""
         self._worker_since = None
         jobs = self._gather()
         started_s = self._worker_since = self._clock()
-        groups = [job for job in jobs if not isinstance(job, _Probe | _Token)]
+        groups = [job for job in jobs if not isinstance(job, _Probe | _Sentinel)]
         if groups:
             with self._lock:
                 number = self._commit([write for group in groups for write in group])
@@ -239,7 +239,7 @@ class StorageWriter:
             try:
                 jobs.append(self._jobs.get_nowait())
             except queue.Empty:
-                self._woken = False
+                self._wake_queued = False
                 return jobs
 
     def _wait(self) -> _Job | None:
@@ -249,11 +249,12 @@ class StorageWriter:
         """
         store = self._store
         while True:
-            self._watching = False  # first, so that a write during the next line wakes this thread
-            self._watching = store.wants_mark or store.durable_index < store.last_index
+            # Clear the flag first, so that an inline write during the check wakes this thread.
+            self._has_idle_timeout = False
+            self._has_idle_timeout = store.wants_mark or store.durable_index < store.last_index
             seen = self.groups, store.last_index
             try:
-                return self._jobs.get(timeout=self._idle_s if self._watching else None)
+                return self._jobs.get(timeout=self._idle_s if self._has_idle_timeout else None)
             except queue.Empty:
                 self._worker_since = self._clock()
                 with self._lock:
@@ -281,7 +282,7 @@ class InstantWriter(StorageWriter):
 
     def write_inline(self, writes: Sequence[Write], *, sync: bool = True) -> int:
         """Write, and then do one step of preallocating the next segment if that is due."""
-        self._woken = True
+        self._wake_queued = True
         number = super().write_inline(writes, sync=sync)
         if self._store.wants_prepare:
             with self._lock:

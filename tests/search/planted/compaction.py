@@ -181,7 +181,7 @@ def log_kept_for_a_dead_member(self: LeaderState, now: float) -> int | None:
     return min((one.match_index for one in self._replication.progress.values()), default=None)
 
 
-@plants(compaction_plan, "_pays")
+@plants(compaction_plan, "_is_worth_rewriting")
 def dead_weight_is_never_dropped(*args: object, is_disk_low: bool) -> bool:
     """The snapshot grows with every write, whatever lives."""
     return False

@@ -56,7 +56,7 @@ class HostFiles(MemoryFiles):
 
     def evict(self, rng):
         for inode in self._names.values():
-            if inode.beneath is not None:
+            if inode.on_disk is not None:
                 inode.lose(rng, survive=1.0)
 
     def sync(self, name):

@@ -303,9 +303,9 @@ def _check_length(files: Files, name: str, size_bytes: int, description_at: int)
         why = f"it is truncated: the complete file has at least {least} bytes"
         raise _damaged(where, size_bytes, why)
     tail_at = size_bytes - _TAIL_BYTES
-    said: int = _SIZE.unpack(files.read(name, tail_at, _SIZE.size))[0]
-    if description_at + said != tail_at:
-        found = f"a description of {tail_at - description_at} bytes, {said} are claimed"
+    declared: int = _SIZE.unpack(files.read(name, tail_at, _SIZE.size))[0]
+    if description_at + declared != tail_at:
+        found = f"a description of {tail_at - description_at} bytes, {declared} are claimed"
         raise _damaged(where, tail_at, f"{found}: it was cut short, or has more behind its end")
 
 

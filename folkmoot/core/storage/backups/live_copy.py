@@ -36,12 +36,12 @@ def open_copy(files: Files, config: StorageConfig, entry: int | None = None) -> 
     If the snapshot already includes `entry`, the copy is made from the rescue folder. Raises
     UsageError if that has no earlier snapshot.
     """
-    return _persistently(lambda: _open(files, config, entry))
+    return _with_retries(lambda: _open(files, config, entry))
 
 
 def open_from(files: Files, config: StorageConfig, point: int) -> LogStore:
     """Open a copy of one of the `restore_points`, with all of the log after it."""
-    return _persistently(lambda: _open_whole(files, config, point + 1))
+    return _with_retries(lambda: _open_whole(files, config, point + 1))
 
 
 def restore_points(files: Files) -> list[int]:
@@ -51,7 +51,7 @@ def restore_points(files: Files) -> list[int]:
         current = current_manifest(files)
         return [*sorted(_read_past(files, current)[0]), current.compaction.index]
 
-    return _persistently(read)
+    return _with_retries(read)
 
 
 def compacted_batches(files: Files, first_index: int) -> Iterator[Batch]:
@@ -60,10 +60,10 @@ def compacted_batches(files: Files, first_index: int) -> Iterator[Batch]:
     def read() -> Iterator[Batch]:
         return _read_parts(files, _read_past(files, current_manifest(files))[1], first_index)
 
-    return _persistently(read)
+    return _with_retries(read)
 
 
-def _persistently(read: Callable[[], T]) -> T:
+def _with_retries(read: Callable[[], T]) -> T:
     for _ in range(_ATTEMPTS - 1):
         with suppress(StorageError):
             return read()

@@ -238,7 +238,7 @@ class DirectoryFiles:
             self._lock, self._process = DirectoryLock(self.root), os.getpid()
         except OSError as error:
             raise self._failed(f"cannot lock {self.root}", error) from error
-        self._keep_spares()
+        self._refill_spares()
         _LOCKED.add(self)
         warn_if_doubtful(str(self.root))
 
@@ -373,7 +373,7 @@ class DirectoryFiles:
         """Return the names, sorted."""
         path = self.root / subdir
         try:
-            return sorted(self._spared(lambda: os.listdir(path)))
+            return sorted(self._retry_with_spares(lambda: os.listdir(path)))
         except FileNotFoundError:
             return []
         except OSError as error:
@@ -431,7 +431,7 @@ class DirectoryFiles:
         if not path.is_dir():
             path.mkdir(mode=0o700, exist_ok=True)
             if self._lock is not None:
-                handle = self._spared(lambda: disk.open_directory(path, disk.NO_FOLLOW))
+                handle = self._retry_with_spares(lambda: disk.open_directory(path, disk.NO_FOLLOW))
                 if handle is not None:
                     inherit_owner(handle, self.root)
                     self._close(handle)
@@ -439,22 +439,22 @@ class DirectoryFiles:
 
     def _sync_path(self, path: Path) -> None:
         try:
-            self._spared(lambda: disk.sync_directory(path))
+            self._retry_with_spares(lambda: disk.sync_directory(path))
         finally:
-            self._keep_spares()
+            self._refill_spares()
 
     def _open(self, path: Path, flags: int) -> int:
         # Outside a data directory, a file such as a backup belongs to its creator.
         if self._lock is None:
-            return self._spared(lambda: disk.open_file(path, flags))
-        return self._spared(lambda: open_inheriting(path, flags))
+            return self._retry_with_spares(lambda: disk.open_file(path, flags))
+        return self._retry_with_spares(lambda: open_inheriting(path, flags))
 
     def _close(self, handle: int) -> None:
         os.close(handle)
         if len(self._spares) < SPARES:
-            self._keep_spares()
+            self._refill_spares()
 
-    def _spared(self, act: Callable[[], T]) -> T:
+    def _retry_with_spares(self, act: Callable[[], T]) -> T:
         """Call `act`. If the process is out of descriptors, close a spare one and retry."""
         while True:
             try:
@@ -468,7 +468,7 @@ class DirectoryFiles:
                     raise error from None
                 os.close(spare)
 
-    def _keep_spares(self) -> None:
+    def _refill_spares(self) -> None:
         """Refill the reserve of descriptors as far as possible."""
         with contextlib.suppress(OSError):
             while self._lock is not None and len(self._spares) < SPARES:

@@ -54,7 +54,7 @@ class _Inode:
     data: bytearray = attrs.field(factory=bytearray)
     size_bytes: int = 0
     pending: list[_Change] = attrs.field(factory=list)
-    beneath: _Inode | None = None
+    on_disk: _Inode | None = None
     """The contents of the simulated disk, once a failed sync has made them differ from `data`."""
 
     def put(self, offset: int, data: bytes) -> None:
@@ -82,25 +82,25 @@ class _Inode:
         self.cut(size_bytes)
 
     def sync(self) -> None:
-        if self.beneath is not None:
+        if self.on_disk is not None:
             for change in self.pending:
-                self.beneath.redo(change, [(0, len(change.after or b""))])
+                self.on_disk.redo(change, [(0, len(change.after or b""))])
         self.pending.clear()
 
     def fail_sync(self) -> None:
         """Mark pending changes as clean without making them durable, as Linux does on failure."""
         waiting = self.undo_all()
-        if self.beneath is None:
-            self.beneath = _Inode(bytearray(self.data), self.size_bytes)
+        if self.on_disk is None:
+            self.on_disk = _Inode(bytearray(self.data), self.size_bytes)
         for change in waiting:
             self.redo(change, [(0, len(change.after or b""))])
 
     def lose(self, rng: random.Random, survive: float) -> None:
         """Simulate a power cut: keep the durable data and a random part of the pending changes."""
         waiting = self.undo_all()
-        if self.beneath is not None:
-            self.data, self.size_bytes = self.beneath.data, self.beneath.size_bytes
-            self.beneath = None
+        if self.on_disk is not None:
+            self.data, self.size_bytes = self.on_disk.data, self.on_disk.size_bytes
+            self.on_disk = None
         for change in waiting:
             self.redo(change, _surviving_parts(rng, survive, len(change.after or b"")))
 
@@ -186,7 +186,7 @@ class MemoryFiles:
         self._step("extend", name)
         inode = self._find(name)
         if size_bytes > inode.size_bytes:
-            self._check_room(size_bytes - inode.size_bytes)
+            self._check_capacity(size_bytes - inode.size_bytes)
             inode.write(inode.size_bytes, b"", size_bytes)
 
     def write(self, name: str, offset: int, data: bytes) -> None:
@@ -195,7 +195,7 @@ class MemoryFiles:
         self._step("write", name)
         size_after = max(inode.size_bytes, offset + len(data))
         try:
-            self._check_room(size_after - inode.size_bytes)
+            self._check_capacity(size_after - inode.size_bytes)
         except StorageFull:
             fits = inode.size_bytes - offset
             if fits > 0:
@@ -266,10 +266,10 @@ class MemoryFiles:
 
     def list(self, subdir: str = "") -> list[str]:
         """Return the names in a directory, sorted."""
-        snapshot = f"{subdir}/" if subdir else ""
+        prefix = f"{subdir}/" if subdir else ""
         # Copy the names atomically, because another thread may be creating files.
         names = list(self._names)
-        inside = (name[len(snapshot) :] for name in names if name.startswith(snapshot))
+        inside = (name[len(prefix) :] for name in names if name.startswith(prefix))
         return sorted(name for name in inside if "/" not in name)
 
     def free_bytes(self) -> int:
@@ -339,7 +339,7 @@ class MemoryFiles:
         _apply(self._names, names)
         self._name_changes.append((directory, names))
 
-    def _check_room(self, more_bytes: int) -> None:
+    def _check_capacity(self, more_bytes: int) -> None:
         if self.capacity_bytes is not None and more_bytes > 0:
             used = self._used_bytes()
             if used + more_bytes > self.capacity_bytes:

@@ -107,9 +107,9 @@ def decode_record(data: bytes, offset: int, tag: int) -> tuple[int, int, int, in
     body = offset + RECORD_BYTES
     inner = data[body : body + min(size_bytes, _INNER_BYTES)]
     check = zlib.crc32(data[offset : offset + _RECORD.size] + inner)
-    said: int = _CHECK.unpack_from(data, offset + _RECORD.size)[0]
-    if check != said:
-        return f"checksum {check:08x}, the record says {said:08x}"
+    stored_crc: int = _CHECK.unpack_from(data, offset + _RECORD.size)[0]
+    if check != stored_crc:
+        return f"checksum {check:08x}, the record says {stored_crc:08x}"
     return size_bytes, previous, durable, check
 
 
@@ -196,9 +196,9 @@ class Segment:
         """Verify a header, and that it belongs to `entry` if that is given."""
         if len(data) < HEADER_BYTES:
             raise corrupt(where, 0, f"{len(data)} bytes, a header has {HEADER_BYTES}")
-        crc, said = zlib.crc32(data[: -_CHECK.size]), _CHECK.unpack(data[-_CHECK.size :])[0]
-        if crc != said:
-            raise corrupt(where, 0, f"the header's checksum is {crc:08x}, it says {said:08x}")
+        crc, stored_crc = zlib.crc32(data[: -_CHECK.size]), _CHECK.unpack(data[-_CHECK.size :])[0]
+        if crc != stored_crc:
+            raise corrupt(where, 0, f"the header's checksum is {crc:08x}, it says {stored_crc:08x}")
         magic, version, _, segment_id, first_index, previous_id, chain, directory_id, node_id = (
             _HEADER.unpack_from(data)
         )

@@ -122,7 +122,7 @@ class SegmentedLog:
                 f"the hard state is {state}"
             )
             if active.staged_end + active.overhead_bytes + len(batch.data) > active.capacity:
-                self._make_room(len(batch.data))
+                self._ensure_capacity(len(batch.data))
                 active, durable = self.active, self.durable_index
             active.stage(batch, durable)
 
@@ -157,7 +157,7 @@ class SegmentedLog:
             self._counters.log_syncs += 1
             self._dirty = False
 
-    def _make_room(self, batch_bytes: int) -> None:
+    def _ensure_capacity(self, batch_bytes: int) -> None:
         """Seal the active segment and start the next; or enlarge it, if it is empty."""
         self.flush()
         needed = HEADER_BYTES + self.active.overhead_bytes + batch_bytes
@@ -235,7 +235,7 @@ class SegmentedLog:
         self._start_segment(self.manifest, keep, None)
         self._remove(dropped)
         if keep:
-            self._shear(keep[-1])
+            self._shrink_sealed(keep[-1])
         self._counters.truncations += 1
 
     def trim(self, index: int) -> list[Segment]:
@@ -273,7 +273,7 @@ class SegmentedLog:
         self.durable_index = self.last_index
         old = self.active
         self._start_segment(self.manifest, self.segments, capacity)
-        self._shear(old)
+        self._shrink_sealed(old)
 
     def _start_segment(
         self, manifest: Manifest, keep: Sequence[Segment], capacity: int | None
@@ -311,7 +311,7 @@ class SegmentedLog:
         if dropped:
             self._files.sync_dir(layout.LOG_DIR)
 
-    def _shear(self, sealed: Segment) -> None:
+    def _shrink_sealed(self, sealed: Segment) -> None:
         """Free the space after a sealed segment's last record, and close its file."""
         self._files.truncate(sealed.name, sealed.end)
         self._files.release(sealed.name)
@@ -343,7 +343,7 @@ class SegmentedLog:
         Small segments are counted at a minimum size, because every backup may seal one and each
         costs time. `keep_bytes` does not retain segments that lack the current encryption key.
         """
-        manifest, kept_bytes, least_bytes = (
+        manifest, kept_bytes, min_bytes = (
             self.manifest,
             0,
             min(keep_bytes, keep_bytes_max) // SMALL_SEGMENTS_MAX,
@@ -351,11 +351,11 @@ class SegmentedLog:
         stale_index = self.stale_index()
         for one in reversed(self.segments):
             boundary = one.first_index - 1
-            kept_bytes += max(one.end, least_bytes)
+            kept_bytes += max(one.end, min_bytes)
             if boundary <= manifest.start.index:
                 return None
-            may_go = kept_bytes >= keep_bytes or boundary <= stale_index
-            is_enough = may_go and (needed is None or boundary <= needed)
+            may_drop = kept_bytes >= keep_bytes or boundary <= stale_index
+            is_enough = may_drop and (needed is None or boundary <= needed)
             if boundary <= manifest.compaction.index and (
                 is_enough or kept_bytes >= keep_bytes_max
             ):

@@ -138,8 +138,8 @@ class Manifest:
 
 def encode_manifest(manifest: Manifest) -> bytes:
     """Encode a manifest, including its checksum."""
-    wrong = manifest.check()
-    assert not wrong, wrong
+    problem = manifest.check()
+    assert not problem, problem
     m, bootstrap = manifest, manifest.bootstrap
     entries_bytes = len(m.files) * _FILE.size + len(m.segments) * _SEGMENT.size
     size_bytes = _HEAD.size + len(bootstrap) + entries_bytes + _CHECK.size
@@ -166,9 +166,11 @@ def decode_manifest(data: bytes, where: str = NAME) -> Manifest:
     if magic != _MAGIC:
         raise _corrupt(where, 0, f"begins with {magic!r}, not with {_MAGIC!r}")
     crc = zlib.crc32(memoryview(data)[: -_CHECK.size])
-    said = _CHECK.unpack_from(data, len(data) - _CHECK.size)[0]
-    if crc != said:
-        raise _corrupt(where, len(data) - _CHECK.size, f"checksum {crc:08x}, it says {said:08x}")
+    stored_crc = _CHECK.unpack_from(data, len(data) - _CHECK.size)[0]
+    if crc != stored_crc:
+        raise _corrupt(
+            where, len(data) - _CHECK.size, f"checksum {crc:08x}, it says {stored_crc:08x}"
+        )
     if size_bytes != len(data):
         raise _corrupt(where, 12, f"{len(data)} bytes, {size_bytes} claimed")
     if version == 1:
@@ -180,9 +182,9 @@ def decode_manifest(data: bytes, where: str = NAME) -> Manifest:
             f"{where}: format version {version}, this program knows 1 to {_VERSION}; "
             "use the release that wrote this directory, or a newer one"
         )
-    wrong = manifest.check()
-    if wrong:
-        raise _corrupt(where, _HEAD.size, wrong)
+    problem = manifest.check()
+    if problem:
+        raise _corrupt(where, _HEAD.size, problem)
     return manifest
 
 
@@ -190,8 +192,8 @@ def _decode(data: bytes, where: str, head: struct.Struct) -> Manifest:
     if len(data) < head.size + _CHECK.size:
         raise _corrupt(where, 0, f"{len(data)} bytes are too few")
     _, _, _, directory_id, node_id, epoch, restore_id, *rest = head.unpack_from(data)
-    points, (bootstrap_bytes, file_count, segment_count, *founding) = rest[:6], rest[6:]
-    is_founded, cluster_id = founding or (True, directory_id)
+    points, (bootstrap_bytes, file_count, segment_count, *cluster_fields) = rest[:6], rest[6:]
+    is_founded, cluster_id = cluster_fields or (True, directory_id)
     files_at = head.size + bootstrap_bytes
     segments_at = files_at + file_count * _FILE.size
     expected = segments_at + segment_count * _SEGMENT.size + _CHECK.size

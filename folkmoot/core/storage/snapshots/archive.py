@@ -44,7 +44,7 @@ class Archive:
             manifest.cluster_id,
             manifest.epoch,
             manifest.compaction,
-            tuple(self._described(at) for at in range(len(self._entries))),
+            tuple(self._table_entry(at) for at in range(len(self._entries))),
         )
         self.encoded = self.table.encode()
         self.id = archive_id(self.encoded)
@@ -74,7 +74,7 @@ class Archive:
             self.is_open = False
             self._store.unpin(self._entries)
 
-    def _described(self, at: int) -> ArchiveFile:
+    def _table_entry(self, at: int) -> ArchiveFile:
         """Return a file's table entry, with the original node and file IDs from its header."""
         header = self._headers[at]
         return ArchiveFile(header.node_id, attrs.evolve(self._entries[at], file_id=header.file_id))

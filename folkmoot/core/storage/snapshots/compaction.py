@@ -248,11 +248,11 @@ class Compaction:
     def _refresh_parts(self, one: ItemsFile, block: ItemsBlock, position: int) -> None:
         """Update the item masks of a block's entries, and trim the entries that lost items."""
         for at, mask in list(block.parts.items()):
-            living = one.parts.get(position + at)
-            if living is None:
+            live_mask = one.parts.get(position + at)
+            if live_mask is None:
                 del block.parts[at]  # the whole entry is dead
-            elif living != mask:
-                block.parts[at] = bytes(living)
+            elif live_mask != mask:
+                block.parts[at] = bytes(live_mask)
                 resource, data = block.resources[at], block.operations[at]
                 block.operations[at] = self._trimmed(resource, data, block.parts[at])
 

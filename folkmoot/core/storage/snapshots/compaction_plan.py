@@ -21,9 +21,9 @@ from folkmoot.core.config import StorageConfig
 
 LEAST_DEAD_SHARE = 0.05
 """While disk space is low, a file is worth rewriting if this share of it may be dead."""
-_SMALL_PART = 4
+_SMALL_FILE_DIVISOR = 4
 """A file is small if its live bytes are below `segment_bytes` divided by this number."""
-_SMALL_RUN = 4
+_MERGE_RUN_MIN = 4
 """Small files are merged only in runs of this length, to avoid copying them at every compaction."""
 
 
@@ -72,14 +72,16 @@ def to_rewrite(
     `pinned` cannot be deleted until a reader finishes, so they are skipped while disk space is low.
     """
     single_bytes, total_bytes = allowance.single_bytes, allowance.total_bytes
-    lacking_bytes = allowance.deficit_bytes
-    spared = pinned if lacking_bytes > 0 else frozenset()
+    deficit_bytes = allowance.deficit_bytes
+    skipped = pinned if deficit_bytes > 0 else frozenset()
     chosen: set[int] = set()
     too_large: list[int] = []
     copied_bytes = 0
     for at in sorted(range(len(files)), key=lambda at: _live_share(files[at])):
         one = files[at]
-        if at in spared or not (_pays(one, config, is_disk_low=lacking_bytes > 0) or at in stale):
+        if at in skipped or not (
+            _is_worth_rewriting(one, config, is_disk_low=deficit_bytes > 0) or at in stale
+        ):
             continue
         copy_bytes = one.copy_bytes
         if copy_bytes > (total_bytes - copied_bytes if copied_bytes else single_bytes):
@@ -87,17 +89,17 @@ def to_rewrite(
             continue
         chosen.add(at)
         copied_bytes += copy_bytes
-        lacking_bytes -= one.size_bytes - copy_bytes
+        deficit_bytes -= one.size_bytes - copy_bytes
     if too_large and not chosen and not merges:
         # No file is certain to fit, so try the emptiest. This risk is not taken in a compaction
         # that also copies the log, because that one must succeed.
         one = files[too_large[0]]
         return {too_large[0]} if one.size_bytes * _live_share(one) <= single_bytes else chosen
-    more = _with_small_runs(files, config, chosen) if merges and not spared else chosen
+    more = _with_small_runs(files, config, chosen) if merges and not skipped else chosen
     return more if sum(files[at].copy_bytes for at in more) <= total_bytes else chosen
 
 
-def _pays(one: Weighed, config: StorageConfig, *, is_disk_low: bool) -> bool:
+def _is_worth_rewriting(one: Weighed, config: StorageConfig, *, is_disk_low: bool) -> bool:
     """Whether enough of a file is dead to justify copying the rest."""
     if is_disk_low:
         return one.live_bytes - one.maybe_dead_bytes <= (1.0 - LEAST_DEAD_SHARE) * one.total_bytes
@@ -107,13 +109,13 @@ def _pays(one: Weighed, config: StorageConfig, *, is_disk_low: bool) -> bool:
 def _with_small_runs(files: Sequence[Weighed], config: StorageConfig, chosen: Set[int]) -> set[int]:
     plan, run = set(chosen), list[int]()
     for at, one in enumerate(files):
-        if at in chosen or one.live_bytes < config.segment_bytes // _SMALL_PART:
+        if at in chosen or one.live_bytes < config.segment_bytes // _SMALL_FILE_DIVISOR:
             run.append(at)
             continue
-        if len(run) >= _SMALL_RUN:
+        if len(run) >= _MERGE_RUN_MIN:
             plan.update(run)
         run = []
-    if len(run) >= _SMALL_RUN - 1:  # the entries copied from the log count as one more file
+    if len(run) >= _MERGE_RUN_MIN - 1:  # the entries copied from the log count as one more file
         plan.update(run)
     return plan
 

@@ -77,7 +77,7 @@ class Incoming:
             # files.
             self.discard()
         else:
-            self._take(table, encoded, {})
+            self._switch_table(table, encoded, {})
             if files.keyring.keys:
                 self._drop_stale(table)
 
@@ -126,7 +126,7 @@ class Incoming:
             known = dict(zip(map(_name, self.table.files), self.received, strict=True))
         # Reset first, so that the next call rescans the files if a full disk interrupts this one.
         self.table, self.id, self.received, self.source = None, b"", [], None
-        self._take(table, encoded, known)
+        self._switch_table(table, encoded, known)
 
     def gap(self) -> tuple[int, int, int] | None:
         """Return the next missing range as (file number, offset, size), or None if complete."""
@@ -170,13 +170,13 @@ class Incoming:
         assert self.table is not None, "no archive is being received"
         damaged = []
         for number, one in enumerate(self.table.files):
-            if self.received[number] == one.entry.end and not self._is_sound(one):
+            if self.received[number] == one.entry.end and not self._is_intact(one):
                 self.drop(number)
                 damaged.append(number)
         self.source = None
         return damaged
 
-    def _is_sound(self, one: ArchiveFile) -> bool:
+    def _is_intact(self, one: ArchiveFile) -> bool:
         try:
             return verified_bytes(self._files, _whole(one), one.entry) == one.entry.end
         except StorageCorrupt:
@@ -220,11 +220,11 @@ class Incoming:
         This happens if a previous run began the transfer, and the member then caught up from the
         log. A snapshot that is being read back is left for its reader to discard.
         """
-        is_late = self.table is not None and self.table.point.index <= compaction_index
-        if is_late and self.source is None:
+        is_obsolete = self.table is not None and self.table.point.index <= compaction_index
+        if is_obsolete and self.source is None:
             self.discard()
 
-    def _take(self, table: ArchiveTable, encoded: bytes, known: Mapping[str, int]) -> None:
+    def _switch_table(self, table: ArchiveTable, encoded: bytes, known: Mapping[str, int]) -> None:
         """Switch to a durable table. `known` gives the sizes of files that need no rescan."""
         names = {_name(one) for one in table.files}
         for name in own_names(self._files, SUBDIR):

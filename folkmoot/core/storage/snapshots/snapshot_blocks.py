@@ -217,10 +217,8 @@ def decode_block(data: bytes, size_bytes: int) -> tuple[int, int, bytes] | str:
     """Verify a block and return (kind, count, body), or why it does not verify."""
     if len(data) < size_bytes or size_bytes < _BLOCK.size:
         return f"a block of {size_bytes} bytes, {len(data)} are there"
-    said_bytes, crc, kind, count = _BLOCK.unpack_from(data)
+    declared, crc, kind, count = _BLOCK.unpack_from(data)
     found = zlib.crc32(memoryview(data)[CRC_FROM:])
-    if (said_bytes, crc) != (size_bytes, found):
-        return (
-            f"a block of {size_bytes} bytes with checksum {found:08x} says {said_bytes}, {crc:08x}"
-        )
+    if (declared, crc) != (size_bytes, found):
+        return f"a block of {size_bytes} bytes with checksum {found:08x} says {declared}, {crc:08x}"
     return kind, count, data[_BLOCK.size :]

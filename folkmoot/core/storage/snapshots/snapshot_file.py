@@ -160,10 +160,12 @@ def read_header(files: Files, name: str) -> FileHeader:
     data, where = files.read(name, 0, HEADER_BYTES), files.describe(name)
     if len(data) < HEADER_BYTES:
         raise corrupt(where, 0, f"{len(data)} bytes, a header has {HEADER_BYTES}")
-    crc, said = zlib.crc32(data[: -_CRC.size]), _CRC.unpack(data[-_CRC.size :])[0]
+    crc, stored_crc = zlib.crc32(data[: -_CRC.size]), _CRC.unpack(data[-_CRC.size :])[0]
     magic, version, kind, file_id, first_index, node_id, directory_id = _HEADER.unpack_from(data)
-    if magic != _MAGIC or crc != said:
-        raise corrupt(where, 0, f"its header does not verify ({magic!r}, {crc:08x}, {said:08x})")
+    if magic != _MAGIC or crc != stored_crc:
+        raise corrupt(
+            where, 0, f"its header does not verify ({magic!r}, {crc:08x}, {stored_crc:08x})"
+        )
     if version not in (_VERSION, _ENCRYPTED_VERSION):
         raise StorageError(
             f"{where}: format version {version}, this program knows 1 to {_ENCRYPTED_VERSION}; "

@@ -62,7 +62,7 @@ class ItemsOutput:
         self._block = ItemsBlock.empty()
         self._block_bytes = 0
         self._writer: SnapshotFileWriter | None = None
-        self._begun: ItemsFile
+        self._open_file: ItemsFile
         self._last_index = 0
 
     def extend(self, more: ItemsBlock) -> None:
@@ -104,18 +104,18 @@ class ItemsOutput:
                 self._owner,
                 self._check_space,
             )
-            self._begun = ItemsFile(self._writer.entry(0))
+            self._open_file = ItemsFile(self._writer.entry(0))
         data = encode_items(block)
         self._writer.append(data)
-        self._begun.add(block)
+        self._open_file.add(block)
         self._last_index = block.indexes[-1]
         self.written_bytes += len(data)
         self._block, self._block_bytes = ItemsBlock.empty(), 0
 
     def _end_file(self, last_index: int) -> None:
         assert self._writer is not None, f"no file to end at {last_index}"
-        self._begun.entry = self._writer.close(last_index)
-        self.files.append(self._begun)
+        self._open_file.entry = self._writer.close(last_index)
+        self.files.append(self._open_file)
         self._writer = None
 
 

@@ -31,7 +31,7 @@ class SnapshotStore:
         self._files = files
         self._lock = native.Lock()
         self._pins: dict[str, int] = {}
-        self._doomed: set[str] = set()
+        self._obsolete: set[str] = set()
         self._begun: list[str] = []
         """The files of the running compaction, which the manifest does not list yet."""
         self.temporary_bytes = 0
@@ -74,7 +74,7 @@ class SnapshotStore:
         old = zip(file_names(self.entries), self.entries, strict=True)
         replaced = {name: entry.end for name, entry in old if name not in kept}
         with self._lock:
-            self._doomed.update(replaced)
+            self._obsolete.update(replaced)
             self.temporary_bytes = sum(replaced[name] for name in replaced.keys() - self._pins)
         self.entries, self.items_files, self.is_loaded = tuple(entries), items_files, True
         self._begun.clear()
@@ -101,7 +101,7 @@ class SnapshotStore:
     def abandon(self) -> None:
         """Leave the files of the running compaction for the next `sweep` to delete."""
         with self._lock:
-            self._doomed.update(self._begun)
+            self._obsolete.update(self._begun)
         self._begun.clear()
 
     def pin(self, entries: Sequence[SnapshotFileEntry]) -> None:
@@ -126,8 +126,8 @@ class SnapshotStore:
     def sweep(self) -> None:
         """Remove the files that are neither listed nor pinned."""
         with self._lock:
-            free = sorted(self._doomed - set(self._pins))
-            self._doomed.difference_update(free)
+            free = sorted(self._obsolete - set(self._pins))
+            self._obsolete.difference_update(free)
         # On a full disk, a compaction may have registered a file and then failed to create it.
         present = {
             f"{layout.SNAPSHOT_DIR}/{name}" for name in own_names(self._files, layout.SNAPSHOT_DIR)

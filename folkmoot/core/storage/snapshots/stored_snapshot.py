@@ -147,10 +147,10 @@ class ItemsFile:
             left = mask[:ordinal] + b"\0" + mask[ordinal + 1 :]
             if b"\1" in left:  # much faster than `any`
                 before = self._live_bytes_of(position)
-                self.maybe_dead_bytes -= self._doubtful_of(position)
+                self.maybe_dead_bytes -= self._maybe_dead_bytes_of(position)
                 self.parts[position] = left
                 self.live_bytes -= before - self._live_bytes_of(position)
-                self.maybe_dead_bytes += self._doubtful_of(position)
+                self.maybe_dead_bytes += self._maybe_dead_bytes_of(position)
                 return True
         self.kill(position)
         return True
@@ -163,7 +163,7 @@ class ItemsFile:
         self.live_count -= 1
         self.alive[position] = 0
         if position in self.parts:
-            self.maybe_dead_bytes -= self._doubtful_of(position)
+            self.maybe_dead_bytes -= self._maybe_dead_bytes_of(position)
             del self.parts[position], self.written[position]
 
     def _live_bytes_of(self, position: int) -> int:
@@ -172,7 +172,7 @@ class ItemsFile:
         size_bytes = self.sizes[position]
         return size_bytes if mask is None else size_bytes * mask.count(1) // self.written[position]
 
-    def _doubtful_of(self, position: int) -> int:
+    def _maybe_dead_bytes_of(self, position: int) -> int:
         """Return an entry's part in `maybe_dead_bytes`."""
         count, written = self.parts.get(position, b"").count(1), self.written[position]
         return self.sizes[position] * count // written if count < written else 0
@@ -193,7 +193,7 @@ class ItemsFile:
             if alive[at]:
                 self.written[position + at] = mask.count(1)
                 self.live_bytes -= sizes[at] - self._live_bytes_of(position + at)
-                self.maybe_dead_bytes += self._doubtful_of(position + at)
+                self.maybe_dead_bytes += self._maybe_dead_bytes_of(position + at)
 
     def liveness(self) -> bytes:
         """Encode which entries and items are live, for the state file."""
@@ -207,13 +207,13 @@ class ItemsFile:
         """
         packed, parts = unpack(data)
         count_max = (self.entry.end - HEADER_BYTES) // ENTRY_BYTES
-        self.alive = bytearray(_inflated(packed, count_max))
+        self.alive = bytearray(_decompress(packed, count_max))
         if self.alive.translate(None, b"\0\1"):
             raise ValueError("a byte for an entry that is neither 0 nor 1")
         self.parts = decode_parts(parts, len(self.alive))
 
 
-def _inflated(packed: bytes, size_bytes_max: int) -> bytes:
+def _decompress(packed: bytes, size_bytes_max: int) -> bytes:
     """Decompress data of at most `size_bytes_max` bytes. Raises ValueError or TypeError."""
     parser = zlib.decompressobj()
     try:
@@ -263,14 +263,14 @@ class StoredSnapshot:
                     yield kind, key, data
                 elif key in missing:
                     missing.remove(key)
-                    self._take_liveness(name, key, data)
+                    self._load_liveness(name, key, data)
                 else:
                     raise self._corrupt(name, f"liveness of an items file from {key}: none is so")
         if missing:
             raise self._corrupt(name, f"no liveness of the items files from {sorted(missing)}")
         self.live_count = sum(one.alive.count(1) for one in self.items_files)
 
-    def _take_liveness(self, name: str, key: int, data: bytes) -> None:
+    def _load_liveness(self, name: str, key: int, data: bytes) -> None:
         try:
             self._by_first[key].restore_liveness(data)
         except (ValueError, TypeError, RemoteProtocolError) as error:
