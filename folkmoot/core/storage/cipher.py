@@ -18,7 +18,7 @@ import zlib
 KEY_ID_BYTES = 8
 SALT_BYTES = 32
 STAMP_BYTES = KEY_ID_BYTES + SALT_BYTES
-FORGED = "its checksum is right and its authentication fails, which no torn write can cause"
+FORGED = "the record's authentication fails despite a valid checksum, which suggests tampering"
 _HEAD = struct.Struct("<II")
 _NONCE_BYTES = 12
 _TAG_BYTES = 16

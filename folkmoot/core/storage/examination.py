@@ -179,14 +179,14 @@ def _choose_slot(report: Examination, good: list[Slot]) -> None:
     if first != last:
         same = first.sequence == last.sequence
         why = f"the slots hold {first.state} and {last.state}, sequences {first.sequence} and "
-        what = f"{why}{last.sequence}" + ("" if same else ": a change was cut short")
+        what = f"{why}{last.sequence}" + ("" if same else ": an update was interrupted")
         report.add_finding(layout.HARD_STATE, hard_state.SLOT_BYTES, what, is_damage=same)
     found = report.manifest
     if found and (newest.directory_id, newest.node_id) != (found.directory_id, found.node_id):
         slot_owner = f"node {newest.node_id}, directory {newest.directory_id.hex()}"
         manifest_owner = f"node {found.node_id}, directory {found.directory_id.hex()}"
         report.add_finding(
-            layout.HARD_STATE, 0, f"it is of {slot_owner}, MANIFEST of {manifest_owner}"
+            layout.HARD_STATE, 0, f"it belongs to {slot_owner}, but MANIFEST to {manifest_owner}"
         )
 
 
@@ -223,7 +223,7 @@ def _examine_segment(files: Files, report: Examination, entry: SegmentEntry) -> 
     one.entries = segment.last_index - segment.first_index + 1
     if found is not None and segment.owner != (found.directory_id, found.node_id):
         owner = f"node {segment.owner[1]}, directory {segment.owner[0].hex()}"
-        report.add_finding(name, 0, f"it is of {owner}, MANIFEST of another")
+        report.add_finding(name, 0, f"it belongs to {owner}, which does not match MANIFEST")
     if one.is_sealed:
         ends = segment.end, segment.chain, segment.last_index
         if why or ends != (entry.end, entry.chain, entry.last_index):
@@ -257,19 +257,19 @@ def _check_links(report: Examination, found: Manifest) -> None:
         link = before.entry.segment_id, before.entry.chain
         if segment.link != link:
             expected = f"segment {segment.link[0]} (chain {segment.link[1]:08x})"
-            why = f"it was started behind {expected}, and is behind {link[0]} ({link[1]:08x})"
+            why = f"it should follow {expected}, but follows segment {link[0]} ({link[1]:08x})"
             report.add_finding(segment.name, 0, why)
     first = report.segments[0].segment
     if first is not None and not found.start.index and first.link != (0, 0):
         report.add_finding(
-            first.name, 0, f"it was started behind segment {first.link[0]}, which is gone"
+            first.name, 0, f"it should follow segment {first.link[0]}, which is missing"
         )
 
 
 def _check_term(report: Examination) -> None:
     terms = [one.segment.last_term for one in report.segments if one.segment is not None]
     if report.hard_state is not None and max(terms, default=0) > report.hard_state.term:
-        why = f"term {report.hard_state.term}, and the log has an entry of term {max(terms)}"
+        why = f"term {report.hard_state.term}, but the log has an entry of term {max(terms)}"
         report.add_finding(layout.HARD_STATE, 0, why)
 
 

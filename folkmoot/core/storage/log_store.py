@@ -425,7 +425,9 @@ class LogStore:
     def install(self, compaction: Compaction) -> None:
         """Commit a finished compaction as the snapshot. `sweep` deletes the replaced files."""
         after = self.compaction.index
-        assert compaction.after == after, f"a compaction behind {compaction.after}, not {after}"
+        assert compaction.after == after, (
+            f"the compaction starts after {compaction.after}, not {after}"
+        )
         with self._guard:
             manifest, point = self._log.manifest, self.compaction
             if compaction.index > after:
@@ -598,7 +600,7 @@ class FailStop:
             if isinstance(self.failure, StorageError):
                 raise self.failure
             raise StorageError(
-                f"the log stopped before, at {self.failure!r}; start this server again"
+                f"the log is unusable after an earlier error, {self.failure!r}; restart this server"
             ) from self.failure
         if self.closed:
             raise StorageError("the log is closed; open it again")

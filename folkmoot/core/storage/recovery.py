@@ -44,7 +44,7 @@ from folkmoot.core.storage.metadata.manifest import Manifest, SegmentEntry
 from folkmoot.core.storage.snapshots.incoming_snapshot import take_back
 from folkmoot.core.storage.snapshots.snapshot_store import leftovers
 
-STALE_MANIFEST = "it has records and a higher id than any that MANIFEST lists: that is an old one"
+STALE_MANIFEST = "MANIFEST is outdated: this segment has records, and is newer than all it lists"
 CHEAP_LOG_BYTES = 256 << 10
 """This much retained log does not slow a start noticeably."""
 
@@ -103,14 +103,16 @@ def open_directory(
         slot_owner = f"node {state.slot.node_id}, directory {state.slot.directory_id.hex()}"
         manifest_owner = f"node {found.node_id}, directory {found.directory_id.hex()}"
         where = files.describe(layout.HARD_STATE)
-        raise corrupt(where, 0, f"it is of {slot_owner}, MANIFEST of {manifest_owner}")
+        raise corrupt(where, 0, f"it belongs to {slot_owner}, but MANIFEST to {manifest_owner}")
     repaired += _remove_leftovers(files, found)
     needed = found.without_retained_log() if _drops_retained_log(files, config, found) else found
     segments, torn_tail = _load_segments(files, config, needed)
     last = segments[-1]
     if last.last_term > state.state.term:
         # A term is durable before its entries are, so this hard state must be outdated (bug A2).
-        why = f"term {state.state.term}, and the log has an entry of term {last.last_term}"
+        why = (
+            f"it stores term {state.state.term}, but the log has an entry of term {last.last_term}"
+        )
         raise corrupt(files.describe(layout.HARD_STATE), 0, why)
     if needed is not found:
         manifest.replace_manifest(files, needed)
@@ -160,7 +162,7 @@ def _create(files: Files, config: StorageConfig, identity: Identity | None) -> N
         where = files.describe("")
         raise StorageError(f"{where} holds no log yet: an identity is needed to make one")
     if len(identity.directory_id) != 16 or identity.node_id < 1:
-        raise StorageError(f"{identity} is not an identity: 16 bytes and a positive node id")
+        raise StorageError(f"{identity} needs a 16-byte directory ID and a positive node ID")
     for name in files.list():
         if name in (layout.HARD_STATE, layout.NEW_MANIFEST):
             files.unlink(name)
@@ -302,7 +304,7 @@ def _remove_leftovers(files: Files, found: Manifest) -> list[str]:
     live = {segment.segment_name(entry.segment_id) for entry in found.segments}
     present = [f"{layout.LOG_DIR}/{name}" for name in own_names(files, layout.LOG_DIR)]
     for name in [*sorted(live - set(present)), *missing]:
-        raise corrupt(files.describe(name), 0, "the file is missing, and MANIFEST lists it")
+        raise corrupt(files.describe(name), 0, "the file is missing, but MANIFEST lists it")
     for name in newer_segments(files, found):
         raise corrupt(files.describe(name), HEADER_BYTES, STALE_MANIFEST)
     leftover = sorted((name for name in present if name not in live), reverse=True)
@@ -312,9 +314,11 @@ def _remove_leftovers(files: Files, found: Manifest) -> list[str]:
     if layout.NEW_MANIFEST in files.list():
         files.unlink(layout.NEW_MANIFEST)
         files.sync_dir()
-        repairs.append(f"{layout.NEW_MANIFEST} removed: its replacement was cut short")
+        repairs.append(f"{layout.NEW_MANIFEST} removed: an update of MANIFEST was interrupted")
     taken = take_back(files, unlisted)
-    repairs += [f"{name} taken back: its installation was cut short" for name in taken]
+    repairs += [
+        f"{name} moved back to incoming/: its installation was interrupted" for name in taken
+    ]
     for name in [*leftover, *(name for name in unlisted if name not in taken)]:
         files.unlink(name)
         repairs.append(f"{name} removed: MANIFEST does not list it")
@@ -356,7 +360,7 @@ def _load_sealed(files: Files, found: Manifest, entry: SegmentEntry, term: int) 
     where = files.describe(one.name)
     data = files.read(one.name, 0, entry.end)
     if len(data) < entry.end:
-        raise corrupt(where, len(data), f"the file ends here, {entry.end} bytes are needed")
+        raise corrupt(where, len(data), f"the file ends here, but should have {entry.end} bytes")
     why = walk(one, data)
     if why:
         raise corrupt(where, one.end, why)
@@ -405,7 +409,7 @@ def damage_in_tail(one: Segment, data: bytes, why: str) -> str:
     # ending within one. The exception is the first record, for which the file may have been
     # extended.
     if one.end > HEADER_BYTES and segment.goes_beyond(tail, one.tag):
-        return f"{why}: the file was cut short, as by a copy that did not finish"
+        return f"{why}: the file was cut short, perhaps by an incomplete copy"
     return ""
 
 
@@ -426,10 +430,10 @@ def _check_links(files: Files, found: Manifest, segments: list[Segment]) -> None
         where = files.describe(one.name)
         if one.owner != (found.directory_id, found.node_id):
             owner = f"node {one.owner[1]}, directory {one.owner[0].hex()}"
-            raise corrupt(where, 0, f"it is of {owner}, MANIFEST of another")
+            raise corrupt(where, 0, f"it belongs to {owner}, which does not match MANIFEST")
         if one.link != link:
             expected = f"segment {one.link[0]} (chain {one.link[1]:08x})"
-            why = f"it was started behind {expected}, and is behind {link[0]} ({link[1]:08x})"
+            why = f"it should follow {expected}, but follows segment {link[0]} ({link[1]:08x})"
             raise corrupt(where, 0, why)
         link = one.segment_id, one.chain
 
@@ -447,16 +451,16 @@ def walk(one: Segment, data: bytes) -> str:
         size_bytes, previous, durable, check = record
         one.known_durable_index = max(one.known_durable_index, durable)
         if previous != one.chain:
-            return f"chained to {previous:08x}, the record before is {one.chain:08x}"
+            return f"the checksum chain is broken: found {previous:08x}, expected {one.chain:08x}"
         if size_bytes == 0:
             one.marked = not any_but_zero(data, offset + RECORD_BYTES)
-            return "" if one.marked else "bytes behind a mark are not zero"
+            return "" if one.marked else "unexpected data follows a durability mark"
         batch = segment.read_batch(data, offset, size_bytes, one.cipher)
         if isinstance(batch, str):
             return batch
         if batch.first_index != one.last_index + 1 or batch.term < one.last_term:
             before = f"index {one.last_index} term {one.last_term}"
-            return f"index {batch.first_index} term {batch.term} after {before}"
+            return f"index {batch.first_index} term {batch.term} cannot follow {before}"
         if durable >= batch.first_index:
             return f"index {batch.first_index} claims that {durable} was durable before it"
         one.place(batch, offset, check)

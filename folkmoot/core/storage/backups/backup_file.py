@@ -92,14 +92,14 @@ class Description:
                 tuple(hashes),
             )
         except (TypeError, ValueError, RemoteProtocolError) as error:
-            raise ValueError(f"a description of {len(data)} bytes: {error}") from error
+            raise ValueError(f"the backup's description is malformed: {error}") from error
         kinds = {tuple(map(type, attrs.astuple(one))) for one in found.resources}
         if (
             [type(made_at), type(made_by), type(sessions)] != [str, str, int]
             or not kinds <= {(int, str, str, int, int, int)}
             or not set(map(type, hashes)) <= {bytes}
         ):
-            raise ValueError("a description with other fields")
+            raise ValueError("the backup's description has a field of the wrong type")
         return found
 
 
@@ -197,21 +197,21 @@ class Backup:
         where = files.describe(name)
         head = files.read(name, 0, _HEAD.size)
         if head[: len(_MAGIC)] != _MAGIC:
-            raise _damaged(where, 0, f"it begins with {head[: len(_MAGIC)]!r}: this is no backup")
+            raise _damaged(where, 0, f"it begins with {head[: len(_MAGIC)]!r}: not a backup file")
         if len(head) < _HEAD.size:
             raise _damaged(where, len(head), "it is truncated")
         _, version, table_bytes, crc = _HEAD.unpack(head)
         if crc != zlib.crc32(head[: -_CRC.size]):
-            raise _damaged(where, 0, "its head does not verify")
+            raise _damaged(where, 0, "its header is damaged")
         if version != _VERSION:
             raise StorageError(
-                f"{where}: a backup of format version {version}, this program knows {_VERSION}; "
+                f"{where}: backup format version {version}, but this release reads {_VERSION}; "
                 "use the release that saved it, or a newer one"
             )
         encoded = files.read(name, _HEAD.size, table_bytes)
         first = _HEAD.size + table_bytes
         if len(encoded) < table_bytes:
-            raise _damaged(where, _HEAD.size + len(encoded), f"it ends in its table of {first}")
+            raise _damaged(where, _HEAD.size + len(encoded), "it is truncated within its table")
         try:
             table = ArchiveTable.decode(encoded)
         except RemoteProtocolError as error:
@@ -248,7 +248,9 @@ class Backup:
         hashes = self.description().hashes
         if len(hashes) != len(self.table.files):
             where = self._files.describe(self._name)
-            why = f"hashes of {len(hashes)} files, the table lists {len(self.table.files)}"
+            why = (
+                f"it has hashes of {len(hashes)} files, but its table lists {len(self.table.files)}"
+            )
             raise _damaged(where, self._description_at, why)
 
     def source(self) -> StoredSnapshot:
@@ -291,7 +293,7 @@ class Backup:
                 which = f"file {number + 1} of {len(self.table.files)} in it"
                 return _damaged(where, offset + good, f"{which} does not verify from here on")
             offset += one.entry.end
-        why = "its description, or the hash behind it, does not verify"
+        why = "its description or final hash is damaged"
         return _damaged(where, self._description_at, why)
 
 
@@ -305,8 +307,8 @@ def _check_length(files: Files, name: str, size_bytes: int, description_at: int)
     tail_at = size_bytes - _TAIL_BYTES
     declared: int = _SIZE.unpack(files.read(name, tail_at, _SIZE.size))[0]
     if description_at + declared != tail_at:
-        found = f"a description of {tail_at - description_at} bytes, {declared} are claimed"
-        raise _damaged(where, tail_at, f"{found}: it was cut short, or has more behind its end")
+        found = f"its description has {tail_at - description_at} bytes, expected {declared}"
+        raise _damaged(where, tail_at, f"{found}: the file is truncated or has trailing data")
 
 
 class _BackupFiles:

@@ -48,11 +48,11 @@ def decrypting(files: Files, name: str) -> Files:
         return files
     body = head[: _HEAD_BYTES - _CRC.size]
     if head != body + _CRC.pack(zlib.crc32(body)):
-        raise _damaged(where, 0, "its head does not verify")
+        raise _damaged(where, 0, "its header is damaged")
     _, version, keys_bytes = _FIELDS.unpack_from(body)
     if version != _VERSION:
         raise StorageError(
-            f"{where}: an encrypted backup of format version {version}, this program knows "
+            f"{where}: an encrypted backup of format version {version}, but this release reads "
             f"{_VERSION}; use the release that saved it, or a newer one"
         )
     try:

@@ -108,7 +108,9 @@ def _write_state(
         writer.flush(_SYNC_BYTES)
         yield writer.size_bytes, None
     if missing:
-        raise StorageCorrupt(f"a backup without the records {sorted(missing)}")
+        raise StorageCorrupt(
+            f"the backup lacks the state records {sorted(missing)}; use another one"
+        )
     yield writer.size_bytes, writer.close(content.point.index)
 
 

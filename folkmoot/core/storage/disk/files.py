@@ -271,7 +271,7 @@ class DirectoryFiles:
             while done < len(data):
                 more = self._pwrite(handle, memoryview(data)[done:], offset + done)
                 if more == 0:
-                    raise OSError(errno.EIO, "the disk takes no more bytes")
+                    raise OSError(errno.EIO, "the disk accepted no more bytes")
                 done += more
         except OSError as error:
             what = f"cannot write {len(data)} bytes at offset {offset} of {self.root / name}"
@@ -306,7 +306,7 @@ class DirectoryFiles:
         try:
             return path.stat().st_size
         except OSError as error:
-            raise self._failed(f"cannot look at {path}", error) from error
+            raise self._failed(f"cannot get the size of {path}", error) from error
 
     def truncate(self, name: str, size_bytes: int) -> None:
         """Shorten a file to at most `size_bytes`."""
@@ -315,7 +315,9 @@ class DirectoryFiles:
         try:
             os.ftruncate(self._handle(name), size_bytes)
         except OSError as error:
-            raise self._failed(f"cannot cut {self.root / name} to {size_bytes}", error) from error
+            raise self._failed(
+                f"cannot truncate {self.root / name} to {size_bytes} bytes", error
+            ) from error
 
     def sync(self, name: str) -> None:
         """Sync a file. Never retry after an error: the kernel may have dropped the data."""
@@ -386,7 +388,7 @@ class DirectoryFiles:
         try:
             return shutil.disk_usage(self.root).free
         except OSError as error:
-            raise self._failed(f"cannot ask how much is free at {self.root}", error) from error
+            raise self._failed(f"cannot measure the free space at {self.root}", error) from error
 
     def close(self) -> None:
         """Close all files, and then release the lock."""
@@ -402,7 +404,7 @@ class DirectoryFiles:
         """Translate an error of the operating system, and add the remedy."""
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             return StorageFull(f"{what}: {error.strerror}; free space on this disk and start again")
-        advice = "check the disk and its log"
+        advice = "check the disk and the system log"
         if error.errno == errno.EACCES:
             advice = permission_advice(Path(error.filename or self._root), self._root)
         return StorageError(f"{what}: {error.strerror} (errno {error.errno}); {advice}")
@@ -424,7 +426,7 @@ class DirectoryFiles:
             try:
                 self._lock.check()
             except OSError as error:
-                raise self._failed(f"cannot look after the lock of {self.root}", error) from error
+                raise self._failed(f"cannot check the lock of {self.root}", error) from error
 
     def _make_directory(self, path: Path) -> None:
         """Durably create a subdirectory if it is missing."""

@@ -169,7 +169,7 @@ class MemoryFiles:
     def lock(self) -> None:
         """Lock the files until `close`, `kill` or `crash`."""
         if self._locked:
-            raise DirectoryLocked("this disk in memory is held by another log of this process")
+            raise DirectoryLocked("this in-memory disk is locked by another log in this process")
         self._locked = True
 
     def create(self, name: str, size_bytes: int = 0) -> None:

@@ -62,6 +62,6 @@ def batches_in(files: Files, part: Part, data: bytes, where: str) -> Iterator[Ba
         start, offset = offset + HEADER_BYTES, segment.end_of_records(data, offset + HEADER_BYTES)
         for batch in read_records(data[start:offset], segment, HEADER_BYTES, where, segment.tag):
             if batch.first_index != index:
-                raise corrupt(where, start, f"entry {batch.first_index} in the place of {index}")
+                raise corrupt(where, start, f"expected entry {index}, not {batch.first_index}")
             yield batch
             index = batch.last_index + 1

@@ -82,7 +82,7 @@ def first_index_of(files: Files, name: str) -> int:
 def corrupt(where: str, offset: int, why: str) -> StorageCorrupt:
     """Build the error for corruption at `offset` of the file `where`, including the remedy."""
     return StorageCorrupt(
-        f"{where} at offset {offset}: {why}; durable bytes are damaged, nothing was cut: "
+        f"{where} at offset {offset}: {why}; stored data is damaged, and was left unchanged: "
         "rebuild this member from the others, or restore a backup"
     )
 
@@ -100,7 +100,7 @@ def decode_record(data: bytes, offset: int, tag: int) -> tuple[int, int, int, in
     If the frame is invalid, return the reason as a string. The batch itself is not verified.
     """
     if len(data) - offset < RECORD_BYTES:
-        return f"{len(data) - offset} bytes are left, a record's frame has {RECORD_BYTES}"
+        return f"a record's frame needs {RECORD_BYTES} bytes, but only {len(data) - offset} remain"
     found, size_bytes, previous, durable = _RECORD.unpack_from(data, offset)
     if found != tag:
         return f"tag {found:08x} is not this segment's {tag:08x}"
@@ -109,7 +109,7 @@ def decode_record(data: bytes, offset: int, tag: int) -> tuple[int, int, int, in
     check = zlib.crc32(data[offset : offset + _RECORD.size] + inner)
     stored_crc: int = _CHECK.unpack_from(data, offset + _RECORD.size)[0]
     if check != stored_crc:
-        return f"checksum {check:08x}, the record says {stored_crc:08x}"
+        return f"the record's checksum is {check:08x}, expected {stored_crc:08x}"
     return size_bytes, previous, durable, check
 
 
@@ -195,17 +195,19 @@ class Segment:
     ) -> Segment:
         """Verify a header, and that it belongs to `entry` if that is given."""
         if len(data) < HEADER_BYTES:
-            raise corrupt(where, 0, f"{len(data)} bytes, a header has {HEADER_BYTES}")
+            raise corrupt(where, 0, f"the header has only {len(data)} of {HEADER_BYTES} bytes")
         crc, stored_crc = zlib.crc32(data[: -_CHECK.size]), _CHECK.unpack(data[-_CHECK.size :])[0]
         if crc != stored_crc:
-            raise corrupt(where, 0, f"the header's checksum is {crc:08x}, it says {stored_crc:08x}")
+            raise corrupt(
+                where, 0, f"the header's checksum is {crc:08x}, expected {stored_crc:08x}"
+            )
         magic, version, _, segment_id, first_index, previous_id, chain, directory_id, node_id = (
             _HEADER.unpack_from(data)
         )
         if magic == _MAGIC and version not in (_VERSION, _ENCRYPTED_VERSION):
             raise StorageError(
-                f"{where}: format version {version}, this program knows 1 to {_ENCRYPTED_VERSION}; "
-                "use the release that wrote this directory, or a newer one"
+                f"{where}: format version {version}, but this release reads 1 to "
+                f"{_ENCRYPTED_VERSION}; use the release that wrote this directory, or a newer one"
             )
         entry = entry or SegmentEntry(segment_id, first_index)
         if (magic, segment_id, first_index) != (_MAGIC, entry.segment_id, entry.first_index):
@@ -341,7 +343,7 @@ def read_batch(
     """
     body = offset + RECORD_BYTES
     if size_bytes > len(data) - body:
-        return f"a batch of {size_bytes} bytes, {len(data) - body} are left"
+        return f"a batch needs {size_bytes} bytes, but only {len(data) - body} remain"
     plain = cipher.decrypt(start + offset, data[body : body + size_bytes])
     if isinstance(plain, str):
         return plain
@@ -350,7 +352,7 @@ def read_batch(
     except StorageCorrupt as error:
         return str(error)
     if len(batch.data) != len(plain):
-        return f"a batch of {len(batch.data)} bytes in a record of {size_bytes}"
+        return f"the batch has {len(batch.data)} bytes, but its record declares {size_bytes}"
     return batch
 
 
@@ -368,7 +370,7 @@ def read_records(
             raise corrupt(where, start + offset, found)
         size_bytes, before, _, check = found
         if previous is not None and before != previous:
-            why = f"chained to {before:08x}, the record before is {previous:08x}"
+            why = f"the checksum chain is broken: found {before:08x}, expected {previous:08x}"
             raise corrupt(where, start + offset, why)
         batch = read_batch(data, offset, size_bytes, segment.cipher, start)
         if isinstance(batch, str):

@@ -115,10 +115,10 @@ class SegmentedLog:
         for batch in batches:
             # A gap in this log would later be replicated to other members (bug E8).
             assert batch.first_index == active.last_index + 1, (
-                f"batch from {batch.first_index} behind index {active.last_index}"
+                f"batch from {batch.first_index} does not follow index {active.last_index}"
             )
             assert active.last_term <= batch.term <= state.term, (
-                f"batch of term {batch.term} behind term {active.last_term}, "
+                f"batch of term {batch.term} after term {active.last_term}, "
                 f"the hard state is {state}"
             )
             if active.staged_end + active.overhead_bytes + len(batch.data) > active.capacity:

@@ -77,7 +77,7 @@ def decode_slot(data: bytes) -> Slot | None:
         return None
     if version != _VERSION:
         raise StorageError(
-            f"{NAME}: format version {version}, this program knows {_VERSION}; "
+            f"{NAME}: format version {version}, but this release reads {_VERSION}; "
             "use the release that wrote this directory, or a newer one"
         )
     return Slot(sequence, directory_id, node_id, HardState(term, voted_for or None))

@@ -126,13 +126,13 @@ class Manifest:
             return f"the last segment {self.segments[-1]} is sealed"
         index = self.compaction.index
         if index > self.start.index and index not in [one.last_index for one in self.segments[:-1]]:
-            return f"the snapshot ends at {index}, where no segment does"
+            return f"the snapshot ends at {index}, which is not the end of a segment"
         return ""
 
     def _check_files(self) -> str:
         index = self.compaction.index
         if self.start.index > index:
-            return f"the log starts behind {self.start.index}, the snapshot ends at {index}"
+            return f"the log starts after {self.start.index}, but the snapshot ends at {index}"
         return check_files(index, self.files)
 
 
@@ -161,7 +161,7 @@ def encode_manifest(manifest: Manifest) -> bytes:
 def decode_manifest(data: bytes, where: str = NAME) -> Manifest:
     """Verify and decode. Raises StorageCorrupt naming `where` and the offset."""
     if len(data) < _HEAD_1.size + _CHECK.size:
-        raise _corrupt(where, 0, f"{len(data)} bytes are too few")
+        raise _corrupt(where, 0, f"the file is too short ({len(data)} bytes)")
     magic, version, size_bytes = struct.unpack_from("<8sII", data)
     if magic != _MAGIC:
         raise _corrupt(where, 0, f"begins with {magic!r}, not with {_MAGIC!r}")
@@ -169,17 +169,17 @@ def decode_manifest(data: bytes, where: str = NAME) -> Manifest:
     stored_crc = _CHECK.unpack_from(data, len(data) - _CHECK.size)[0]
     if crc != stored_crc:
         raise _corrupt(
-            where, len(data) - _CHECK.size, f"checksum {crc:08x}, it says {stored_crc:08x}"
+            where, len(data) - _CHECK.size, f"checksum {crc:08x}, expected {stored_crc:08x}"
         )
     if size_bytes != len(data):
-        raise _corrupt(where, 12, f"{len(data)} bytes, {size_bytes} claimed")
+        raise _corrupt(where, 12, f"the file has {len(data)} bytes, but declares {size_bytes}")
     if version == 1:
         manifest = _decode_version_1(data, where)
     elif version in (2, _VERSION):
         manifest = _decode(data, where, _HEAD_2 if version == 2 else _HEAD)
     else:
         raise StorageError(
-            f"{where}: format version {version}, this program knows 1 to {_VERSION}; "
+            f"{where}: format version {version}, but this release reads 1 to {_VERSION}; "
             "use the release that wrote this directory, or a newer one"
         )
     problem = manifest.check()
@@ -190,7 +190,7 @@ def decode_manifest(data: bytes, where: str = NAME) -> Manifest:
 
 def _decode(data: bytes, where: str, head: struct.Struct) -> Manifest:
     if len(data) < head.size + _CHECK.size:
-        raise _corrupt(where, 0, f"{len(data)} bytes are too few")
+        raise _corrupt(where, 0, f"the file is too short ({len(data)} bytes)")
     _, _, _, directory_id, node_id, epoch, restore_id, *rest = head.unpack_from(data)
     points, (bootstrap_bytes, file_count, segment_count, *cluster_fields) = rest[:6], rest[6:]
     is_founded, cluster_id = cluster_fields or (True, directory_id)
@@ -198,7 +198,7 @@ def _decode(data: bytes, where: str, head: struct.Struct) -> Manifest:
     segments_at = files_at + file_count * _FILE.size
     expected = segments_at + segment_count * _SEGMENT.size + _CHECK.size
     if expected != len(data):
-        raise _corrupt(where, 12, f"{len(data)} bytes, {expected} are needed")
+        raise _corrupt(where, 12, f"the file has {len(data)} bytes, expected {expected}")
     files = _FILE.iter_unpack(data[files_at:segments_at])
     segments = _SEGMENT.iter_unpack(data[segments_at : -_CHECK.size])
     try:
@@ -225,7 +225,7 @@ def _decode_version_1(data: bytes, where: str) -> Manifest:
     start = _HEAD_1.size + bootstrap_bytes
     expected = start + count * _SEGMENT.size + _CHECK.size
     if expected != len(data):
-        raise _corrupt(where, 12, f"{len(data)} bytes, {expected} are needed")
+        raise _corrupt(where, 12, f"the file has {len(data)} bytes, expected {expected}")
     segments = _SEGMENT.iter_unpack(data[start : -_CHECK.size])
     entries = tuple(SegmentEntry(*fields) for fields in segments)
     bootstrap = data[_HEAD_1.size : start]
@@ -234,7 +234,7 @@ def _decode_version_1(data: bytes, where: str) -> Manifest:
 
 def _corrupt(where: str, offset: int, why: str) -> StorageCorrupt:
     return StorageCorrupt(
-        f"{where} at offset {offset}: {why}; which files make up the log is unknown: "
+        f"{where} at offset {offset}: {why}; the list of data files is unusable: "
         "rebuild this member from the others, or restore a backup"
     )
 

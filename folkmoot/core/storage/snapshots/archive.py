@@ -60,7 +60,9 @@ class Archive:
         expected = min(size_bytes, end - offset)
         if len(data) != expected:
             where = self._files.describe(name)
-            raise corrupt(where, offset + len(data), f"the file ends here, {end} bytes are needed")
+            raise corrupt(
+                where, offset + len(data), f"the file ends here, but should have {end} bytes"
+            )
         return data
 
     def check(self, file_number: int) -> None:

@@ -62,7 +62,7 @@ def merged(frozen: Sequence[Frozen], installed: int = 0) -> Frozen:
     includes them, whether it was built here or received. If none is later, the last state is
     returned, for a compaction that only reclaims space.
     """
-    assert frozen[-1].index >= installed, f"{frozen[-1].index}, the snapshot speaks for {installed}"
+    assert frozen[-1].index >= installed, f"{frozen[-1].index}, but the snapshot is at {installed}"
     frozen = [one for one in frozen if one.index > installed] or frozen[-1:]
     if len(frozen) == 1:
         return frozen[0]

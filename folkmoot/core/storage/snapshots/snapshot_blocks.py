@@ -129,7 +129,7 @@ def decode_items(body: bytes, count: int) -> ItemsBlock:
     try:
         return _decode_items(body, count)
     except (TypeError, OverflowError, struct.error, RemoteProtocolError) as error:
-        raise ValueError(f"a block of {count} entries: {error}") from error
+        raise ValueError(f"a block of {count} entries is malformed: {error}") from error
 
 
 def _decode_items(body: bytes, count: int) -> ItemsBlock:
@@ -140,7 +140,7 @@ def _decode_items(body: bytes, count: int) -> ItemsBlock:
         column = array(code)
         column.frombytes(body[at : at + count * column.itemsize])
         if len(column) != count:
-            raise ValueError(f"a column of {len(column)} entries, the block has {count}")
+            raise ValueError(f"a column has {len(column)} entries, but its block has {count}")
         if _IS_BIG_ENDIAN:
             column.byteswap()
         columns.append(column)
@@ -155,7 +155,7 @@ def _decode_items(body: bytes, count: int) -> ItemsBlock:
         operations.append(body[at : at + size_bytes])
         at += size_bytes
     if at != len(body):
-        raise ValueError(f"operations of {at} bytes in a body of {len(body)}")
+        raise ValueError(f"the operations end at byte {at}, but the block ends at {len(body)}")
     indexes = array("Q", [base_index + offset for offset in offsets])
     return ItemsBlock(
         indexes, [base_time + time for time in times], sessions, resources, operations, parts
@@ -168,9 +168,9 @@ def decode_parts(found: Any, count: int) -> dict[int, bytes]:
     last = -1
     for position, mask in found:
         if type(position) is not int or not last < position < count:
-            raise ValueError(f"ordinals of {position!r} behind {last}, of {count} entries")
+            raise ValueError(f"item mask position {position!r} is not in {last + 1} to {count - 1}")
         if type(mask) is not bytes or 1 not in mask or mask.translate(None, b"\0\1"):
-            raise ValueError(f"ordinals of position {position}: {mask!r:.40}")
+            raise ValueError(f"the item mask at position {position} is invalid: {mask!r:.40}")
         parts[position] = mask
         last = position
     return parts
@@ -190,12 +190,12 @@ def decode_records(body: bytes, count: int) -> list[Record]:
     at = 0
     for _ in range(count):
         if len(body) - at < _RECORD.size:
-            raise ValueError(f"{count} records in a body of {len(body)} bytes")
+            raise ValueError(f"{count} records do not fit in a block of {len(body)} bytes")
         kind, key, size_bytes = _RECORD.unpack_from(body, at)
         at += _RECORD.size + size_bytes
         records.append((kind, key, body[at - size_bytes : at]))
     if at != len(body):
-        raise ValueError(f"records of {at} bytes in a body of {len(body)}")
+        raise ValueError(f"the records end at byte {at}, but the block ends at {len(body)}")
     return records
 
 
@@ -216,9 +216,12 @@ def encode_block(kind: int, count: int, body: bytes) -> bytes:
 def decode_block(data: bytes, size_bytes: int) -> tuple[int, int, bytes] | str:
     """Verify a block and return (kind, count, body), or why it does not verify."""
     if len(data) < size_bytes or size_bytes < _BLOCK.size:
-        return f"a block of {size_bytes} bytes, {len(data)} are there"
+        return f"a block is too short: {size_bytes} bytes declared, {len(data)} present"
     declared, crc, kind, count = _BLOCK.unpack_from(data)
     found = zlib.crc32(memoryview(data)[CRC_FROM:])
     if (declared, crc) != (size_bytes, found):
-        return f"a block of {size_bytes} bytes with checksum {found:08x} says {declared}, {crc:08x}"
+        return (
+            f"a block has {size_bytes} bytes and checksum {found:08x}, "
+            f"but declares {declared} and {crc:08x}"
+        )
     return kind, count, data[_BLOCK.size :]

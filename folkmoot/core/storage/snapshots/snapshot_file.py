@@ -159,7 +159,7 @@ def read_header(files: Files, name: str) -> FileHeader:
     """
     data, where = files.read(name, 0, HEADER_BYTES), files.describe(name)
     if len(data) < HEADER_BYTES:
-        raise corrupt(where, 0, f"{len(data)} bytes, a header has {HEADER_BYTES}")
+        raise corrupt(where, 0, f"the header has only {len(data)} of {HEADER_BYTES} bytes")
     crc, stored_crc = zlib.crc32(data[: -_CRC.size]), _CRC.unpack(data[-_CRC.size :])[0]
     magic, version, kind, file_id, first_index, node_id, directory_id = _HEADER.unpack_from(data)
     if magic != _MAGIC or crc != stored_crc:
@@ -168,11 +168,11 @@ def read_header(files: Files, name: str) -> FileHeader:
         )
     if version not in (_VERSION, _ENCRYPTED_VERSION):
         raise StorageError(
-            f"{where}: format version {version}, this program knows 1 to {_ENCRYPTED_VERSION}; "
+            f"{where}: format version {version}, but this release reads 1 to {_ENCRYPTED_VERSION}; "
             "use the release that wrote this directory, or a newer one"
         )
     if kind not in _KINDS:
-        raise corrupt(where, 0, f"a file of kind {kind}")
+        raise corrupt(where, 0, f"the file kind {kind} is unknown")
     cipher = PLAIN
     if version == _ENCRYPTED_VERSION:
         stamp = data[_HEADER.size : _HEADER.size + STAMP_BYTES]
@@ -211,7 +211,9 @@ def read_blocks(
     where = files.describe(name)
     size_bytes = files.size(name)
     if size_bytes != entry.end:
-        raise corrupt(where, min(size_bytes, entry.end), f"{size_bytes} bytes, not {entry.end}")
+        raise corrupt(
+            where, min(size_bytes, entry.end), f"it has {size_bytes} bytes, not {entry.end}"
+        )
     chain, offset = 0, 0
     for found in _walk(files, name, entry):
         if isinstance(found, str):
@@ -262,7 +264,7 @@ def _walk(
         plain_bytes = block_bytes - header.cipher.overhead_bytes
         block = plain if isinstance(plain, str) else decode_block(plain, plain_bytes)
         if previous != chain:
-            block = f"chained to {previous:08x}, the record before is {chain:08x}"
+            block = f"the checksum chain is broken: found {previous:08x}, expected {chain:08x}"
         if isinstance(block, str):
             yield block
             return
@@ -277,13 +279,13 @@ def read_items(files: Files, name: str, entry: SnapshotFileEntry) -> Iterator[It
     for kind, count, body in read_blocks(files, name, entry):
         try:
             if kind != ITEMS_BLOCK:
-                raise ValueError(f"a block of kind {kind}")
+                raise ValueError(f"a block of kind {kind} does not belong in this file")
             block = decode_items(body, count)
             if not (count and last_index < block.indexes[0] <= block.indexes[-1]):
-                raise ValueError(f"{count} entries behind index {last_index}: {block.indexes[:1]}")
+                raise ValueError(f"the block after index {last_index} is empty or out of order")
             last_index = block.indexes[-1]
             if last_index > entry.last_index:
-                raise ValueError(f"an entry of index {last_index}, MANIFEST says {entry}")
+                raise ValueError(f"entry {last_index} is out of range: MANIFEST says {entry}")
         except ValueError as error:
             raise _undecodable(files, name, error) from error
         yield block
@@ -295,11 +297,11 @@ def read_records(files: Files, name: str, entry: SnapshotFileEntry) -> Iterator[
     for kind, count, body in read_blocks(files, name, entry):
         try:
             if kind != RECORDS_BLOCK:
-                raise ValueError(f"a block of kind {kind}")
+                raise ValueError(f"a block of kind {kind} does not belong in this file")
             records = decode_records(body, count)
             for record in records:
                 if record[:2] <= last:
-                    raise ValueError(f"record {record[:2]} behind {last}")
+                    raise ValueError(f"record {record[:2]} is out of order after {last}")
                 last = record[:2]
         except ValueError as error:
             raise _undecodable(files, name, error) from error

@@ -191,7 +191,7 @@ def _new_records(
 ) -> Iterator[Record]:
     for key in keys:
         data = changes[key]
-        assert data is not None, f"record {key} is none any more"
+        assert data is not None, f"record {key} was deleted"
         yield (*key, data)
 
 

@@ -209,7 +209,7 @@ class ItemsFile:
         count_max = (self.entry.end - HEADER_BYTES) // ENTRY_BYTES
         self.alive = bytearray(_decompress(packed, count_max))
         if self.alive.translate(None, b"\0\1"):
-            raise ValueError("a byte for an entry that is neither 0 nor 1")
+            raise ValueError("an entry's flag is neither 0 nor 1")
         self.parts = decode_parts(parts, len(self.alive))
 
 
@@ -221,7 +221,7 @@ def _decompress(packed: bytes, size_bytes_max: int) -> bytes:
     except zlib.error as error:
         raise ValueError(str(error)) from error
     if len(data) > size_bytes_max or not parser.eof or parser.unused_data:
-        raise ValueError(f"{len(packed)} bytes are not those of at most {size_bytes_max} entries")
+        raise ValueError(f"{len(packed)} bytes do not decompress to at most {size_bytes_max} flags")
     return data
 
 
@@ -265,16 +265,20 @@ class StoredSnapshot:
                     missing.remove(key)
                     self._load_liveness(name, key, data)
                 else:
-                    raise self._corrupt(name, f"liveness of an items file from {key}: none is so")
+                    raise self._corrupt(name, f"it refers to an unknown items file at index {key}")
         if missing:
-            raise self._corrupt(name, f"no liveness of the items files from {sorted(missing)}")
+            raise self._corrupt(
+                name, f"no liveness record for the items files at {sorted(missing)}"
+            )
         self.live_count = sum(one.alive.count(1) for one in self.items_files)
 
     def _load_liveness(self, name: str, key: int, data: bytes) -> None:
         try:
             self._by_first[key].restore_liveness(data)
         except (ValueError, TypeError, RemoteProtocolError) as error:
-            raise self._corrupt(name, f"liveness of the file from {key}: {error}") from error
+            raise self._corrupt(
+                name, f"invalid liveness record for index {key}: {error}"
+            ) from error
 
     def items(self) -> Iterator[Items]:
         """Yield the live entries, block by block."""
@@ -282,14 +286,18 @@ class StoredSnapshot:
             name, position, parts_count = self._names[one.entry], 0, 0
             for block in read_items(self._files, name, one.entry):
                 if position + len(block) > len(one.alive):
-                    raise self._corrupt(name, f"more entries than the {len(one.alive)} known")
+                    raise self._corrupt(
+                        name, f"it has more entries than the expected {len(one.alive)}"
+                    )
                 ordinals = self._ordinals(one, block, position)
                 parts_count += len(ordinals)
                 yield self._live(one, block, position, ordinals)
                 position += len(block)
             if (position, parts_count) != (len(one.alive), len(one.parts)):
-                known = f"{len(one.alive)} and {len(one.parts)} are known"
-                raise self._corrupt(name, f"{position} entries, {parts_count} of several: {known}")
+                known = f"expected {len(one.alive)} and {len(one.parts)}"
+                raise self._corrupt(
+                    name, f"found {position} entries and {parts_count} item masks, {known}"
+                )
         self.is_read = True
 
     def _ordinals(self, one: ItemsFile, block: ItemsBlock, position: int) -> dict[int, list[int]]:
@@ -300,7 +308,10 @@ class StoredSnapshot:
                 living = one.parts.get(position + at, b"")
                 if len(living) != len(mask) or not all(map(le, living, mask)):
                     name = self._names[one.entry]
-                    raise self._corrupt(name, f"{living!r} lives of {mask!r} at {position + at}")
+                    raise self._corrupt(
+                        name,
+                        f"item masks {living!r} and {mask!r} conflict at position {position + at}",
+                    )
                 found[at] = list(compress(range(len(living)), living))
         return found
 
@@ -321,7 +332,9 @@ class StoredSnapshot:
             operations = unpack_operations(block.operations)
         except (RemoteProtocolError, ValueError) as error:
             name = self._names[one.entry]
-            raise self._corrupt(name, f"operations from {block.indexes[0]}: {error}") from error
+            raise self._corrupt(
+                name, f"invalid operations from index {block.indexes[0]}: {error}"
+            ) from error
         found = {at: (ONE if live == [0] else live) for at, live in ordinals.items()}
         return Items(block.indexes, block.times, block.sessions, block.resources, operations, found)
 
@@ -340,7 +353,7 @@ def unpack_operations(operations: Sequence[bytes]) -> list[list[object]]:
     header = b"\xdd" + len(operations).to_bytes(4, "big")
     found = unpack(b"".join((header, *operations)))
     if not set(map(type, found)) <= {list}:
-        raise ValueError("one of them is no list")
+        raise ValueError("an operation is not a list")
     return [operation[1:3] for operation in found]
 
 

@@ -105,7 +105,7 @@ def test_a_backup_cut_short_anywhere_is_found_out(saved: tuple[bytes, Archive, C
     for size_bytes in range(len(data)):
         with pytest.raises(StorageCorrupt, match=r"memory:backup at offset \d+"):
             read(data[:size_bytes])
-    with pytest.raises(StorageCorrupt, match="more behind its end"):
+    with pytest.raises(StorageCorrupt, match="has trailing data"):
         read(data + b"\0")
 
 
@@ -131,13 +131,13 @@ def test_a_flipped_bit_anywhere_is_found_out_and_placed(
 def test_another_version_is_refused_by_its_number(saved: tuple[bytes, Archive, Contents]) -> None:
     data, _, _ = saved
     head = data[:8] + struct.pack("<I", 2) + data[12:16]
-    with pytest.raises(StorageError, match="format version 2, this program knows 1"):
+    with pytest.raises(StorageError, match="format version 2, but this release reads 1"):
         read(head + struct.pack("<I", zlib.crc32(head)) + data[20:])
 
 
 @pytest.mark.parametrize("data", [b"", b"F", b"PK\x03\x04" + bytes(99), b"FMMANIFE" + bytes(99)])
 def test_what_is_no_backup_is_told_so(data: bytes) -> None:
-    with pytest.raises(StorageCorrupt, match="this is no backup"):
+    with pytest.raises(StorageCorrupt, match="not a backup file"):
         read(data)
 
 

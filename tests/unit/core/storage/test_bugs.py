@@ -38,7 +38,7 @@ def test_bug_a2_an_entry_above_the_durable_term_is_refused_at_the_start() -> Non
     old = files.contents()[hard_state.NAME]
     log.commit(batches(1, 2, 5), term=5)
     log.store.close()
-    with pytest.raises(StorageCorrupt, match="term 0, and the log has an entry of term 5"):
+    with pytest.raises(StorageCorrupt, match="term 0, but the log has an entry of term 5"):
         Log(MemoryFiles(files.contents() | {hard_state.NAME: old}))
 
 
@@ -191,7 +191,7 @@ def test_bug_f4_a_good_record_of_another_history_of_the_segment_is_not_read() ->
     log = Log(MemoryFiles(mine | {SEGMENT: data}))
     assert log.all() == batches(1, 2)
     assert log.store.recovered.torn_tail is not None
-    assert "chained to" in log.store.recovered.torn_tail.why
+    assert "the checksum chain is broken" in log.store.recovered.torn_tail.why
 
 
 def test_bug_f5_segments_are_removed_newest_first_after_the_manifest_dropped_them() -> None:
@@ -229,7 +229,9 @@ def test_bug_f6_a_write_that_makes_no_progress_is_an_error(
         def _pwrite(handle: int, data: bytes | memoryview, offset: int) -> int:  # type: ignore[override]
             return 0
 
-    with pytest.raises(StorageError, match=r"cannot write \d+ bytes at offset 0 .* takes no more"):
+    with pytest.raises(
+        StorageError, match=r"cannot write \d+ bytes at offset 0 .* accepted no more"
+    ):
         Log(StuckFiles(tmp_path))
 
 
@@ -340,6 +342,6 @@ def test_bug_f11_an_old_manifest_does_not_make_newer_segments_go_away() -> None:
     log.commit(batches(4, 40, size_bytes=200))
     log.store.close()
     files = MemoryFiles(files.contents() | {"MANIFEST": old})
-    with pytest.raises(StorageCorrupt, match="that is an old one"):
+    with pytest.raises(StorageCorrupt, match="MANIFEST is outdated"):
         Log(files)
     assert len(files.list("log")) > 2

@@ -253,7 +253,7 @@ def test_bug_e8_a_log_behind_a_snapshot_begins_with_the_next_index() -> None:
     assert equal(contents(store.incoming.read_back()), source.expected)
     store.write([Write(1000, install=source.archive.table.point)])
     hole = encode_batch(1, source.index + 2, 1 << 20, [Group(Kind.TICK, 1, b"")])
-    with pytest.raises(AssertionError, match=f"batch from {hole.first_index} behind index"):
+    with pytest.raises(AssertionError, match=f"batch from {hole.first_index} does not follow"):
         store.write([Write(1001, batches=[hole])])
 
 
@@ -302,7 +302,7 @@ def test_bug_e13_a_compaction_behind_another_snapshot_is_not_installed() -> None
     for _ in first.steps():
         pass
     compactor.compact()
-    with pytest.raises(AssertionError, match="a compaction behind 0, not"):
+    with pytest.raises(AssertionError, match="the compaction starts after 0, not"):
         store.install(first)
 
 
@@ -410,7 +410,7 @@ def test_bug_f11_an_old_manifest_removes_nothing_of_what_it_does_not_know(trimme
     disk = files.contents() | {"MANIFEST": old}
     files = MemoryFiles(disk)
     if trimmed:
-        with pytest.raises(StorageCorrupt, match="the file is missing, and MANIFEST lists it"):
+        with pytest.raises(StorageCorrupt, match="the file is missing, but MANIFEST lists it"):
             open_log(files)
         assert files.contents() == disk
     else:
@@ -429,7 +429,7 @@ def test_bug_f11_an_old_manifest_with_an_old_snapshot_removes_nothing_either() -
     compactor.store.sweep()
     disk = files.contents() | {"MANIFEST": old}
     files = MemoryFiles(disk)
-    with pytest.raises(StorageCorrupt, match=r"prefix/.* is missing, and MANIFEST lists it"):
+    with pytest.raises(StorageCorrupt, match=r"prefix/.* is missing, but MANIFEST lists it"):
         open_log(files)
     assert files.contents() == disk
 

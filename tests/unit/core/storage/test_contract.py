@@ -168,14 +168,14 @@ def test_truncation_inside_a_batch_is_refused(disk: Disk) -> None:
 def test_a_hole_is_refused(disk: Disk) -> None:
     log = Log(disk())
     log.commit(batches(1, 3), term=1)
-    with pytest.raises(AssertionError, match="batch from 5 behind index 3"):
+    with pytest.raises(AssertionError, match="batch from 5 does not follow index 3"):
         log.write([batch(5)])
     log.store.close()
 
 
 def test_a_term_above_the_durable_one_is_refused(disk: Disk) -> None:
     log = Log(disk())
-    with pytest.raises(AssertionError, match="batch of term 1 behind term 0, the hard state is"):
+    with pytest.raises(AssertionError, match="batch of term 1 after term 0, the hard state is"):
         log.write([batch(1, 1)])
     log.store.close()
 

@@ -170,7 +170,7 @@ def test_a_segment_of_another_history_is_refused() -> None:
     for one in batches(1, 14, 2, size_bytes=300):
         log.commit([one], term=2)
     log.store.close()
-    with pytest.raises(StorageCorrupt, match=f"{ACTIVE} at offset 0: it was started behind"):
+    with pytest.raises(StorageCorrupt, match=f"{ACTIVE} at offset 0: it should follow"):
         Log(MemoryFiles(contents | {ACTIVE: other.contents()[ACTIVE]}))
 
 
@@ -179,7 +179,7 @@ def test_a_hard_state_of_another_node_is_refused() -> None:
     slot = hard_state.decode_slot(contents[hard_state.NAME])
     assert slot is not None
     data = hard_state.encode_slot(hard_state.Slot(9, slot.directory_id, 8, slot.state))
-    with pytest.raises(StorageCorrupt, match="hard_state at offset 0: it is of node 8"):
+    with pytest.raises(StorageCorrupt, match="hard_state at offset 0: it belongs to node 8"):
         Log(MemoryFiles(contents | {hard_state.NAME: data.ljust(4096, b"\0") + data}))
 
 
@@ -203,7 +203,7 @@ def test_a_newer_format_is_refused_with_both_versions_named() -> None:
     ):
         data = bytearray(contents[name])
         data[8] = newer
-        with pytest.raises(StorageError, match=f"version {newer}, this program knows {known};"):
+        with pytest.raises(StorageError, match=f"version {newer}, but this release reads {known};"):
             Log(MemoryFiles(contents | {name: with_checksum(name, data)}))
 
 

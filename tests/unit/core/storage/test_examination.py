@@ -228,7 +228,7 @@ def test_a_manifest_that_was_set_back_is_found() -> None:
     store.write([Write(2, batches=batches(3, 4))])
     store.close()
     (finding,) = seen(MemoryFiles(files.contents() | {"MANIFEST": old})).findings
-    assert "that is an old one" in finding.what
+    assert "MANIFEST is outdated" in finding.what
 
 
 def test_no_new_directory_is_made_over_a_snapshot() -> None:

@@ -34,9 +34,9 @@ def forged(version: int, rest: bytes, *, magic: bytes = b"FMMANIFE", more_bytes:
 @pytest.mark.parametrize(
     ("more_bytes", "said"),
     [
-        (-1, r"0: \d+ bytes are too few"),
+        (-1, r"0: the file is too short \(\d+ bytes\)"),
         (0, r"\d+: no segment is listed"),
-        (1, "12: .* are needed"),
+        (1, "12: .* bytes, expected"),
     ],
 )
 def test_its_size_must_be_what_its_counts_make(version: int, more_bytes: int, said: str) -> None:
@@ -49,7 +49,7 @@ def test_magic_size_and_kinds_of_files_are_checked() -> None:
     assert decode_manifest(forged(3, rest)) == EMPTY
     with pytest.raises(StorageCorrupt, match="offset 0: begins with b'FMSEGMNT'"):
         decode_manifest(forged(3, rest, magic=b"FMSEGMNT"))
-    with pytest.raises(StorageCorrupt, match="offset 12: 188 bytes, 189 claimed"):
+    with pytest.raises(StorageCorrupt, match="offset 12: the file has 188 bytes, but declares 189"):
         decode_manifest(forged(3, rest, more_bytes=1))
     one_file = rest[:100] + struct.pack("<I", 1) + rest[104:128]
     with pytest.raises(StorageCorrupt, match="offset 144: 99 is not a valid FileKind"):

@@ -38,10 +38,10 @@ def test_a_record_that_belongs_is_taken() -> None:
 @pytest.mark.parametrize(
     ("one", "durable", "why"),
     [
-        (batch(4, 1), 0, "index 4 term 1 after index 3 term 2"),
-        (batch(5, 2), 0, "index 5 term 2 after index 3 term 2"),
-        (batch(3, 2), 0, "index 3 term 2 after index 3 term 2"),
-        (batch(4, 2).data + b"more", 0, "a batch of 72 bytes in a record of 76"),
+        (batch(4, 1), 0, "index 4 term 1 cannot follow index 3 term 2"),
+        (batch(5, 2), 0, "index 5 term 2 cannot follow index 3 term 2"),
+        (batch(3, 2), 0, "index 3 term 2 cannot follow index 3 term 2"),
+        (batch(4, 2).data + b"more", 0, "the batch has 72 bytes, but its record declares 76"),
         (b"not a batch at all", 0, "a header has 40"),
     ],
 )
@@ -64,7 +64,7 @@ def test_a_segment_of_another_owner_is_refused() -> None:
         foreign = Segment(SegmentEntry(1, 1), 0, 0, 0, directory_id, node_id, 4096, NO_KEYS)
         contents = files.contents() | {SEGMENT: foreign.header.ljust(4096, b"\0")}
         owner = f"node {node_id}, directory {directory_id.hex()}"
-        with pytest.raises(StorageCorrupt, match=f"{SEGMENT} at offset 0: it is of {owner}"):
+        with pytest.raises(StorageCorrupt, match=f"{SEGMENT} at offset 0: it belongs to {owner}"):
             Log(MemoryFiles(contents))
 
 
@@ -78,14 +78,16 @@ def test_the_chain_is_checked_whenever_records_are_read() -> None:
     (mine, log), (other, foreign) = disks
     third, theirs = log.store._log.active.offsets[2], foreign.store._log.active.offsets[2]
     mine.write(SEGMENT, third, other.read(SEGMENT, theirs, foreign.store._log.active.end - theirs))
-    with pytest.raises(StorageCorrupt, match=f"{SEGMENT} at offset {third}: chained to"):
+    with pytest.raises(
+        StorageCorrupt, match=f"{SEGMENT} at offset {third}: the checksum chain is broken"
+    ):
         log.all()
 
 
 def test_a_batch_is_not_read_beyond_what_is_there() -> None:
     data = bytes(24) + batch(1).data
     assert read_batch(data, 0, len(batch(1).data)) == batch(1)
-    assert "are left" in str(read_batch(data, 0, len(batch(1).data) + 1))
+    assert "remain" in str(read_batch(data, 0, len(batch(1).data) + 1))
     short = bytearray(batch(1).data)
     short[12:16] = struct.pack("<I", 0)
     short[4:8] = struct.pack("<I", crc32(short[8:]))

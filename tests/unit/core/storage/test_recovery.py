@@ -57,7 +57,7 @@ def joined() -> MemoryFiles:
 
 @pytest.mark.parametrize("wrong", [{"directory_id": b"short"}, {"node_id": 0}])
 def test_a_directory_is_made_only_for_a_whole_identity(wrong: dict[str, Any]) -> None:
-    with pytest.raises(StorageError, match="is not an identity"):
+    with pytest.raises(StorageError, match="needs a 16-byte directory ID"):
         open_log(MemoryFiles(), identity=attrs.evolve(OWNER, **wrong))
 
 
@@ -248,7 +248,7 @@ def test_what_an_install_had_moved_is_reported_as_taken_back() -> None:
     one.files.kill()
     said = [line for line in open_log(one.files).recovered.repaired if line.startswith("prefix/")]
     assert said
-    assert all("taken back" in line for line in said)
+    assert all("moved back" in line for line in said)
 
 
 def test_a_segment_that_a_truncation_has_dropped_is_left_over_despite_its_records() -> None:

@@ -212,23 +212,23 @@ def test_what_is_made_well_is_read() -> None:
     ("made", "why"),
     [
         (Made(lives(1, 1), block_of(3)), "1 entries"),
-        (Made(lives(1), block_of(3, 4)), "more entries than the 1 known"),
+        (Made(lives(1), block_of(3, 4)), "more entries than the expected 1"),
         (Made(lives(1, 2), block_of(3, 4)), "neither 0 nor 1"),
-        (Made(lives(1), block_of(3), key=2), "liveness of an items file from 2"),
-        (Made(b"", block_of(3)), "liveness of the file from 1"),
-        (Made(pack([1, 2]), block_of(3)), "liveness of the file from 1"),
-        (Made(pack([b"x", []]), block_of(3)), "liveness of the file from 1"),
-        (Made(pack([zlib.compress(b"\1") + b"x", []]), block_of(3)), "are not those of at most"),
-        (Made(pack([zlib.compress(b"\1")[:-1], []]), block_of(3)), "are not those of at most"),
-        (Made(lives(1, parts=[[0, 1 << 40]]), block_of(3)), "ordinals of position 0"),
-        (Made(lives(1, parts=[[0, b"\0"]]), block_of(3)), "ordinals of position 0"),
-        (Made(lives(1, parts=[[1, b"\1"]]), block_of(3)), "ordinals of 1 behind -1"),
-        (Made(lives(1, parts=[[0, b"\1"]]), block_of(3)), "0 of several"),
-        (Made(lives(1), block_of(3, parts={0: b"\1\1"})), "lives of"),
-        (Made(lives(1, parts=[[0, b"\1"]]), block_of(3, parts={0: b"\1\1"})), "lives of"),
-        (Made(lives(1, parts=[[0, b"\1\1"]]), block_of(3, parts={0: b"\1\0"})), "lives of"),
-        (Made(lives(1, 1), block_of(3), block_of(3)), "entries behind index 3"),
-        (Made(lives(1), block_of(21)), "an entry of index 21"),
+        (Made(lives(1), block_of(3), key=2), "unknown items file at index 2"),
+        (Made(b"", block_of(3)), "invalid liveness record for index 1"),
+        (Made(pack([1, 2]), block_of(3)), "invalid liveness record for index 1"),
+        (Made(pack([b"x", []]), block_of(3)), "invalid liveness record for index 1"),
+        (Made(pack([zlib.compress(b"\1") + b"x", []]), block_of(3)), "do not decompress to"),
+        (Made(pack([zlib.compress(b"\1")[:-1], []]), block_of(3)), "do not decompress to"),
+        (Made(lives(1, parts=[[0, 1 << 40]]), block_of(3)), "mask at position 0 is invalid"),
+        (Made(lives(1, parts=[[0, b"\0"]]), block_of(3)), "mask at position 0 is invalid"),
+        (Made(lives(1, parts=[[1, b"\1"]]), block_of(3)), "position 1 is not in 0 to 0"),
+        (Made(lives(1, parts=[[0, b"\1"]]), block_of(3)), "0 item masks"),
+        (Made(lives(1), block_of(3, parts={0: b"\1\1"})), "conflict at"),
+        (Made(lives(1, parts=[[0, b"\1"]]), block_of(3, parts={0: b"\1\1"})), "conflict at"),
+        (Made(lives(1, parts=[[0, b"\1\1"]]), block_of(3, parts={0: b"\1\0"})), "conflict at"),
+        (Made(lives(1, 1), block_of(3), block_of(3)), "after index 3 is empty or out of order"),
+        (Made(lives(1), block_of(21)), "entry 21 is out of range"),
     ],
 )
 def test_what_does_not_add_up_is_refused(made: Made, why: str) -> None:
@@ -241,7 +241,7 @@ def test_records_out_of_order_are_refused() -> None:
         files = MemoryFiles()
         writer = SnapshotFileWriter(files, FileKind.STATE, 2, 1, (OWNER.directory_id, 7))
         writer.append(encode_records(records))
-        with pytest.raises(StorageCorrupt, match=r"record .* behind"):
+        with pytest.raises(StorageCorrupt, match=r"record .* is out of order"):
             contents(StoredSnapshot(files, [writer.close(20)]))
 
 
@@ -250,7 +250,7 @@ def test_a_small_record_does_not_expand_without_limit() -> None:
     bomb = zlib.compress(bytes(64 << 20), 9)
     entry = SnapshotFileEntry(FileKind.ITEMS, 1, 1, 9, 1 << 10, 1)
     one = ItemsFile(entry)
-    with pytest.raises(ValueError, match="are not those of at most 32 entries"):
+    with pytest.raises(ValueError, match="do not decompress to at most 32 flags"):
         one.restore_liveness(pack([bomb, []]))
     assert len(one.alive) == 0
 
@@ -258,8 +258,8 @@ def test_a_small_record_does_not_expand_without_limit() -> None:
 def test_a_header_of_another_kind_or_version_is_refused() -> None:
     name = file_name(FileKind.ITEMS, int(ITEMS[0][-16:-6]))
     for at, value, error, why in (
-        (12, 9, StorageCorrupt, "a file of kind 9"),
-        (8, 3, StorageError, "format version 3, this program knows 1 to 2; use"),
+        (12, 9, StorageCorrupt, "the file kind 9 is unknown"),
+        (8, 3, StorageError, "format version 3, but this release reads 1 to 2; use"),
     ):
         data = bytearray(DISK[name])
         data[at] = value
