@@ -11,7 +11,7 @@ import math
 from folkmoot.core.budget.disk import DiskBudget
 from folkmoot.core.protocol.replay_cost import restore_us
 
-REST_FACTOR = 8
+REST_FACTOR = 16
 REST_MAX_S = 10.0
 """After a compaction, the trigger is disabled for REST_FACTOR times its duration, up to this limit.
 A busy server or a slow disk therefore spends little of its time on early compactions.
