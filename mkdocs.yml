@@ -86,10 +86,10 @@ nav:
       - threads.md
       - frameworks.md
       - web-backends.md
-      - restarts.md
+      - shutdown.md
       - testing.md
   - Patterns:
-      - shared-configuration.md
+      - views.md
       - transactions.md
       - wait-any.md
       - handover.md
@@ -98,8 +98,8 @@ nav:
       - shell-jobs.md
       - gateway.md
   - Extending:
-      - machines.md
-      - machines-advanced.md
+      - custom-primitives.md
+      - custom-primitives-advanced.md
   - Migration:
       - comparison.md
       - moving/filelock.md

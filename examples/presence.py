@@ -1,7 +1,7 @@
 """A custom state machine that keeps its items in log entries, and a randomized test of it.
 
 Run it with `python examples/presence.py`. It follows the rules under "Entry retention" in
-docs/machines-advanced.md.
+docs/custom-primitives-advanced.md.
 """
 
 import folkmoot

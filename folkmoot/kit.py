@@ -1,4 +1,4 @@
-"""What a primitive of your own is made of: docs/machines.md builds one, step by step.
+"""The base classes of custom primitives. docs/custom-primitives.md builds one, step by step.
 
 The built-in primitives are made of the same. A MACHINE is the replicated half, and runs on every
 server; a PROXY is what programs use. Of each there are bases for

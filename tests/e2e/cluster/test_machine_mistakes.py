@@ -31,7 +31,7 @@ from tests.support.sampling import rotating_cells
 
 pytestmark = [pytest.mark.anyio, pytest.mark.parametrize("anyio_backend", ["asyncio"])]
 
-MANUAL = ROOT / "docs/machines-advanced.md"
+MANUAL = ROOT / "docs/custom-primitives-advanced.md"
 CLIENT = folkmoot.ClientConfig(session_timeout_s=60)
 TALLY = """
 from folkmoot import Context, Machine, QueryContext, command, query

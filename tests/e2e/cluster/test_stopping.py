@@ -1,4 +1,4 @@
-"""The recipe of docs/restarts.md: a program that gets SIGTERM releases its locks."""
+"""The recipe of docs/shutdown.md: a program that gets SIGTERM releases its locks."""
 
 from __future__ import annotations
 

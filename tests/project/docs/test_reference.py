@@ -62,7 +62,7 @@ def test_every_metric_and_alert_is_documented():
 
 
 def test_protected_members_that_the_manual_teaches_are_public():
-    manual = (ROOT / "docs/machines.md").read_text()
+    manual = (ROOT / "docs/custom-primitives.md").read_text()
     taught = set(re.findall(r"[.` ](_[a-z]\w+)", manual))
     assert taught == {name for names in reference.PROTECTED.values() for name in names}
     recorded = record.recorded()

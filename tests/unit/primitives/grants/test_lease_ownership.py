@@ -170,7 +170,7 @@ async def test_run_ends_with_its_lease(sim, a, b):
 
 def documented(name):
     """Return the namespace of the example in the manual that defines this class."""
-    page = (Path(folkmoot.__file__).parent.parent / "docs/machines.md").read_text()
+    page = (Path(folkmoot.__file__).parent.parent / "docs/custom-primitives.md").read_text()
     block = next(one for one in page.split("```") if f"class {name}(" in one)
     source = re.split(r"\n(?:async with|seats =) ", block.removeprefix("python"))[0]
     exec(source, found := {"__name__": __name__})
