@@ -216,6 +216,9 @@ FORMS = {
         Way("Queue.obtain", "queue", obtained_job),
     ],
     "worker": [Way("Queue.run", "queue", run), Way("Schedule.run", "schedule", run)],
-    "pool": [Way("Queue.worker", "queue", background_worker)],
+    "pool": [
+        Way("Queue.worker", "queue", background_worker),
+        Way("Schedule.worker", "schedule", background_worker),
+    ],
     "copy": [Way("Lock.__enter__", "lock", copied)],
 }
