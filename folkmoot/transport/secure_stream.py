@@ -1,4 +1,4 @@
-"""TLS over an anyio byte stream, used on trio and for the command line's requests."""
+"""TLS over an anyio byte stream, for links on trio, the admin HTTP server and the command line."""
 
 from __future__ import annotations
 

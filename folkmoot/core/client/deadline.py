@@ -24,7 +24,9 @@ GRACE_S = 0.25
 LAST_ANSWER_S = 1.0
 """How long a call may exceed its timeout to learn its outcome, or to load a large value."""
 LEAVE_S = 2.0
-"""How long the end of a block waits for the cluster to confirm that a member has left."""
+"""How long a group member, worker or other participant that is stopping waits for the cluster to
+confirm its last commands.
+"""
 
 
 class Deadline:

@@ -43,7 +43,9 @@ ROUTINE_REPORTS_MAX = 32
 reserve, every append triggers a measurement, and would otherwise send a report.
 """
 _ROUTINE_CHANGE = 1 / 8
-"""A report is routine if the disk is not low, and its allowance changed by less than this share."""
+"""A disk space report is routine if `allowance_bytes` changed by less than this fraction since the
+last report sent, and neither report shows a shortage.
+"""
 _UNLIMITED_BYTES = 1 << 62
 """A member that has not reported is assumed to have space."""
 

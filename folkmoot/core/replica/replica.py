@@ -522,8 +522,8 @@ class Replica:
         if is_waited_for is not self._wants_commit:
             self._wants_commit = is_waited_for
             self.raft.set_commit_interest(is_waited_for)
-        # The leader is waiting for this server's disk sync. Unless a local client needs the
-        # entries, `settle` applies them after the sync.
+        # `_defers_apply` leaves entries for `settle` or a later turn, so that applying them does
+        # not delay an inline disk sync. It is ignored if this server has sessions or pending reads.
         may_apply = (
             is_waited_for or not self._defers_apply
         ) and not self.storage_tasks.is_installing

@@ -247,7 +247,11 @@ class PeerLink:
         self._wakeup.set()
 
     def _next_address(self) -> str:
-        """Rotate through the member's addresses, or all members' if two may have swapped."""
+        """Return the next address to dial: the preferred one if set, else the next in rotation.
+
+        If another server has answered in this member's place, the rotation includes all members'
+        addresses, because two members may have swapped addresses.
+        """
         addresses = self.addresses
         if self._reached_wrong_server:
             addresses = tuple(dict.fromkeys([*addresses, *self.owner.member_addresses]))

@@ -147,7 +147,9 @@ class Peer:
     trial_until: float = NEVER
     """When the current step times out, if this is a trial connection."""
     trial_extra_s: float = 0.0
-    """Additional time for the step, counted from when the client notices `trial_until`."""
+    """The second half of an address check's step timeout, or 0. It starts when the client notices
+    that `trial_until` has passed, so a pause of the client uses up only one half.
+    """
     step_at: float = 0.0
     """When the current step of the attempt began."""
     expected_s: float = 0.0

@@ -38,8 +38,11 @@ An idle client has not measured the cluster's capacity, and many clients may bec
 
 PROBE_INTERVAL_S = 0.5
 BASE_SHARE_MAX = 0.1
-"""A probe raises the base latency to at most this share of the session timeout. A disk or link that
-is short of bandwidth also delays probes, and heartbeats must still get through its queue."""
+"""A probe can raise the base latency to at most this fraction of the session timeout.
+
+A saturated disk or link also delays probes. Without this cap, the window would grow and lengthen
+the queue that heartbeats must pass through.
+"""
 
 PERIOD_S = 1.0
 PERIODS = 2

@@ -149,10 +149,11 @@ class SignsOfLife:
         return now >= self.alive_at + self.timeout_s / 2
 
     def sent(self) -> None:
-        """Record that a heartbeat is being sent, which acknowledges everything received so far.
+        """Record that a heartbeat (a command or keep-alive) is being sent.
 
-        Only a keep-alive resets the count of result bytes. A server with too many unacknowledged
-        results holds back the session's commands, and with them the acknowledgements they carry.
+        Both kinds acknowledge everything received so far, but only a keep-alive resets
+        `_result_bytes`. A command's acknowledgement may be delayed, because a server with too many
+        unacknowledged results holds back the session's commands.
         """
         self._events = self._event_bytes = 0
         if self._result_bytes <= self._result_bytes_max:

@@ -288,8 +288,8 @@ class CompactionPolicy:
     def finish_due(self) -> None:
         """Before a start or stop completes, request any compaction that is due or nearly due."""
         state = self._multiplexer
-        # Without the replay trigger, a due compaction normally waits until the segment is full, so
-        # allow one more segment of log.
+        # If there is no limit on replay time, a compaction that is due normally waits until the
+        # active segment is full. In that case, raise the byte threshold here by one segment.
         wait_bytes = 0 if self._replay.is_enabled else self._config.segment_bytes
         if (
             self._applied_bytes >= self._threshold + wait_bytes

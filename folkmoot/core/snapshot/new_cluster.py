@@ -50,7 +50,9 @@ still moves past three recoveries.
 """
 BUMP_MAX = 1 << 48
 DISCARDED_LEVEL = 6
-"""From this level, the core record lists the revisions that each bump has skipped."""
+"""From this feature level, a snapshot's core record lists the ranges of log indexes that were
+skipped by restores from backups.
+"""
 
 
 @lazy_attrs.frozen

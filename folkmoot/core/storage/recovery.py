@@ -474,10 +474,11 @@ def any_but_zero(data: bytes, offset: int) -> bool:
 
 
 def highest_claim(tail: bytes, tag: int) -> tuple[int, int]:
-    """Return the highest `durable` field of any valid frame in `tail`, and that frame's offset.
+    """Return the highest index that a record in `tail` says was durable, and that record's offset.
 
-    A frame has its own checksum, so it can be trusted even if its batch is torn or the preceding
-    record is damaged. The search skips the batches of valid frames.
+    The index is in the record's frame (its header), which has its own checksum. A valid frame can
+    therefore be trusted even if its batch is torn or the preceding record is damaged. The search
+    skips the batch after each valid frame.
     """
     claim, where = 0, 0
     needle = struct.pack("<I", tag)

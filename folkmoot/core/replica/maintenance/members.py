@@ -39,8 +39,8 @@ class MemberMaintenance:
         self._due_at = -math.inf
         """When to run next, even if the configuration does not change."""
         self.is_waiting = True
-        """Whether to run in every turn: until the cluster has formed, a membership change has
-        committed, or a sole member has finished starting.
+        """Whether to run in every turn. True while the cluster is forming, the latest configuration
+        is uncommitted, or this server is the only member and is still starting.
         """
         self._startup_index = local.raft.last_index
         """The last log index at startup."""

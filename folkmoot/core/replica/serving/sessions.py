@@ -258,7 +258,7 @@ class ClientSessions:
         connection.put(kept_frame(number, kept.index, len(self._local.multiplexer.sessions)))
 
     def session_ended(self, ended: Ended) -> None:
-        """Queue SESSION_ENDED after the last results. The connection may then open another."""
+        """Queue SESSION_ENDED after the last results. The connection may then open a new session."""
         connection = self._table.by_session.pop(ended.session_id, None)
         self._outstanding.detach(ended.session_id)
         self._report_loss(ended, connection)

@@ -42,9 +42,11 @@ _WATCHING = "subscribe", "wait_for"
 
 
 class _FrameSum(NamedTuple):
-    """An identity's bytes below `TALLY_LEVEL`, carried from one command of a frame to the next.
+    """An identity's stored bytes, carried from one command of a frame to the next.
 
-    It follows only one resource, so it misses most of a transaction. Old logs depend on that.
+    Used only at feature levels below `TALLY_LEVEL`. The sum tracks size changes in one resource at
+    a time, so it misses a transaction's changes to other resources. Old logs must replay with the
+    same results, so keep this inaccuracy.
     """
 
     resource: Resource

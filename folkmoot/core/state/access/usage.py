@@ -127,7 +127,7 @@ class ByteTally(Tally["Resource"]):
 
 
 class WatchTally(Tally[tuple[int, "Resource"]]):
-    """The watches of one identity, with a term for each session and resource that it has open."""
+    """Counts one identity's watches, summed over its (session ID, open resource) pairs."""
 
     def __init__(self, tallies: WatchTallies, sessions: Iterable[Session]) -> None:
         super().__init__((one.id, where) for one in sessions for where in one.opened.values())

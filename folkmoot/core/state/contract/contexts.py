@@ -139,7 +139,8 @@ class Context(QueryContext, Protocol):
         """Return whether a session's client may be dead.
 
         This is true after half a session timeout of silence, and for one timeout after an election
-        that the session lived through.
+        that the session lived through. It is always true for a session that has ended, and never
+        for a live lease.
 
         Args:
             session: The session ID.

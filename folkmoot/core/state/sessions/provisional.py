@@ -101,9 +101,10 @@ class ProvisionalClaims:
             self._transaction[key] = made
 
     def granted(self, owner: int, request: int) -> bool:
-        """Note a grant to a waiter. Return whether its event must ask for a confirmation.
+        """Note a grant to a waiter. Return whether the grant's event must ask for a confirmation.
 
-        It must if the owner has any provisional claim, which may be part of the same call.
+        A confirmation is needed if the owner has any provisional claim, even a different one,
+        because both claims may belong to the same call.
         """
         key = self._context.resource.id, owner, request
         if self._transaction and key in self._transaction:
