@@ -20,5 +20,6 @@ Read the modules in this order:
 
 Only `credentials.py` creates TLS contexts.
 
-May import only the foundation: `core.config`, `core.errors`, `core.types` and `core.diagnostics`.
+May import only `system` and the core's foundation modules, such as `core.config`, `core.errors`,
+`core.types` and `core.diagnostics`.
 """

@@ -23,7 +23,9 @@ Backend = Literal["asyncio", "trio"]
 ON_BEHALF_OF: ContextVar[object | None] = ContextVar("folkmoot_on_behalf_of", default=None)
 """The blocked thread whose call the running task is executing, if any (`folkmoot.sync`)."""
 IN_CALLBACK: ContextVar[bool] = ContextVar("folkmoot_in_callback", default=False)
-"""Whether this is a callback's task, which its cluster cancels and waits for when it closes."""
+"""Whether the running task executes an application's callback. Closing the `Cluster` cancels such
+tasks and waits for them.
+"""
 
 
 def running_backend() -> Backend:
@@ -81,7 +83,10 @@ def is_stray_cancellation(error: BaseException) -> bool:
 
 
 def call_outside_tasks(function: Callable[[], object]) -> None:
-    """Schedule an asyncio callback, in which SystemExit stops the loop. Does nothing on trio."""
+    """On asyncio, schedule `function` as an event loop callback. On trio, do nothing.
+
+    The function runs outside any task, so a SystemExit that it raises stops the loop.
+    """
     if running_backend() == "asyncio":
         asyncio.get_running_loop().call_soon(function)
 

@@ -203,7 +203,8 @@ class BaseLink(abc.ABC):
     - `_pending` holds the data for the next write, and `_pending_bytes` is its total size.
     - `_send_budget` is at most the size that `_pending` can reach before the link is full, so that
       `send` needs only one comparison.
-    - `is_full` is set when more than `_full_bytes` are unsent. Clearing it calls `on_room`.
+    - `is_full` is set when more than `_full_bytes` are unsent. Clearing it calls `on_room`, unless
+      the link is closed.
     """
 
     identity: str | None = None
@@ -279,7 +280,7 @@ class BaseLink(abc.ABC):
             self._resume()
 
     def close(self, reason: str = "") -> None:
-        """Deliver what is buffered, then close (see Link.close)."""
+        """Send the buffered data, then close (see Link.close)."""
         self.resume_reading()
         if not self.closed:
             self.closed = True
@@ -287,7 +288,7 @@ class BaseLink(abc.ABC):
             self._begin_close()
 
     def abort(self, reason: str) -> None:
-        """Close without delivering what is buffered."""
+        """Close immediately, and discard the data that has not been sent."""
         self.resume_reading()
         if not self.closed:
             self.closed = True

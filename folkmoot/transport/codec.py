@@ -139,7 +139,10 @@ def _unreadable(value: object, error: Exception) -> UsageError:
 
 
 def pack_relaxed(value: object, depth_max: int) -> bytes:
-    """Like `pack`, but accept NaN, NumPy scalars and `depth_max` levels. Not for frames."""
+    """Like `pack`, but accept NaN, NumPy scalars and nesting up to `depth_max` deep.
+
+    Do not use this for a frame's body, because `unpack` may reject the result.
+    """
     try:
         data: bytes = msgpack.packb(value, strict_types=True, default=_scalar_to_plain)
     except (TypeError, ValueError, OverflowError) as error:
@@ -154,7 +157,7 @@ def pack_relaxed(value: object, depth_max: int) -> bytes:
 
 
 def unpack_relaxed(data: bytes, depth_max: int) -> Any:
-    """Like `unpack`, but accept NaN and `depth_max` levels. Not for frames."""
+    """Like `unpack`, but accept NaN and nesting up to `depth_max` deep. Not for frame bodies."""
     try:
         return _decode_relaxed(data, depth_max)
     except ValueError as error:
@@ -226,7 +229,8 @@ def unpack(data: bytes, parts_max: int | None = None) -> Any:
         except ValueError as error:
             raise _malformed(data, error) from error
     headers = _container_headers(data)
-    # Each part takes a byte at least, so most data needs no counting.
+    # Each list, dict or dict entry takes at least one byte, so data of at most `parts_max` bytes
+    # cannot exceed the limit, and needs no counting.
     parts = None
     if parts_max is not None and parts_max < size_bytes:
         parts = _PartCounter(parts_max, _may_hold_nan(data))
@@ -293,7 +297,10 @@ def _malformed(data: bytes, error: ValueError) -> RemoteProtocolError:
 
 
 def _check_decodable(data: bytes) -> None:
-    """Raise if `unpack` would reject `data`. Not keeping long results halves the time."""
+    """Raise RemoteProtocolError if `unpack` would reject `data`.
+
+    Where possible, long input is checked without keeping the decoded values, which halves the time.
+    """
     if len(data) <= _SHORT_BYTES_MAX or not _FILLER or _KEYS_LEAK or _may_hold_nan(data):
         unpack(data)
         return
@@ -317,7 +324,10 @@ def count_parts(value: Any) -> int:
 
 
 class _PartCounter:
-    """Decoder hooks that count parts and check for NaN, which saves a second traversal."""
+    """Decoder hooks that limit the number of lists, dicts and dict entries, and reject NaN.
+
+    Checking while decoding saves a second traversal of the value.
+    """
 
     __slots__ = ("_left", "_limit", "_may_hold_nan")
 

@@ -87,7 +87,9 @@ class Proof:
     subject: str
     """The peer's identity, such as "node/1". Empty if it presented no certificate."""
     ends_at: float
-    """When its certificate or one of `authorities` expires, in Unix seconds."""
+    """When the peer's certificate or one of `authorities` next expires, in Unix seconds. Infinite
+    if the peer presented no certificate.
+    """
     authorities: frozenset[bytes]
     """All CAs trusted at the handshake. Python does not report which one signed the certificate."""
 
@@ -170,7 +172,10 @@ class Credentials:
         return min(trust.ends_at, max(trust.authorities_end_at, default=math.inf))
 
     def current(self) -> Trust:
-        """Return the active certificates, after reloading the files if they have changed."""
+        """Return the active certificates, after reloading the files if they have changed.
+
+        If a reload fails, the previous certificates stay active, and the reload is retried later.
+        """
         seen, now = _versions_of(self._files), time.monotonic()
         if seen != self._seen or now >= self._retry_at:
             self._seen, self._retry_at = seen, now + _RETRY_S

@@ -27,9 +27,13 @@ RESOLUTION_DELAY_S = 0.05
 BURST_S = 30.0
 """Redialling within this time suggests that the previous connection reached a bad server."""
 FAILURE_TURNS = 3
-"""While redialling, a failed address is ranked as if it had been used this many dials later."""
+"""While redialling, the least recently used address is tried first. An address that has failed is
+ranked as if it had been used this many dials later, so that it is retried less often.
+"""
 RETIRED_S = 60.0
-"""How long the last good address remains a fallback after DNS drops it. Caches can disagree."""
+"""How long the last address that connected remains a fallback after DNS stops listing it. DNS
+caches can disagree, so the address may still be valid.
+"""
 
 
 class _History:

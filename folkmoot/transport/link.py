@@ -177,7 +177,7 @@ class Transport(Protocol):
 
     @property
     def can_write_at_once(self) -> bool:
-        """Whether `Link.immediate` has an effect here."""
+        """Whether links with `immediate` set are sure to write their data before `send` returns."""
 
     async def __aenter__(self) -> Self: ...
 

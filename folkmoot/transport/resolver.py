@@ -126,7 +126,7 @@ class Resolver:
             self._added.set()
 
     def refresh(self, name: Name) -> None:
-        """Start a lookup, unless a recent one is pending."""
+        """Start a lookup, unless a recent one is pending or the name has LOOKUPS_MAX pending."""
         now = anyio.current_time()
         if not name.pending or (name.pending < LOOKUPS_MAX and now >= name.requested_at + RETRY_S):
             name.pending += 1

@@ -32,7 +32,10 @@ SHELTER: ContextVar[Shelter | None] = ContextVar("folkmoot_shelter", default=Non
 
 
 def shelter_task(shelter: Shelter | None = None) -> None:
-    """Add the running task to `shelter`, or to that of the task that started it, if any."""
+    """Protect the running task from `Task.cancel()` by adding it to a shelter.
+
+    `shelter` defaults to the one inherited from the parent task. Without either, this does nothing.
+    """
     if shelter := shelter or SHELTER.get():
         SHELTER.set(shelter)
         shelter.add(running_task())

@@ -83,7 +83,7 @@ Linux). Connection attempts beyond it are dropped silently, and TCP retries afte
 ACCEPTED_MAX = 64
 """The most connections to accept per event loop iteration. This many take about 5 ms."""
 ACCEPTED_TLS_MAX = 8
-"""The lower limit under TLS, where each handshake takes milliseconds."""
+"""Replaces ACCEPTED_MAX under TLS. It is lower, because each handshake takes milliseconds."""
 REVIEW_S = 1.0
 """The interval for reloading changed certificates and rechecking each link's authentication."""
 _RECEIVE_BYTES = 256 << 10
@@ -230,7 +230,10 @@ class TcpTransport(BaseTransport):
         return self._streams or running_backend() == "trio"
 
     def _begin_tls(self, receiver: Receiver) -> Tls | None:
-        """Return the TLS state for a new outgoing connection, unless it is plain text."""
+        """Return the TLS state for a new outgoing connection, or None if TLS is off.
+
+        With TLS, a receiver that is a `HandshakeObserver` is also told that the handshake begins.
+        """
         if self.credentials is None:
             return None
         if isinstance(receiver, HandshakeObserver):
@@ -286,7 +289,7 @@ class _TcpListener(abc.ABC):
     """One listening socket and its accept loop."""
 
     anonymous = False
-    """Whether it accepts TLS without a certificate."""
+    """Whether this listener accepts TLS clients that present no certificate."""
 
     def __init__(
         self, owner: TcpTransport, listener: SocketListener, on_link: OnLink, frame_bytes_max: int

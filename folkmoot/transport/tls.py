@@ -17,7 +17,9 @@ RECORD_BYTES = 16 << 10
 HANDSHAKE_BYTES_MAX = 32 << 10
 """A handshake that is unfinished after so many bytes is refused; a real one takes about 1 KiB."""
 EMPTY_RECORDS_MAX = 8
-"""The most empty records allowed per `_RECORDS_PER_KEY` data records. Key updates are costly."""
+"""The most TLS records without application data that a peer may send per `_RECORDS_PER_KEY` data
+records. Such records include key updates, which are costly to process.
+"""
 ANONYMOUS_RECORDS_MAX, ANONYMOUS_BYTES_MAX = 16, 12 << 10
 """Limits on an anonymous peer's input before the first reply. A HELLO or HTTP request fits."""
 _RECORDS_PER_KEY = 10_000

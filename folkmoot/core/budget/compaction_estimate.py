@@ -27,15 +27,24 @@ def covered_log_bytes(config: StorageConfig) -> int:
 
 
 def effective_reserve(config: StorageConfig, record_bytes: int, log_bytes: int) -> int:
-    """Return the free space below which a disk is low."""
+    """Return the free space below which a disk is low.
+
+    This is the configured reserve, plus any further space that the next compaction needs in order
+    to write `record_bytes` of snapshot records and copy `log_bytes` of log. It is 0 if the
+    configured reserve is 0.
+    """
     return config.reserve_beside(record_bytes + max(log_bytes - covered_log_bytes(config), 0))
 
 
 def snapshot_space(config: StorageConfig, snapshot_bytes: int) -> int:
-    """Return the space that a full member keeps free, to receive a snapshot after data is deleted.
+    """Return the disk space that a member keeps free for receiving a snapshot.
 
-    This is one segment for the install, plus the snapshot's size. The snapshot gets at most half of
-    the reserve's unassigned part, which leaves the other half for the log.
+    A member with a full disk stops storing entries and falls behind. It may then need the leader's
+    snapshot to catch up, once clients have deleted data.
+
+    The result is one log segment for the install, plus the snapshot's size. The snapshot gets at
+    most half of the part of the reserve that has no other use, which leaves the other half for the
+    log.
     """
     assigned_bytes = config.log_room_bytes + covered_log_bytes(config) + config.segment_bytes
     unassigned_bytes = config.reserve_bytes * 3 // 4 - assigned_bytes

@@ -33,22 +33,30 @@ from folkmoot.core.protocol.space_shortage import Supply
 from folkmoot.core.types import NodeId
 
 TRANSFER_LOG_RATIO = 1
-"""Log retained for a snapshot transfer, relative to the space still left for new writes. At 1 it
-stops growing when it has taken half of that space."""
+"""Limits the log retained for a follower that is receiving a snapshot, as a multiple of the space
+still free for new writes. Retained log uses up that same space, so at a ratio of 1 it stops growing
+when it has taken half.
+"""
 _RETAINED_PART = 4
-"""A low disk retains log for followers up to its free space divided by this."""
+"""Even when disk space is low, log retained for followers may take the free space divided by this
+number.
+"""
 _THROTTLE_S = 8
 """During a shortage, commands are throttled to a rate that would use up their share of the free
 space in this many seconds. The rate therefore falls as the space shrinks.
 """
 _SEGMENT_S = 1024
-"""At the minimum rate, commands fill a segment in this many seconds. The rate never reaches zero,
-because clients must be able to delete data to end the shortage.
+"""Sets the lowest rate to which commands are throttled when disk space is low: one log segment in
+this many seconds. The rate never reaches zero, because clients must be able to delete data to end
+the shortage.
 """
 
 
 def has_default_retention(config: StorageConfig) -> bool:
-    """Return whether `log_keep_bytes` is the default, so that a sole member may ignore it."""
+    """Return whether `log_keep_bytes` has its default value.
+
+    If so, a server that is the only member retains no compacted log, as it has no followers.
+    """
     return config.log_keep_bytes == StorageConfig().log_keep_bytes
 
 
@@ -76,7 +84,7 @@ class DiskUsage:
     retained_bytes: int = 0
     """The size of the old log and old snapshots that are kept although they have been replaced."""
     dead_bytes: int = 0
-    """Superseded entries in the snapshot."""
+    """The size of the snapshot's entries that later entries have superseded."""
     temporary_bytes: int = 0
     """Space that the running compaction occupies only until it finishes."""
 
@@ -118,11 +126,15 @@ class RewriteAllowance:
     """The space in which one compaction may copy snapshot files."""
 
     single_bytes: int
-    """The limit if it copies only one file."""
+    """The most bytes that the compaction may copy, if it copies only one file."""
     total_bytes: int
-    """The limit for several files. It is lower, because others write to the disk meanwhile."""
+    """The most bytes that the compaction may copy from several files together. It is lower than
+    `single_bytes`, because other writers use the disk meanwhile.
+    """
     deficit_bytes: float
-    """Bytes to reclaim before writes can resume; zero or less if the disk is not low."""
+    """The bytes to free before a shortage of disk space would end. Zero or less if enough is free,
+    and infinite if the compaction should free all that it can.
+    """
 
 
 @lazy_attrs.frozen
@@ -134,7 +146,7 @@ class DiskSpace:
 
     @property
     def spare_bytes(self) -> int:
-        """Free space beyond what the log may need; negative if the log lacks some."""
+        """The free space minus the space reserved for the log. The result can be negative."""
         return self._free_bytes - self._config.log_room_bytes
 
     @property
@@ -187,9 +199,10 @@ class DiskSpace:
     def rewrite_allowance(
         self, state_bytes: int = 0, log_bytes: int = 0, *, minimize: bool = False
     ) -> RewriteAllowance:
-        """Return the allowance of a compaction that also writes a state file and copies log.
+        """Return how much space a compaction may use to rewrite existing snapshot files.
 
-        With `minimize`, it reclaims all that it can, however much is free.
+        The compaction also writes a state file of `state_bytes` and copies `log_bytes` of log, so
+        both are deducted. With `minimize`, it should reclaim all that it can, however much is free.
         """
         config = self._config
         room_bytes = max(self.spare_bytes - state_bytes - log_bytes, 0)
@@ -218,7 +231,7 @@ class DiskBudget(Reserve):
         one new segment, and the two segments that a compaction must leave for the log.
         """
         self.data_bytes = self.data_capacity_bytes = 0
-        """The live data, and how much of it this disk can hold before it is low."""
+        """The size of the live data, and the size at which it would leave only the reserve free."""
         self.state_bytes = self.item_bytes = self.uncompacted_bytes = 0
         """The size of the snapshot's records, of its live entries, and of the log after it."""
         self._headroom_bytes = self._slack_bytes = 0
@@ -276,36 +289,52 @@ class DiskBudget(Reserve):
         self.capacity_bytes = left_bytes - _manifest_bytes(config)
         # Even without a reserve, some log is left for keep-alives and deletes.
         self.allowance_bytes = self.capacity_bytes - config.segment_bytes // 8
-        if config.reserve_bytes:  # new log takes its space twice until it is compacted
+        # New log needs twice its size, because a compaction may copy it before removing it.
+        if config.reserve_bytes:
             spare_bytes = self._slack_bytes - snapshot_space(config, usage.snapshot_bytes)
             self.allowance_bytes = min(self.allowance_bytes, spare_bytes // 2)
 
     @property
     def has_spare_space(self) -> bool:
-        """Whether there is enough space for optional uses: early compaction and past states."""
+        """Whether there is enough space for optional uses: early compaction and past states.
+
+        Early compaction shortens the replay at the next start. Past states are restore points that
+        are kept across compactions.
+        """
         spare_bytes = min(self._headroom_bytes, self._slack_bytes) - self._config.log_room_bytes
         return self.shortage is None and spare_bytes >= self._margin_bytes
 
     def is_worth_compacting(self, log_bytes: int) -> bool:
-        """Return whether a low disk should seal a segment to compact this much log.
+        """Return whether compacting `log_bytes` of log justifies sealing the active segment early.
 
-        The new segment must not take space that the compaction may need.
+        This is asked when disk space is low. Sealing allocates a new segment, which must not take
+        space that the compaction may need.
         """
         segment_bytes = self._config.segment_bytes
         return log_bytes >= segment_bytes // 8 and self._slack_bytes >= segment_bytes // 2
 
     def must_compact_now(self, log_bytes: int) -> bool:
-        """Return whether this much uncompacted log should not wait for its segment to fill."""
+        """Return whether to compact `log_bytes` of log without waiting for its segment to fill.
+
+        This requires that disk space is low, that the member is full or `log_bytes` has reached
+        `allowance_bytes`, and that `is_worth_compacting` agrees.
+        """
         is_urgent = self.is_full or log_bytes >= self.allowance_bytes
         return self.shortage is not None and is_urgent and self.is_worth_compacting(log_bytes)
 
     def must_compact_early(self, log_bytes: int) -> bool:
-        """Return whether this much uncompacted log threatens the space for compacting it."""
+        """Return whether to lower the compaction threshold, while there is still space to compact.
+
+        True once `log_bytes` of uncompacted log reaches half of the free space beyond the reserve.
+        """
         return self.free_bytes is not None and 2 * log_bytes >= self._headroom_bytes
 
     @property
     def early_threshold_bytes(self) -> int:
-        """Bytes of log that make an early compaction due. It starts at the next segment end."""
+        """The lowered compaction threshold, in bytes of log, for when `must_compact_early` holds.
+
+        It leaves room for one more segment, because a compaction starts only at a segment's end.
+        """
         return max(covered_log_bytes(self._config) - self._config.segment_bytes, 1)
 
     def log_retention(self, *, for_snapshot: bool, is_alone: bool = False) -> tuple[int, int]:

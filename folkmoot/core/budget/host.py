@@ -23,7 +23,10 @@ def headroom(free_bytes: int, reserve_bytes: int) -> int:
 
 
 def majority_capacity(capacities: Iterable[int], voters: int) -> int | None:
-    """Return how much data a majority of this many voters can hold; None if too few are known."""
+    """Return how many bytes of data a majority of the voters can each hold.
+
+    Returns None if `capacities` covers less than a majority of `voters`.
+    """
     ranked = sorted(capacities, reverse=True)
     return ranked[voters // 2] if len(ranked) > voters // 2 else None
 
@@ -39,5 +42,9 @@ def is_memory_tight(free_bytes: int) -> bool:
 
 
 def default_memory_reserve(free_bytes: int | None) -> int:
-    """Return the reserve of a dedicated server: at most a quarter of what is free at startup."""
+    """Return how much memory a dedicated server process keeps free by default.
+
+    This is a quarter of the memory that is free at startup, up to MEMORY_RESERVE_BYTES. It is 0 if
+    the free memory is unknown.
+    """
     return min(MEMORY_RESERVE_BYTES, max(free_bytes or 0, 0) // 4)

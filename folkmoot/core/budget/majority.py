@@ -24,7 +24,10 @@ def _space_rank(report: SpaceReport) -> tuple[bool, int]:
 def limiting_report(
     leader: NodeId, reports: Mapping[NodeId, SpaceReport], lagging: Set[NodeId], quorums: Quorums
 ) -> SpaceReport:
-    """Return the report of the member that limits what the leader may propose.
+    """Return the disk space report of the member that limits what the leader may propose.
+
+    This is the member with the least space among those needed to commit: the leader, and enough of
+    the voters with the most space to make up a majority.
 
     `reports` are those of the leader and the members that it reaches. Members in `lagging` cannot
     help to commit, however much space they have, so they are counted last.
@@ -42,7 +45,10 @@ def limiting_report(
 
 
 def refusal(report: SpaceReport, excess_bytes: int) -> Shortage:
-    """Return the shortage to report for a batch that exceeds a member's allowance."""
+    """Return the `Shortage` for a batch that is `excess_bytes` too large for a member's disk.
+
+    The excess counts twice, because a compaction may have to copy the batch.
+    """
     return Shortage(report.node_id, report.free_bytes, report.free_bytes + 2 * excess_bytes)
 
 

@@ -29,11 +29,15 @@ class MemoryBudget(Reserve):
         self.entry_bytes = ENTRY_BYTES if reserve_bytes else 0
         """Added to each entry's size when counting the bytes until the next measurement."""
         self.plenty_bytes = 2 * reserve_bytes
-        """With this much free, a cheap underestimate is a good enough measurement."""
+        """If a cheap underestimate shows this much free memory, no exact measurement is needed."""
         self.restore_floor_bytes = 0
-        """The latest snapshot restore is abandoned below this much free memory; 0: never."""
+        """The running snapshot restore is abandoned if the free memory falls below this. It is 0 if
+        there is no such limit.
+        """
         self._failed_floor_bytes = 0
-        """The floor of the first abandoned restore since the last successful one, or 0."""
+        """The `restore_floor_bytes` of the first restore that ran out of memory since the last
+        successful restore, or 0 if none has.
+        """
 
     def observe(self, free_bytes: int | None, unapplied: int = 0) -> list[TraceEvent]:
         """Update the budget from a measurement (None if unknown), and return the events to log.

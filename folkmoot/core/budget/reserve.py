@@ -40,7 +40,8 @@ class ReserveChanged(TraceEvent):
 def margin(configured_bytes: int) -> float:
     """Return how far the free space must rise above the reserve to end a shortage.
 
-    The margin depends on the configured reserve, and does not grow with the effective one.
+    The margin is proportional to the configured reserve. It stays the same when the disk budget
+    raises the reserve to make room for a large compaction.
     """
     return (CLEAR_FACTOR - 1) * configured_bytes
 
@@ -48,7 +49,7 @@ def margin(configured_bytes: int) -> float:
 class Reserve:
     """The part of a server's disk or memory that must stay free.
 
-    - `shortage` is set exactly while the supply is low.
+    - `shortage` is set exactly while the disk or memory is low.
     """
 
     def __init__(self, supply: Supply, node_id: NodeId, reserve_bytes: int) -> None:

@@ -14,7 +14,7 @@ In reading order:
     the disk      disk_driver, housekeeper, housekeeping, disk_watchdog, unsynced_tail
     the network   incoming_links, peer, link_monitor
     startup       startup, applied_log, missing_machines, joining, migration, downtime
-    offline use   replay, trial
+    offline use   replay
     memory        memory_upkeep, garbage_collector
     reporting     audit_trail, progress_report, self_report
 

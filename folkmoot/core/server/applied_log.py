@@ -1,9 +1,9 @@
-"""Prevents a restart with faulty machine code from discarding results that were already applied.
+"""Keeps a restart with a faulty state machine from discarding results that were already applied.
 
-A member records how far it has applied its log, and at which entries machines failed. At the next
-start, it replays that range before it writes or sends anything, and so before it announces its
-machine versions. A new failure in the range raises MachineFault, unless an operator has quarantined
-it.
+A member records how far it has applied its log, and at which entries state machines failed. At the
+next start, a new failure in that range raises MachineFault, unless an operator has quarantined it.
+A sole voter, or a member with custom machines, replays the range before it writes or sends
+anything, and so before it announces its machine versions.
 
 A clean stop writes the record. A sole voter with custom machines also writes it, without a sync,
 before each reply, because no majority could correct that server after it is killed. The record
@@ -42,9 +42,10 @@ class AppliedLog:
     def replay(self) -> Generator[tuple[int, int], None, None]:
         """Apply the entries that are known to be committed, yielding the progress.
 
-        Call this before the first turn. A member of a larger cluster skips the replay if it has no
-        custom machines, and thus no version to announce. It applies the entries during normal turns
-        instead, and can vote meanwhile.
+        Call this before the server's loop starts. In a cluster of several servers, the replay is
+        skipped if this server has no custom state machines, because it then has no machine version
+        to check before announcing it. The loop applies the entries instead, and the server can vote
+        meanwhile.
         """
         replica, first = self._replica, self._store.compaction.index
         if not all(map(is_built_in, replica.multiplexer.directory.types.machines.values())):
@@ -57,7 +58,7 @@ class AppliedLog:
             yield replica.multiplexer.index - first, last - first
 
     def record_stop(self) -> None:
-        """Write the record durably, after the last turn."""
+        """Durably record how far the log was applied. Call this after the server's loop ends."""
         self._record(durably=True)
 
     @property
@@ -84,7 +85,10 @@ class AppliedLog:
 
 
 def _recorded_index(store: LogStore) -> int:
-    """Return the recorded index if the log has that entry after the snapshot, and otherwise 0."""
+    """Return the index up to which the previous run recorded that it had applied the log.
+
+    Returns 0 unless a batch after the snapshot ends at that index and has the recorded term.
+    """
     index, term, _ = store.applied
     if not store.compaction.index < index <= store.last_index:
         return 0

@@ -38,9 +38,13 @@ _QUEUE_LIMITS = {
     RESOURCES: (WAITING_MAX * 3 // 4, WAITING_MAX // 4),
     CLIENTS: (WAITING_MAX // 2, 0),
 }
-"""The queue lengths at which a record is dropped: (identity within its rate limit, over it)."""
+"""For each file, the two queue lengths at which a new record is dropped. The first applies while
+the record's client identity is within `PER_SECOND_MAX`, and the second once it exceeds that rate.
+"""
 PER_SECOND_MAX = 100
-"""The rate limit for one identity's records, counted separately for RESOURCES and CLIENTS."""
+"""The records per second above which a client identity gets the lower of the `_QUEUE_LIMITS`.
+Records for RESOURCES and CLIENTS are counted separately.
+"""
 _POLL_S = 1.0
 """How often an idle thread checks for lost records, and how long `close` waits for the thread."""
 
@@ -54,7 +58,9 @@ class AuditTrail:
     def __init__(self, config: AuditConfig, node_id: int, clock: Callable[[], float]) -> None:
         """`clock` returns Unix time. Raises ConfigError if the files cannot be written."""
         self.replayed_to = 0
-        """The last log index at startup. Records up to it may repeat those of an earlier run."""
+        """The last log index at startup. Entries up to this index may have been applied before, so
+        their audit records are marked as "replayed".
+        """
         self._directory = Path(config.directory)
         self._bytes_max = config.bytes_max
         self._node_id = node_id

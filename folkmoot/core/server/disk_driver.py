@@ -35,7 +35,9 @@ class DiskDriver:
         self.store = store
         self.inline: list[Write] = []
         self.tail: UnsyncedTail | None = None
-        """Set by a background server. Without it, every write is synced."""
+        """Decides which writes may skip their sync. Only a background server, which serves the
+        processes of one host, sets this. If it is None, every write is synced.
+        """
         self._needs_sync = True
         """Whether the writes in `inline` must be synced."""
         self.failure: BaseException | None = None
@@ -62,7 +64,10 @@ class DiskDriver:
         self.stop_compaction = self.housekeeping.stop_compaction
 
     def watch(self, directory: str) -> None:
-        """Log stalls of the disk that holds `directory`, and probe it while the log is idle."""
+        """Start a watchdog that warns when the disk that holds `directory` stops responding.
+
+        If the `fsync` setting is on, the watchdog also probes the disk while the log is idle.
+        """
         probes = self._config.fsync
         self._watchdog = DiskWatchdog(self._writer, self._clock, directory, probes=probes)
         self._watchdog.start()

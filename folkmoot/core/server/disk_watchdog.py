@@ -27,7 +27,9 @@ _CHECK_S = 1.0
 _IDLE_CHECKS = 2
 """The disk is probed after this many checks without a write."""
 _TICK_MAX_S = 1.25 * _CHECK_S
-"""If two checks are further apart, the process did not run for the rest of that time."""
+"""The longest normal gap between two checks. Any time beyond it counts as a pause of the whole
+process, and not as time spent waiting for the disk.
+"""
 
 
 class RunningClock:

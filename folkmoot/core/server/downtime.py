@@ -1,9 +1,10 @@
 """Measures a sole member's downtime: the time between its last entry and its next term.
 
-Log time normally pauses while the server is down. With `count_downtime`, the next term instead
-begins at the log time that the previous term would have reached, so TTLs and other durations keep
-running. Sessions are unaffected, because their timeouts restart with each term. Leases do not age
-twice, because their clock adds only the time that log time has missed.
+Log time is the replicated clock that entries carry. It normally pauses while the server is down.
+With `count_downtime`, the next term instead begins at the log time that the previous term would
+have reached, so TTLs and other durations keep running. Sessions are unaffected, because their
+timeouts restart with each term. Leases do not age twice, because their clock adds only the time
+that log time has missed.
 
 In each term, the server records the origin: the reading of the boot clock that corresponds to log
 time zero. The record is valid only for the same boot and directory, and only if the log still ends
@@ -34,7 +35,9 @@ log = loggers.server
 CATCH_UP_MAX_S = 10.0
 """The longest that clients wait at startup for overdue deadlines to fire."""
 NOTICEABLE_MS = 5000
-"""Shorter downtime causes a warning only if a duration would have ended during it."""
+"""Uncounted downtime that is shorter than this is reported only if a TTL or other duration would
+have ended during it.
+"""
 _POLL_S = 0.002
 _ORIGIN = struct.Struct(">Qd")
 
@@ -47,7 +50,9 @@ class Downtime:
         self._replica, self._files = replica, files
         self._boot_id = replica.router.boot_id if isinstance(files, DirectoryFiles) else b""
         self.recorded_term = 0
-        """The latest term for which `record` has nothing left to do."""
+        """The latest Raft term that `record` has handled, or 0. It has either tried to store that
+        term's time origin, or found that this server cannot measure downtime.
+        """
         self._last_index = replica.raft.last_index
         """Sessions with a higher ID were opened after the downtime."""
         self._is_counted = False
@@ -61,7 +66,11 @@ class Downtime:
                     replica.raft.state.time_origin = origin
 
     def record(self, now: float) -> None:
-        """Record the current term's origin, once this server leads and has applied the log."""
+        """Store how this term's log time maps to the boot clock, for the next start to use.
+
+        Nothing is stored unless this server is the only member, knows its boot ID, leads, and has
+        applied its log. The first record also reports if uncounted downtime has delayed a duration.
+        """
         raft = self._replica.raft
         if self._can_measure:
             if not raft.is_leader_ready:
@@ -79,7 +88,9 @@ class Downtime:
     async def catch_up(self) -> None:
         """Wait until the deadlines that passed during the downtime have fired.
 
-        This can take several batches, because each fires only a few hundred.
+        This can take several log batches, because each fires only a few hundred deadlines. The wait
+        is limited to CATCH_UP_MAX_S, and is skipped unless downtime is counted. If a client's
+        session may have survived the downtime, this waits only until the server is ready to lead.
         """
         with real_time.move_on_after(CATCH_UP_MAX_S):
             while self._is_counted and self._is_behind():
@@ -112,7 +123,10 @@ class Downtime:
         )
 
     def _encode(self, origin: TimeOrigin) -> bytes:
-        """Return the record. Its digest fails after damage, a reboot or a change of directory."""
+        """Serialize `origin`, with a digest that also covers the boot ID and the directory ID.
+
+        The digest no longer matches after damage or a reboot, or in a directory with another ID.
+        """
         fields = _ORIGIN.pack(*origin)
         scope = self._boot_id + self._replica.lifecycle.identity.directory_id
         return fields + hashlib.sha256(scope + fields).digest()
@@ -126,7 +140,10 @@ class Downtime:
         return origin if data.startswith(self._encode(origin)) else None
 
     def _write(self, name: str, data: bytes) -> None:
-        """Write without a sync. Only a reboot loses the data, and that resets the boot clock."""
+        """Write a file without syncing it. A failure is only logged.
+
+        Only a reboot loses unsynced data, and a reboot invalidates the recorded time origin anyway.
+        """
         files = self._files
         try:
             if name not in files.list():

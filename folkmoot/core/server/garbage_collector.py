@@ -22,10 +22,14 @@ import time
 from folkmoot.system.host import trim_heap
 
 FULL_EVERY = 1000
-"""Middle-generation collections per full collection, or several million net allocations."""
+"""The number of middle-generation collections per automatic full collection. This amounts to
+several million net allocations.
+"""
 COLLECT_EVERY_S = 1.0
 SLOW_COLLECTION_S = 0.015
-"""This limit and COLLECT_EVERY_S are in CPU time, so an idle server does not collect."""
+"""A collection that takes longer than this is followed by `gc.freeze`. Both this limit and
+COLLECT_EVERY_S are in CPU time, so an idle server does not collect.
+"""
 TRIM_INTERVAL_S = 30.0
 GIVE_BACK_BYTES_MAX = 512 << 20
 """The heap is not trimmed once the process has exceeded this size. Trimming blocks all threads,
@@ -62,7 +66,11 @@ def keep_collections_short() -> None:
 
 
 def free_replaced_state() -> None:
-    """Collect frozen objects too, because the state that a snapshot replaced contains cycles."""
+    """Free the old state after a snapshot has replaced it, in a dedicated server process only.
+
+    The old state contains cycles and was excluded from collection by `gc.freeze`. All objects are
+    therefore unfrozen and collected, and the survivors are frozen again.
+    """
     if _Process.collect_at < math.inf:
         gc.unfreeze()
         set_aside()

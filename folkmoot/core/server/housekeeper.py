@@ -18,7 +18,9 @@ from folkmoot.core.storage.snapshots.compaction import Compaction, merged
 
 Then = Callable[[Any], None]
 Task = Job | Frozen | None
-"""A job to run, a state to compact to, or None to abandon the current compaction."""
+"""A storage job to run, a frozen state to write as a snapshot, or None to abandon the current
+compaction.
+"""
 
 
 class Housekeeper(ABC):
@@ -44,7 +46,9 @@ class Housekeeper(ABC):
         self.phase: Literal["idle", "write", "install", "finish"] = "idle"
         self.written_bytes = 0
         self.is_hurried = False
-        """Whether a start or stop waits for the compaction, so that it should not pause."""
+        """Whether the server is waiting for the compaction in order to start or stop. If so, the
+        compaction runs without its usual pauses.
+        """
         self._has_lost_past = False
         self._steps: Iterator[int] = iter(())
         self._compacted: Then = lambda _: None
@@ -62,7 +66,7 @@ class Housekeeper(ABC):
         self.post(None, then)
 
     def take_done(self) -> None:
-        """Deliver the results so far. Called on the server's loop."""
+        """Pass each finished task's result to its callback. Called on the server's loop."""
         while self.done:
             then, result = self.done.popleft()
             then(result)
@@ -115,7 +119,10 @@ class Housekeeper(ABC):
         self.frozen, self.phase = [], "finish"
 
     def _extend_past(self, index: int) -> None:
-        """Preserve past states up to `index`. They are optional, so a failure is only logged."""
+        """Keep the log up to `index` in the rescue folder, if earlier states are being kept.
+
+        The server can run without those states, so a failure is only logged.
+        """
         try:
             self.store.extend_past(index)
         except StorageError as error:
@@ -126,7 +133,7 @@ class Housekeeper(ABC):
             self._has_lost_past = False
 
     def abandon(self, _cause: StorageFull | None = None, /) -> None:
-        """End the compaction, if there is one, and keep its frozen state for the next."""
+        """Abandon any running compaction. Its changes stay in `frozen` for the next compaction."""
         if self.compaction is not None:
             self.compaction.abandon()
             self.finish(None)

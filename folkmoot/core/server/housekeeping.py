@@ -32,7 +32,10 @@ class Pace:
     """Computes the pauses that keep a compaction within its CPU and bandwidth limits."""
 
     def __init__(self, config: StorageConfig, log_bytes: int) -> None:
-        """The limits rise with `log_bytes`, the amount of log to compact."""
+        """Set the CPU and bandwidth limits for compacting `log_bytes` of log.
+
+        Beyond twice `compaction_log_bytes`, both limits rise in proportion to `log_bytes`.
+        """
         urgency = max(1.0, log_bytes / (2 * config.compaction_log_bytes))
         self.duty = min(1.0, config.compaction_duty * urgency)
         self.bytes_per_s = config.compaction_bytes_per_s * urgency
@@ -76,7 +79,10 @@ class Housekeeping(Housekeeper):
             self._thread.start()
 
     def post(self, job: Task, then: Then) -> None:
-        """Pass a task to the thread."""
+        """Queue a task for the thread, or run the task inline if the thread has not started.
+
+        With in-memory storage, the first compaction starts the thread.
+        """
         if not self._has_begun and isinstance(job, Frozen):
             self._has_begun = True
             self._thread.start()
@@ -102,7 +108,7 @@ class Housekeeping(Housekeeper):
             self._on_error(error)
 
     def _next_task(self) -> tuple[Task, Then] | None:
-        """Wait for a task, compacting in the meantime. None ends the thread."""
+        """Wait for the next task, and advance any compaction meanwhile. Return None on close."""
         while self.compaction is not None:
             pause_s = 0.0 if self.is_hurried else max(self._step_at - time.monotonic(), 0.0)
             with suppress(queue.Empty):
@@ -119,7 +125,7 @@ class Housekeeping(Housekeeper):
             self.step()
 
     def install(self, compaction: Compaction) -> None:
-        """Install the snapshot, and warn about machines that misuse retained items."""
+        """Install the snapshot. Warn if a state machine superseded an item that was not live."""
         super().install(compaction)
         self._has_warned_of_space = False
         if compaction.already_dead:

@@ -66,8 +66,9 @@ REFUSALS_MAX = 64
 CHECK_INTERVAL_S = 0.1
 """The interval between checks for overdue handshakes and for too much partly received input."""
 INPUT_CHECK_CLIENTS = 1024
-"""With more clients than this, their partial frames are totalled proportionally less often. With
-10,000 clients, the check would otherwise account for a tenth of their cost.
+"""With more clients than this, the total size of their partly received frames is checked
+proportionally less often. With 10,000 clients, that check would otherwise account for a tenth of
+the cost of serving them.
 """
 
 
@@ -146,7 +147,7 @@ class _MemberLink:
         self.owner.wake()
 
     def on_bytes(self) -> None:
-        """Confirm that the link works, unless that was done recently."""
+        """Confirm arriving bytes with a RECEIPT, if the member wants receipts and one is due."""
         now = self.owner.clock()
         if now >= self.receipt_at:
             self.receipt_at = now + RECEIPT_S
@@ -230,7 +231,11 @@ class IncomingLinks:
         return client
 
     def release_read_slot(self, client: _ClientLink) -> None:
-        """Pass the read slot of an anonymous client on, after its first frame or its close."""
+        """Remove a client from `anonymous`, after its first frame or when its link closes.
+
+        Only the first ANONYMOUS_MAX clients in `anonymous` are read. This resumes reading from the
+        removed client, and from the client that moves up into that group.
+        """
         if client in self.anonymous:
             del self.anonymous[client]
             for one in client, *islice(self.anonymous, ANONYMOUS_MAX - 1, ANONYMOUS_MAX):
@@ -343,7 +348,10 @@ class IncomingLinks:
         member.link.close(str(error))
 
     def _check_certificates(self, now: float) -> None:
-        """Recheck members' certificates, whose expected names may be learned after a handshake."""
+        """Close the links of members whose certificate does not have the expected name.
+
+        The handshake checks this too, but this server may learn the expected name only later.
+        """
         for member in [one for one in self.members if one.node_id and one.link.identity]:
             try:
                 self.replica.peer_handshake.check_certificate(member.node_id, member.link.identity)
@@ -351,7 +359,10 @@ class IncomingLinks:
                 self._refuse_member(member, error, now)
 
     def _should_log(self, text: str, now: float) -> bool:
-        """Return whether to log this refusal. A refused member retries every second."""
+        """Return whether the refusal with this text is due to be logged.
+
+        A refused member retries every second, so repeats of a text are logged only occasionally.
+        """
         reminders = self._refusals
         reminder = reminders.pop(text, None) or Reminder(now)
         if len(reminders) >= REFUSALS_MAX:
@@ -394,7 +405,8 @@ class IncomingLinks:
     def _close_removed_members(self, now: float) -> None:
         """Close the links of removed members, after giving them time to learn of their removal.
 
-        A member that has missed it finds out from the handshake when it reconnects.
+        The grace period starts once the latest configuration is committed. A member that has not
+        learned of its removal by the end finds out from the handshake when it reconnects.
         """
         raft, removed_since = self.replica.raft, self._removed_since
         latest = raft.configuration

@@ -58,13 +58,13 @@ class Standing(enum.Enum):
     """The membership status of a server that a cluster once admitted."""
 
     MEMBER = enum.auto()
-    """None of the queried servers reports that it has left."""
+    """None of the queried servers reports that this server has left the cluster."""
     ABANDONED = enum.auto()
-    """The leader abandoned its join, so it never voted, and may join again."""
+    """The leader abandoned this server's join. The server never voted, so it may join again."""
     REMOVED = enum.auto()
-    """An operator removed it."""
+    """An operator removed this server from the cluster."""
     LEFT = enum.auto()
-    """It was abandoned or removed, but the cluster's feature level does not record which."""
+    """Either ABANDONED or REMOVED. The cluster's feature level is too low to record which."""
 
 
 class Elsewhere(Exception):
@@ -121,7 +121,11 @@ class _Response:
 
 
 class _GreetingListener:
-    """Listens during a repeated join, to detect a member that greets this server by its ID."""
+    """Listens on the peer address while a restarted server repeats its join request.
+
+    It sets `greeted` when a HELLO is addressed to this server's cluster ID and node ID. Such a
+    HELLO shows that its sender still counts this server as a member.
+    """
 
     def __init__(self, own: Identity) -> None:
         self.greeted = anyio.Event()
@@ -170,6 +174,9 @@ async def join(
 
     Retries until the leader answers. Raises NotAMember if the cluster rejects the request, or has
     removed `before`, this server's previous identity.
+
+    Once every address has been tried, a failed connection raises `_NoAnswer` if `gives_up()` is
+    true. Raises ConfigError if the only join address is this server's own.
     """
     own, wanted = config.member(), config.join
     given = [one.strip() for one in wanted.addresses.split(",")]
@@ -237,7 +244,10 @@ async def join_again(
 
 
 async def check_free(transport: Transport, config: NodeConfig) -> None:
-    """Raise ConfigError if this server cannot listen on its addresses, and so should not join."""
+    """Raise ConfigError if this server cannot listen on its client and peer addresses.
+
+    Call this before a step that is hard to undo, such as joining a cluster or migrating the log.
+    """
     own = config.member()
     for address in (
         config.client_listen or own.client_address,
@@ -268,7 +278,8 @@ async def check_alone(transport: Transport, config: NodeConfig, cluster_id: byte
 async def ask_standing(transport: Transport, config: NodeConfig, own: Identity) -> Standing:
     """Ask the join addresses, once each, whether this server is still a member.
 
-    IDs are never reused, so even a lagging server's report that it has left is reliable.
+    Node IDs are never reused, so a server that has left cannot return under the same ID. A report
+    that this server has left is therefore reliable, even if it comes from a lagging server.
     """
     for address in config.join.addresses.split(","):
         with suppress(Unavailable):
@@ -308,7 +319,11 @@ def removed(own: Identity) -> NotAMember:
 async def ask_server(
     transport: Transport, address: str, question: Sequence[object], cluster_id: bytes = b""
 ) -> _Response:
-    """Send one admin request to one server. Raises Unavailable if another should be tried."""
+    """Send one admin request to one server, and return its response.
+
+    Raises Elsewhere if the server redirects to the leader, and Unavailable if a retry or a
+    different server may help. Any other error that the server reports is raised too.
+    """
     operation, *arguments = question
     response = _Response()
     try:
@@ -330,7 +345,10 @@ async def ask_server(
 
 
 def identity_of(answer: dict[str, Any], directory_id: bytes) -> Identity:
-    """Build an identity from a join response. It lists no members, as the log supplies them."""
+    """Build the data directory's identity from the leader's response to a join request.
+
+    The identity lists no initial members, because this server learns them through replication.
+    """
     first = Configuration(levels=answer["levels"])
     bootstrap = Bootstrap(first, answer["limits"], answer["cluster"], answer["succeeds"])
     owner = directory_id, NodeId(answer["node_id"]), bootstrap.encode()

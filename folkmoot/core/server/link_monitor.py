@@ -24,18 +24,26 @@ from random import Random
 from folkmoot.transport.frame import encode_frame
 
 PING, RECEIPT = 96, 97
-"""Frame types without a body. Only for members whose greeting has "receipts"."""
+"""Frame types for checking that a link works. They have no body, and are used only with members
+whose HELLO or WELCOME announces "receipts".
+"""
 PING_FRAME, RECEIPT_FRAME = encode_frame(PING, b""), encode_frame(RECEIPT, b"")
 
 PROBE_MIN_S = 0.5
 """A link is probed after an election timeout without a receipt, but no sooner than this."""
 RECEIPT_S = PROBE_MIN_S / 2
-"""The minimum time between two receipts. It has always passed when a PING arrives."""
+"""The minimum time between two receipts for ordinary traffic. It is less than PROBE_MIN_S, so a
+receipt is always due by the time that the sender probes the link with a PING.
+"""
 STEP_PROBES = 4
-"""The time limit for a dial, and again for the greeting, in probe intervals."""
+"""The time limit for connecting, and separately for the HELLO/WELCOME exchange, as a multiple of
+the interval after which a silent link is probed.
+"""
 DIAL_MIN_S, DIAL_MAX_S = 0.2, 1.0
 DIAL_SHARE = 0.04
-"""The interval between dials, as a fraction of the outage so far, within the bounds above."""
+"""The interval between connection attempts, as a fraction of the time since the link last worked.
+The interval is kept between DIAL_MIN_S and DIAL_MAX_S.
+"""
 RETRY_MIN_S = 0.02
 """The first delay after a connection fails or closes. It doubles up to DIAL_MAX_S."""
 
@@ -74,7 +82,7 @@ class LinkMonitor:
 
     @property
     def needs_connection(self) -> bool:
-        """Whether a successful dial should become the link."""
+        """Whether the link is down or silent, so that a new connection should replace it."""
         return self.state in (LinkState.DOWN, LinkState.SILENT)
 
     def dead_s(self, now: float) -> float | None:
@@ -88,7 +96,9 @@ class LinkMonitor:
         if self.state is LinkState.GREETING:
             return Action.ABORT
         if self.state is LinkState.WORKING:
-            if not self._is_probing:  # timed from now, so that a local stall cannot fail the link
+            # The probe's timeout starts now instead of at `due_at`, so that a stall of this server
+            # cannot make the link appear silent.
+            if not self._is_probing:
                 self._is_probing, self.due_at = True, now + self._probe_s
                 return Action.PROBE
             self.state = LinkState.SILENT
@@ -100,7 +110,11 @@ class LinkMonitor:
         self.state, self.due_at = LinkState.GREETING, now + self.step_timeout_s
 
     def heard(self, now: float, *, can_probe: bool = True) -> None:
-        """Record a WELCOME or a RECEIPT. A link that cannot be probed works until it closes."""
+        """Record that a WELCOME or a RECEIPT has arrived, which shows that the link works.
+
+        `can_probe` is False for a member that sends no receipts. Its link then counts as working
+        until it closes.
+        """
         self.state, self._worked_at, self._is_probing = LinkState.WORKING, now, False
         self.due_at = now + self._probe_s if can_probe else math.inf
 

@@ -14,7 +14,10 @@ from folkmoot.core.types import NodeId
 
 
 class MemberLoop:
-    """Holds the inputs for the next turn. The driver decides when that runs."""
+    """Collects the inputs for the replica's next turn, which is one iteration of its loop.
+
+    The driver (the server or the simulator) decides when to call `turn`.
+    """
 
     def __init__(
         self, replica: Replica, housekeeper: Housekeeper, receive: Callable[[float], None]
@@ -22,9 +25,11 @@ class MemberLoop:
         """`receive(now)` passes the frames that other members have sent to the replica."""
         self.replica, self._housekeeper, self._receive = replica, housekeeper, receive
         self.synced: int | None = None
-        """The last write that became durable since the previous turn."""
+        """The number of the last write that became durable since the previous turn, or None."""
         self.link_changes: list[tuple[NodeId, Mapping[str, Any] | None]] = []
-        """Members whose link came up, with their greeting, or went down, with None."""
+        """The link changes since the previous turn, as (node ID, details). The details come from
+        the member's WELCOME if its link came up, and are None if the link went down.
+        """
         self.stop_by: float | None = None
         """The deadline of a graceful stop, once the driver has requested one."""
         self._transfer_term = 0
@@ -57,7 +62,10 @@ class MemberLoop:
         self.replica.settle(now)
 
     def begin_overdue_upkeep(self) -> None:
-        """Start a compaction if earlier runs were killed before they could compact.
+        """Request an overdue compaction, if this server is the only member and stores on disk.
+
+        A compaction is overdue if earlier runs were killed before they could compact, or if files
+        lack the current encryption key.
 
         Call this after the replay. The server has started once `awaits_upkeep` returns False.
         """
@@ -65,17 +73,17 @@ class MemberLoop:
             self._begin_upkeep()
 
     def awaits_upkeep(self) -> bool:
-        """Return whether a start or stop must still wait for a compaction."""
+        """Return whether the server's startup or shutdown must still wait for a compaction."""
         if not self.replica.compacting.is_finishing:
             self._housekeeper.is_hurried = False
         return self._housekeeper.is_hurried
 
     @property
     def _finishes_upkeep(self) -> bool:
-        """Whether starts and stops wait for compaction.
+        """Whether this server's startup and shutdown wait for a compaction that is due.
 
-        Only a sole member does so: it may be short-lived, and can commit its whole log without
-        waiting for others.
+        Only a sole member with persistent storage waits. It may be too short-lived to compact while
+        it runs, and it can commit its whole log without waiting for other servers.
         """
         return self.replica.local.is_persistent and self.replica.local.is_alone
 
@@ -87,7 +95,8 @@ class MemberLoop:
     def may_stop(self, now: float) -> bool:
         """Return whether a requested stop can proceed.
 
-        A single server first finishes the compaction that is due, and a leader tries to hand over.
+        A sole member with persistent storage first finishes any compaction that is due. Any other
+        leader tries to transfer leadership. Neither waits beyond `stop_by`.
         """
         assert self.stop_by is not None, "no stop was requested"
         if self._finishes_upkeep and not self._is_stopping:

@@ -1,4 +1,7 @@
-"""Reclaims a server's memory between its turns, in slices. No result depends on when it runs."""
+"""Reclaims a server's memory in short slices, between the iterations of its loop.
+
+The timing of this work does not affect the result of any command.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,11 @@ SLICE_S = 0.002
 
 
 class MemoryUpkeep:
-    """Finishes large clears, frees large collections, and keeps cycle collections short."""
+    """Does the deferred work of freeing memory, a little at a time.
+
+    It finishes the bookkeeping of large `clear` commands, frees large discarded containers, and
+    keeps the pauses of Python's cycle collector short.
+    """
 
     def __init__(self, state: Multiplexer) -> None:
         self.due_at = 0.0
@@ -22,7 +29,9 @@ class MemoryUpkeep:
         """Whether work is left, so that the server should not sleep."""
         self._state = ref(state)
         self._may_freeze = not state.has_custom_types
-        """A custom machine's data may have cycles, which would leak after `gc.freeze`."""
+        """Whether `gc.freeze` may be called periodically. False if there are custom state machines,
+        because their data may have cycles, which are not collected while frozen.
+        """
 
     def run(self, state: Multiplexer, now: float) -> None:
         """Do one slice of work."""

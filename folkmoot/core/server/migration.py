@@ -4,8 +4,9 @@ The first write migrates the directory (see `LogStore`), and a server writes bef
 log. So the log is replayed once beforehand: any error that would stop the server is raised while
 the earlier release can still take over.
 
-Before 0.1.0, a batch had no work limit. If a limit changes the result of such a log, the correct
-state is saved as a snapshot and the log is dropped, so that no server applies it with limits.
+Before 0.1.0, there was no limit on the work of applying one batch. If today's limit changes the
+result of such a log, a sole member saves the correct state as a snapshot and drops the log, so that
+no server applies that log with the limit. A member of a larger cluster refuses to start instead.
 """
 
 from __future__ import annotations
@@ -30,7 +31,8 @@ def check_log(
 ) -> Generator[Step, None, Replay | None]:
     """Replay an old log without changing the directory.
 
-    Returns the replay if its state must be passed to `replace_log`.
+    Returns the replay if the caller must pass it to `replace_log`, and otherwise None. Raises
+    StorageError if the log needs to be replaced, but this server is not the only member.
     """
     if not predates_work_limits(store):
         if store.needs_migration:

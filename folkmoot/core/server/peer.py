@@ -48,7 +48,9 @@ WELCOME_BYTES_MAX = 1 << 20
 """The size limit for a WELCOME, which may list thousands of resource types and commands."""
 ADDRESSES_MAX = 4
 LEAVE_TIMEOUTS = 4
-"""Election timeouts for which a removed member's link stays open, so it learns of the removal."""
+"""How long the link to a removed member stays open, in election timeouts. This gives the member
+time to learn of its removal.
+"""
 
 OnChange = Callable[[NodeId, Mapping[str, Any] | None], None]
 """Called with a member's ID and WELCOME details when its link comes up, or with None in place of
@@ -58,7 +60,7 @@ the details when the link goes down.
 
 @lazy_attrs.define
 class Absence:
-    """Logs that a server is unreachable, with backoff, because it may be down on purpose."""
+    """Warns that a server is unreachable, at growing intervals: it may be down on purpose."""
 
     who: str
     _since: float = 0.0
@@ -86,7 +88,10 @@ class Absence:
 
 @lazy_attrs.define(eq=False)
 class _Dial:
-    """One attempt to connect. If its connection becomes the link, it forwards what arrives."""
+    """One attempt to connect to a member, and the receiver of that connection's frames.
+
+    If `peer` adopts the connection as its link, the frames are forwarded to `peer`.
+    """
 
     peer: PeerLink
     address: str
@@ -142,10 +147,10 @@ class PeerLink:
         """Why the link does not work, once a connection has failed."""
         self.monitor = LinkMonitor(owner.election_timeout_s, owner.rng, owner.now())
         self.scope = anyio.CancelScope()
-        """Ends `keep`. It gets a deadline when the member leaves the cluster."""
+        """The cancel scope of the `keep` task. It gets a deadline when the member is removed."""
         self._dials: list[_Dial] = []
         self._preferred = self.address
-        """The address for the next dial. If empty, the one after `_dialed`."""
+        """The address to dial next. If empty, the rotation continues after `_dialed`."""
         self._dialed = ""
         self._reached_wrong_server = False
         """Whether another server has answered in this member's place."""
@@ -206,7 +211,10 @@ class PeerLink:
         self.monitor.heard(now, can_probe=self.sends_receipts)
 
     def greet(self) -> None:
-        """Send HELLO, unless the handshake is complete. Bootstrapping a cluster takes several."""
+        """Send HELLO, if there is a connection whose handshake is not complete.
+
+        While a new cluster is forming, a handshake can take several HELLOs.
+        """
         if self.link is not None and not self.up:
             self.link.send(self.owner.peer_handshake.hello(self.node_id))
 
@@ -302,7 +310,10 @@ class PeerLink:
             self._failed(dial.address, why)
 
     async def _connect(self, dial: _Dial) -> None:
-        """Open a connection, and make it the link if one is still needed when it answers."""
+        """Connect to the member, and adopt the connection if the current link is down or silent.
+
+        If the member is known to send receipts, it must first answer a PING on the new connection.
+        """
         transport = self.owner.transport
         link = await transport.connect(dial.address, dial, frame_bytes_max=WELCOME_BYTES_MAX)
         try:
@@ -325,7 +336,7 @@ class PeerLink:
 class Peers:
     """This server's outgoing links to the other members.
 
-    - There is at most one for each member.
+    - There is at most one link for each member.
     """
 
     def __init__(
@@ -406,7 +417,9 @@ class Peers:
             if other.is_up or other.refusal:
                 peer.add_address(other.info.peer_address)
                 peer.greet()
-            if other.is_up and not peer.refused:  # mutual refusals must not bypass the backoff
+            # After a refusal, keep the backoff. Otherwise two servers that refuse each other would
+            # redial on each other's HELLO without a pause.
+            if other.is_up and not peer.refused:
                 peer.dial_now(other.info.peer_address)
         elif other.is_up:
             self._ensure_link(other.node_id, other.info.peer_address)

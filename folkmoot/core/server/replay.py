@@ -53,7 +53,10 @@ class EntryFault(Exception):
 
 
 class Replay:
-    """One replay. Exhaust the generators `restore`, `apply` and `compact` in that order."""
+    """Rebuilds the state from one store's snapshot and log, without a running server.
+
+    Exhaust the generator `restore`, then `apply`, and then optionally `compact`.
+    """
 
     def __init__(self, store: LogStore, config: NodeConfig, registry: Registry) -> None:
         self.state: Multiplexer
@@ -143,9 +146,10 @@ class Replay:
 
 
 def predates_work_limits(store: LogStore) -> bool:
-    """Whether only releases before 0.1.0, whose batches had no work limit, wrote this directory.
+    """Return whether only releases before 0.1.0 have written to this directory.
 
-    They stored no limits in MANIFEST, no origin of a session, and no time of day.
+    Those releases did not limit the work of applying one batch. They are recognized by the data
+    that they did not store: limits in MANIFEST, the origin of each session, and the time of day.
     """
     if Bootstrap.decode(store.identity.bootstrap).limits:
         return False
@@ -166,8 +170,9 @@ def predates_work_limits(store: LogStore) -> bool:
 def restart_after(store: LogStore, index: int) -> int | None:
     """Return the first index of the term in which the fault at `index` was first reported.
 
-    Returns None unless that term began after `index`. If it did, the entries in between may have
-    succeeded under the code that ran before the restart.
+    Returns None unless that Raft term began after `index`. A later term may mean that the server
+    restarted with different state machine code. The entries from `index` to the start of that term
+    may then have succeeded under the earlier code.
     """
     restart = None
     for batch in store.batches(index):

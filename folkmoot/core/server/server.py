@@ -94,16 +94,20 @@ log = loggers.server
 T = TypeVar("T")
 
 IDLE_S = 10.0
-"""The loop turns at least this often, whatever its timers say."""
+"""The longest that the server's loop sleeps, even if no timer is due."""
 LATE_S = 0.15
-"""A turn that is delayed by this much counts as late: something else blocked the event loop."""
+"""An iteration of the server's loop counts as late if it starts this long after it was due. That
+usually means that other code has blocked the event loop.
+"""
 YIELD_INTERVAL_S = 0.01
 """Recovery yields to other tasks this often."""
 STOP_TIMEOUT_S = 5.0
 """The longest that a graceful stop waits for another member to take over, or for a compaction."""
 UPKEEP_POLL_S = 0.005
 TRACEBACKS_MAX, TRACEBACKS_S = 20, 10.0
-"""The rate limit for machines' tracebacks. Further faults are logged as one line each."""
+"""At most TRACEBACKS_MAX tracebacks of state machine faults are logged in TRACEBACKS_S seconds.
+Further faults are logged as one line each.
+"""
 
 
 class Server:
@@ -185,7 +189,11 @@ class Server:
         return store
 
     async def _was_abandoned(self) -> bool:
-        """Return whether the leader abandoned this server's join. Asks only if it is unfinished."""
+        """Return whether the leader has abandoned this server's attempt to join the cluster.
+
+        Returns False without asking the cluster if there are no join addresses, or if the local
+        configuration shows that the join has finished.
+        """
         own = self.replica.raft.configuration.members.get(self.config.node_id)
         if not self.config.join.addresses or (own is not None and not own.is_new):
             return False
@@ -235,7 +243,10 @@ class Server:
         return trail
 
     async def _identity(self) -> Identity:
-        """Return the identity that the data directory must have, or is created with."""
+        """Return the identity that the data directory must have, or is created with.
+
+        If this server has yet to join a cluster, this sends the join request and awaits the answer.
+        """
         config = self.config
         if not config.is_embedded:
             check_reachable(config.member().peer_address)
@@ -264,9 +275,10 @@ class Server:
     def _join_directory_id(self, new_id: bytes) -> bytes | None:
         """Return the directory ID to join with, or None if this server is already a member.
 
-        A joining server that has no log yet asks again, because the leader may have abandoned the
-        join while it was down. Otherwise the cluster recognizes the ID, and the server keeps what
-        it has received.
+        An unused directory joins with `new_id`. A server that was admitted but has no log yet asks
+        again with its stored ID, because the leader may have abandoned the join while the server
+        was down. If the join still stands, the cluster recognizes the ID, and the server keeps the
+        data that it has received.
         """
         if is_unused(self._files):
             return new_id
@@ -275,7 +287,10 @@ class Server:
         return found.directory_id if not is_first and has_no_log(self._files, found) else None
 
     async def _watch_join(self) -> None:
-        """Poll the join addresses while no leader is in contact: the join may be abandoned."""
+        """Detect that this server was removed, or its join abandoned, before the join finished.
+
+        While no leader is in contact, this asks the join addresses once per election timeout.
+        """
         shelter_task()
         lifecycle = self.replica.lifecycle
         while lifecycle.is_joining and lifecycle.not_a_member is None:
@@ -380,7 +395,7 @@ class Server:
                 yielded_at = time.monotonic()
 
     def _log_recovery(self, store: LogStore, members: Sequence[Member]) -> None:
-        """Log repairs, and settings that the stored data overrides."""
+        """Report what recovery has repaired, and which settings the stored data overrides."""
         torn = store.recovered.torn_tail
         if torn is not None:
             log.warning(
@@ -542,10 +557,11 @@ class Server:
 
     @contextmanager
     def _lift_outvoted_quarantine(self) -> Iterator[None]:
-        """Remove an operator's quarantine if the block raises Outvoted: a majority disagrees.
+        """If the block raises Outvoted, remove any quarantine that caused it, and re-raise.
 
-        No snapshot includes the quarantine (`Findings.is_open`), so the next start reaches the same
-        state as the majority.
+        A quarantine is a state machine fault that an operator has declared on this server. Outvoted
+        means that a majority of the members disagrees. No snapshot includes the quarantine
+        (`Findings.is_open`), so the next start reaches the same state as the majority.
         """
         try:
             yield

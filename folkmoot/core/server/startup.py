@@ -34,7 +34,10 @@ M = TypeVar("M", bound=Multiplexer)
 
 @lazy_attrs.frozen
 class Environment:
-    """What a driver supplies to a replica. By default, nothing is known about the host."""
+    """The storage, network, clocks and host details that a replica gets from outside.
+
+    The server and the simulator each supply their own. The defaults report nothing about the host.
+    """
 
     storage: StoragePort
     peers: PeerPort
@@ -60,7 +63,10 @@ class Environment:
 def build_replica(
     store: LogStore, config: NodeConfig, registry: Registry, environment: Environment
 ) -> Generator[tuple[int, int | None], None, Replica]:
-    """Recover a member. Raises ConfigError if its data needs a later release or other machines."""
+    """Build a replica from the store's snapshot and log, yielding the restore's progress.
+
+    Raises ConfigError if the data needs a later release or different state machines.
+    """
     state, configuration = yield from restored(store, config, registry, environment.state_type)
     raft = _recover_raft(store, config, configuration, state, environment)
     check_known(raft.configuration.levels, registry.levels, "this data directory")
@@ -115,7 +121,8 @@ def restored(
             multiplexer = end.value
     store.snapshot.loaded(source)
     saved = decode_members(source.configuration)
-    # The bootstrap has the complete initial configuration, even in a restored cluster.
+    # An index of 0 means that the configuration has never changed. Use the bootstrap record then,
+    # which has the complete initial configuration, even in a cluster restored from a backup.
     return multiplexer, saved if saved.index else configuration
 
 

@@ -38,6 +38,7 @@ _LOCK_COMMANDS = frozenset({"acquire", "release", "withdraw", "extend"})
 def recover_tail(store: LogStore, where: str, has_later_receipt: bool | None) -> None:
     """Make a store that was just opened safe to serve, or raise StorageError.
 
+    A receipt is a file lock that shows how far the log was acknowledged without a sync.
     `has_later_receipt` is whether a running client's receipt covers entries that the log lacks, or
     None if that is unknown.
     """
@@ -66,16 +67,25 @@ class UnsyncedTail:
         raise_receipts: Callable[[int], None],
         sync: Callable[[], object],
     ) -> None:
-        """`has_receipt` tests a client's link. `sync` makes the log durable before it returns."""
+        """Take the callbacks for syncing and for receipts (see the module docstring).
+
+        `has_receipt(link)` returns whether that link's client holds a receipt. `raise_receipts`
+        extends all receipts to a log index. `sync` makes the log durable before it returns.
+        """
         self._replica, self._local, self._store = replica, replica.local, store
         self._has_receipt, self._raise_receipts, self._sync = has_receipt, raise_receipts, sync
         self._has_built_in_lock = is_built_in(replica.multiplexer.directory.types.machines[_LOCK])
         self._covered: set[int] = set()
-        """Sessions whose clients have a receipt from this server."""
+        """The IDs of sessions whose clients hold this server's receipt: the file lock that shows a
+        later server how far the log must reach.
+        """
         self._began_ms = 0
         self.waiting: list[Write] = []
-        """Writes of lock commands that cannot be classified until earlier entries are applied. If
-        they were synced instead, each sync would force the next one while clients are busy.
+        """Writes of lock commands that wait for earlier entries to be applied. Whether a write may
+        skip its sync depends on the state after those entries.
+
+        Syncing these writes instead would delay applying them. With busy clients, the next writes
+        would then find unapplied entries too, so each sync would force another.
         """
         replica.applier.on_loss = self._on_loss
 
@@ -97,14 +107,20 @@ class UnsyncedTail:
         return waiting, True
 
     def written(self) -> None:
-        """Extend the clients' receipts over an unsynced write, or sync it if that fails."""
+        """Record an unsynced write in the clients' receipts. If that fails, sync the log.
+
+        A receipt is a file lock that shows a later server how far the log must reach.
+        """
         try:
             self._raise_receipts(self._store.last_index)
         except OSError:
             self._sync()
 
     def _on_loss(self, applied: Applied) -> None:
-        """Sync a batch whose effects may have reached other resources."""
+        """Sync an unsynced batch that has ended a session, dropped events or broken a resource.
+
+        Such effects can reach beyond locks, so they must be durable before any reply is sent.
+        """
         self._covered.difference_update(one.session_id for one in applied.ended)
         if self._local.multiplexer.index > self._store.durable_index:
             self._sync()

@@ -21,7 +21,7 @@ from folkmoot.core.snapshot.compaction_policy import CompactionPort
 from folkmoot.core.snapshot.jobs import ArchivePort, CloseArchive, OpenArchive, ReadArchive, Sweep
 
 BURST_S = 0.05
-"""The burst size of the rate limit, in seconds of unused allowance."""
+"""The rate limit saves up unused bandwidth for at most this many seconds."""
 
 Place = tuple[int, int]
 """(file number, offset)"""
@@ -44,7 +44,10 @@ class ArchiveReader:
     waiting: deque[_PendingRead] = attrs.field(factory=deque)
     """Pending reads, oldest first."""
     is_urgent: bool = False
-    """Whether this reader is exempt from the rate limit. `sender.py` explains when."""
+    """Whether this reader is exempt from the rate limit. A follower's reader is exempt if commits
+    wait for that follower, if trimming the log has forced its transfer to restart, or if this
+    server is low on disk space.
+    """
 
     @property
     def size_bytes(self) -> int:
@@ -63,7 +66,7 @@ class ArchiveReader:
 
 
 class ArchiveReads:
-    """All readers of this server's archives.
+    """Schedules all reads of this server's archives, which are snapshots with pinned files.
 
     - The rate-limited reader that was served most recently moves to the end of `_readers`.
     - One read may make the allowance negative, so a read can be larger than a burst.

@@ -37,7 +37,9 @@ from folkmoot.core.snapshot.archive_reads import ArchiveReader, ArchiveReads
 from folkmoot.core.snapshot.compaction_policy import CompactionPolicy
 
 BACKUPS_MAX = 4
-"""The most concurrent backups on one server. Another evicts one, or fails with Overloaded."""
+"""The most concurrent backups on one server. At this limit, a new backup either evicts an existing
+one or fails with Overloaded.
+"""
 SILENCE_S = 60.0
 """A backup is closed after this long without progress."""
 STALLED_S = 10.0
@@ -151,7 +153,12 @@ class Backups:
         reply({"phase": "preparing", "index": self._compacting.index})
 
     def _ensure_slot(self, origin: str, now: float) -> None:
-        """Ensure a free slot for a client from `origin`, by eviction, or raise Overloaded."""
+        """Ensure a free slot for a client from `origin`, by eviction, or raise Overloaded.
+
+        If all slots are taken, the backup that has been stalled the longest is evicted. If none is
+        stalled, the source address with the most backups loses one, provided that it has at least
+        two more than `origin`.
+        """
         if len(self._backups) < BACKUPS_MAX:
             return
         origins = Counter(one.origin for one in self._backups)
@@ -165,7 +172,10 @@ class Backups:
         self.forget(victim)
 
     def _is_covered(self, index: int) -> bool:
-        """Return whether the snapshot includes `index`, and request a compaction if not."""
+        """Return whether the snapshot includes `index`, and request a compaction if not.
+
+        Raises StorageFull if a compaction is needed, but the last attempt ran out of disk space.
+        """
         if self._compacting.request(max(index, 1)):
             return True
         if self._compacting.is_short_of_room:
@@ -220,7 +230,10 @@ class Backups:
 
 
 def _numbers(operation: str, arguments: list[Any], *meanings: str) -> list[int]:
-    """Return the arguments if there is a non-negative integer per meaning, or raise BadCommand."""
+    """Return `arguments` if they are non-negative integers, one for each item of `meanings`.
+
+    Otherwise raises BadCommand, whose message uses `meanings` to describe the expected arguments.
+    """
     if len(arguments) != len(meanings) or not all(
         type(one) is int and one >= 0 for one in arguments
     ):

@@ -35,7 +35,7 @@ class Bootstrap:
 
     configuration: Configuration
     limits: Mapping[str, int]
-    """The replicated limits, by name."""
+    """The limits that affect the results of entries, by name. They must match on all members."""
     cluster: str | None = None
     """The cluster's name, or None if an earlier release did not store it."""
     succeeds: Sequence[bytes] = ()
@@ -43,7 +43,10 @@ class Bootstrap:
 
     @classmethod
     def of(cls, config: NodeConfig, levels: Levels, calls: Calls | None = None) -> Bootstrap:
-        """Build the record from a member's settings, and the levels and calls that it supports."""
+        """Build the record from a member's settings.
+
+        `levels` and `calls` are the feature levels and state machine calls that it supports.
+        """
         members = config.members or (config.member(),)
         first = Configuration.bootstrap(members)
         first = attrs.evolve(first, levels=higher({}, levels), calls=calls or {})

@@ -45,23 +45,31 @@ from folkmoot.transport.codec import pack, unpack
 SLICE_BYTES = 64 << 10
 """Bytes of records to serialize in one turn, which takes about a millisecond."""
 POLL_S = 1.0
-"""The interval between attempts to seal a segment or to rewrite files on a low disk."""
+"""The delay before retrying to seal a log segment. While space is short, it is also the interval
+between checks for snapshot files that are worth rewriting.
+"""
 RETRY_S = 5.0
-"""The delay before a compaction that did not fit is repeated."""
+"""The delay before retrying a compaction that was abandoned, usually for lack of disk space."""
 _TRANSFER_RETRY_FACTOR = 6
-"""Multiplies RETRY_S on a server that needs the leader's snapshot, so that its own compaction is
-not using the space when the next offer arrives.
+"""Multiplies RETRY_S on a server that had no space for the leader's snapshot. With the longer
+delay, the server's own compaction is less likely to occupy space when the leader offers the
+snapshot again.
 """
 ROOM_S = 10.0
-"""The interval between checks for deleted data on a low disk."""
+"""While disk space is low, how often to check whether a compaction could free deleted data."""
 MINIMIZE_S = 5.0
-"""Compactions reclaim all that they can for this long after a snapshot did not fit."""
+"""After a snapshot did not fit on a follower's disk, compactions free as much space as possible for
+this long. This applies on both the follower and the leader.
+"""
 STOP_SHARE = 0.2
-"""A stopping server compacts if its log has reached this fraction of the replay time limit. From
-there on, the compaction takes less time than it saves at the next start.
+"""A stopping server compacts if the estimated time to replay its log has reached this fraction of
+the replay time limit. From there on, the compaction takes less time than it saves at the next
+start.
 """
 OVERDUE_FACTOR = 2
-"""A start waits for a compaction if it has replayed this many times the log that triggers one."""
+"""A sole member compacts during startup if its log has reached this multiple of the size or replay
+time that normally triggers a compaction.
+"""
 _WORKING = frozenset({Phase.SEALING, Phase.FREEZING, Phase.WRITING})
 
 
@@ -72,13 +80,17 @@ class CompactionPort(Protocol):
         """Return the end of the first sealed segment that ends at or after `index`."""
 
     def trim_target(self, keep_bytes: int, keep_bytes_max: int, needed: int | None) -> int | None:
-        """Return the index up to which the log can be removed, if any."""
+        """Return the index up to which the log can be removed, if any.
+
+        The log retains `keep_bytes`, and the entries after `needed` for a lagging follower. Both
+        are limited to about `keep_bytes_max`.
+        """
 
     def wants_cleaning(self, *, minimize: bool = False) -> bool:
-        """Return whether another pass at the same index would free space."""
+        """Return whether rewriting files of the current snapshot would free disk space."""
 
     def stale_index(self) -> int:
-        """Return the highest index in a file that lacks the current key, or 0."""
+        """Return the highest log index in any file that lacks the current encryption key, or 0."""
 
     def compact(self, frozen: Frozen, then: Callable[[int | None], None]) -> None:
         """Start a compaction. `then` gets the size of the state file, or None if abandoned."""
@@ -88,9 +100,9 @@ class CompactionPort(Protocol):
 
 
 class CompactionPolicy:
-    """One server's compactions.
+    """Decides when one server compacts its log, and takes each compaction through its phases.
 
-    - At most one is in progress, from its freeze to the storage's answer.
+    - At most one compaction is in progress, from freezing the state until the storage reports back.
     - `index` is the last entry of the installed snapshot. The log never starts after it.
     """
 
@@ -113,15 +125,17 @@ class CompactionPolicy:
         self._replay = ReplayTrigger(replay_limit_us, budget)
         self.phase = Phase.IDLE
         self.is_held = False
-        """No freeze may begin, because the state here may differ from the other members'."""
+        """Whether freezing the state for a new snapshot is forbidden, because this server's state
+        may differ from the other members'.
+        """
         self.acts_between_batches = False
         """`is_due or is_slicing`, as an attribute for the loop that applies entries."""
         self._threshold = config.compaction_log_bytes
         self._requested_index = 0
         self._finish_index = 0
-        """The entry that the snapshot must include before a start or stop proceeds."""
+        """The log index that the snapshot must include before startup or shutdown proceeds."""
         self._retry_at = math.inf
-        """When a phase of `BACKING_OFF` ends."""
+        """When to retry, while the phase is SEAL_BACKOFF or WRITE_BACKOFF."""
         self._deletes_at = self._rewrite_at = math.inf
         """When to check for deleted data, and for files that are worth rewriting."""
         self._minimize_until = -math.inf
@@ -130,10 +144,10 @@ class CompactionPolicy:
         self._reset()
 
     def _reset(self) -> None:
-        """Start from a restored snapshot."""
+        """Reset the counters to the current state, at startup or after installing a snapshot."""
         self.index = self._multiplexer.index
         self._applied_bytes = 0
-        """Bytes of log applied since the last freeze."""
+        """Bytes of log applied since the state was last restored, or frozen for a snapshot."""
         self._replay.count_from(self._multiplexer.replay_us)
         self._frozen_unacked_bytes = self._multiplexer.sessions.kept.size_bytes
         self._last_job = self._empty_job(self.index)
@@ -214,24 +228,28 @@ class CompactionPolicy:
 
     @property
     def is_due(self) -> bool:
-        """Whether the state is to be frozen at the next boundary."""
+        """Whether to freeze the state for a snapshot once the last applied entry ends a segment."""
         is_wanted = self.has_reached_threshold or self._requested_index > self.index
         return is_wanted and not self.is_held and self._accepts(Input.AT_BOUNDARY)
 
     @property
     def has_reached_threshold(self) -> bool:
-        """Whether enough log for a compaction was applied since the last freeze."""
+        """Whether enough log to trigger a compaction was applied since the previous one began."""
         return self._applied_bytes >= self._threshold
 
     @property
     def is_urgent(self) -> bool:
-        """Whether a low disk needs the log since the last freeze to be compacted."""
+        """Whether disk space is low, and enough log has accumulated that it must be compacted."""
         is_needed = self.has_reached_threshold or self._budget.must_compact_now(self._applied_bytes)
         return is_needed and self._budget.shortage is not None
 
     @property
     def is_overdue(self) -> bool:
-        """Whether startup should compact: the log is far too long, or files need the new key."""
+        """Whether the server should compact during startup.
+
+        It should if the log is far too large or too slow to replay, or if any file lacks the
+        current encryption key.
+        """
         budget = self._budget
         bytes_max = max(OVERDUE_FACTOR * self._config.compaction_log_bytes, budget.state_bytes)
         is_slow = self._multiplexer.replay_us >= OVERDUE_FACTOR * self._replay.limit_us
@@ -247,7 +265,7 @@ class CompactionPolicy:
 
     @property
     def is_slicing(self) -> bool:
-        """Whether there is a slice to serialize, so that the next turn is due at once."""
+        """Whether the frozen state is being serialized, so that the server must not sleep."""
         return self.phase is Phase.FREEZING
 
     @property
@@ -278,7 +296,11 @@ class CompactionPolicy:
     # -- requests --------------------------------------------------------------------------------
 
     def applied(self, size_bytes: int) -> bool:
-        """Count applied log, and return whether it reached a threshold."""
+        """Count `size_bytes` of newly applied log, and return whether a compaction may be due.
+
+        Returns True if these bytes have crossed the size threshold, or if the estimated replay time
+        must now be checked against its limit.
+        """
         before, self._applied_bytes = self._applied_bytes, self._applied_bytes + size_bytes
         if before < self._threshold <= self._applied_bytes:
             self._refresh()
@@ -286,7 +308,7 @@ class CompactionPolicy:
         return self._multiplexer.replay_us >= self._replay.poll_at_us
 
     def finish_due(self) -> None:
-        """Before a start or stop completes, request any compaction that is due or nearly due."""
+        """During startup or shutdown, request any compaction that is due or nearly due."""
         state = self._multiplexer
         # If there is no limit on replay time, a compaction that is due normally waits until the
         # active segment is full. In that case, raise the byte threshold here by one segment.
@@ -308,12 +330,12 @@ class CompactionPolicy:
         return False
 
     def hold(self, *, is_held: bool) -> None:
-        """Forbid or allow new freezes."""
+        """Forbid or allow freezing the state for a new snapshot. A running compaction continues."""
         self.is_held = is_held
         self._refresh()
 
     def shrink(self, now: float) -> None:
-        """Make the snapshot as small as possible: a follower has no space for it."""
+        """Make the snapshot as small as possible, because a follower may have no space for it."""
         if self._multiplexer.may_have_garbage:
             self.request(self._multiplexer.index)
         self._minimize(now)
@@ -326,23 +348,25 @@ class CompactionPolicy:
         self._minimize(now)
 
     def _minimize(self, now: float) -> None:
-        # The delay lets an offer unpin its files, and a requested compaction start first.
+        # Wait POLL_S before rewriting. Meanwhile, a withdrawn snapshot offer can unpin its files,
+        # and a requested compaction can start first.
         self._minimize_until, self._rewrite_at = now + MINIMIZE_S, now + POLL_S
 
     def _replace_stale(self, *, above: int) -> None:
-        """Request one more compaction if a file with an old key reaches beyond an index.
+        """Request a compaction if a file without the current encryption key ends after `above`.
 
-        It cannot ask for that file's last index, because those entries may still be truncated.
+        The request is only for a snapshot newer than the current one. It cannot name the file's
+        last index, because Raft may still truncate those entries.
         """
         if self._storage.stale_index() > above:
             self.request(self.index + 1)
 
     def stop(self) -> None:
-        """Start nothing more: another member's snapshot is about to be installed."""
+        """Suspend compaction, because another member's snapshot is about to be installed."""
         self._apply(Input.INSTALL_BEGUN)
 
     def resume(self) -> None:
-        """Continue after an abandoned install."""
+        """Resume compaction after the install of another member's snapshot was abandoned."""
         self._apply(Input.INSTALL_ABANDONED)
 
     def replaced(self, multiplexer: Multiplexer) -> None:
@@ -353,7 +377,11 @@ class CompactionPolicy:
     # -- steps -----------------------------------------------------------------------------------
 
     def maybe_start(self) -> None:
-        """Freeze the state or seal a segment. Call it between two batches, if `is_due`."""
+        """Begin a compaction if possible. Call this between two batches, if `is_due`.
+
+        The state is frozen if the last applied entry ends a log segment. If that entry is in the
+        active segment and a compaction was requested, the segment is sealed first.
+        """
         index = self._multiplexer.index
         if index <= max(self.index, self._last_job.index):
             return
@@ -376,7 +404,7 @@ class CompactionPolicy:
         return freeze.failed
 
     def tick(self, now: float) -> None:
-        """React to the disk budget and to timers."""
+        """Request or retry compactions, as the free space, the replay time and timers require."""
         budget = self._budget
         if budget.must_compact_early(self._applied_bytes):
             self._threshold = budget.early_threshold_bytes
@@ -400,7 +428,11 @@ class CompactionPolicy:
             self._rewrite(now)
 
     def _reclaim_deleted(self) -> None:
-        """Request a compaction: while writes are rejected, no segment fills to trigger one."""
+        """Request a compaction if there is space for one, and it is likely to free more.
+
+        This runs when disk space is low. Writes may then be rejected, so no log segment would fill
+        up and trigger a compaction in the usual way.
+        """
         state = self._multiplexer
         acked_bytes = self._frozen_unacked_bytes - state.sessions.kept.size_bytes
         has_shrunk = state.may_have_garbage or acked_bytes >= self._config.segment_bytes
@@ -412,7 +444,10 @@ class CompactionPolicy:
             self.request(state.index)
 
     def _rewrite(self, now: float) -> None:
-        """Start another pass over the current snapshot, if that frees space."""
+        """Rewrite files of the current snapshot if that frees space, and schedule the next check.
+
+        A compaction that is unfinished takes precedence, and normally so does one that is due.
+        """
         minimize = now < self._minimize_until
         is_polling = minimize or self._budget.shortage is not None
         self._rewrite_at = now + POLL_S if is_polling else math.inf

@@ -21,13 +21,19 @@ class Phase(StrEnum):
     """The frozen state is being serialized, one slice per turn."""
     WRITING = auto()
     WRITE_BACKOFF = auto()
-    """The snapshot did not fit. The storage keeps the frozen state for the next attempt."""
+    """The write was abandoned, for lack of disk space or for an install that did not complete. The
+    storage keeps the frozen state for the next attempt.
+    """
     STOPPED = auto()
     """Another member's snapshot is being installed."""
     STOPPED_FREEZING = auto()
-    """Like STOPPED, with a freeze to continue if the install is abandoned."""
+    """Another member's snapshot is being installed, which has interrupted FREEZING. If the install
+    is abandoned, serialization continues.
+    """
     STOPPED_WRITING = auto()
-    """Like STOPPED, with a write to repeat if the install is abandoned."""
+    """Another member's snapshot is being installed, and this server's own is not written yet. If
+    the install is abandoned, that write is retried.
+    """
 
 
 class Input(StrEnum):
@@ -47,7 +53,9 @@ class Input(StrEnum):
     """A state machine could not save its state."""
     WRITTEN = auto()
     ABANDONED = auto()
-    """The storage gave up the write, for lack of space or for an install."""
+    """The storage stopped writing the snapshot, because the disk is full or because another
+    member's snapshot is about to be installed.
+    """
     TIMER = auto()
     INSTALL_BEGUN = auto()
     INSTALL_ABANDONED = auto()
@@ -128,4 +136,6 @@ IGNORED: dict[Phase, frozenset[Input]] = {
     Phase.WRITE_BACKOFF: frozenset({Input.NO_BOUNDARY}),
     **dict.fromkeys(STOPPED, _LATE_SEAL),
 }
-"""Inputs that change nothing. The result of a seal can arrive after the next phase has begun."""
+"""For each phase, the inputs that change nothing. SEALED and SEAL_FAILED are among them, because
+the storage may report on sealing a segment after the SEALING phase has ended.
+"""

@@ -2,7 +2,7 @@
 
 Pure: no I/O, no clock, no randomness.
 
-The survey reads the whole snapshot, so its source verifies every byte. It builds no state, so the
+`survey` reads the whole snapshot, which also verifies every byte. It builds no state, so the state
 machine types need not be registered.
 """
 

@@ -34,7 +34,9 @@ class Offer:
 
     term: int
     log_start: int
-    """The leader's log starts after this index, so an older snapshot is no longer sufficient."""
+    """The leader's log starts after this index. A snapshot that ends before this index is of no use
+    to the follower, because the leader cannot send the entries that follow it.
+    """
     table: bytes = attrs.field(repr=False)
 
 

@@ -32,9 +32,13 @@ from folkmoot.core.state.machine_faults import MachineFault
 from folkmoot.core.state.multiplexer import Multiplexer
 
 RECORDS_PER_STEP = 64
-"""One step restores at most this many records, or one block of entries."""
+"""One call of `SnapshotInstall.step` restores at most this many snapshot records, or one block of
+entries.
+"""
 RECORD_BYTES_PER_STEP = 256 << 10
-"""A step ends early after this many bytes of records. The next step checks free memory first."""
+"""One step of a snapshot restore ends early after this many bytes of records. The next step then
+checks the free memory first.
+"""
 MEMORY_CHECK_S = 0.01
 """The interval between checks of the free memory during a restore."""
 
@@ -167,7 +171,10 @@ class SnapshotInstall:
         self._configuration = self._checked(self._state, source)
 
     def _checked(self, state: Multiplexer, source: ReceivedSnapshot) -> Configuration:
-        """Return the snapshot's members. Raises StorageCorrupt if it differs from the offer."""
+        """Return the Raft configuration that the snapshot stores.
+
+        Raises StorageCorrupt if the state's index or log time differs from the leader's offer.
+        """
         point = self._point
         if (state.index, state.time) != (point.index, point.log_time):
             raise StorageCorrupt(
@@ -223,7 +230,11 @@ class SnapshotInstall:
             self.phase = InstallState.WRITING
 
     def take(self, applicable: int) -> Multiplexer | None:
-        """Return the new state once `applicable`, the index that may be applied, has reached it."""
+        """Finish the install and return the restored state, or return None if it is not ready.
+
+        `applicable` is the highest log index that may be applied. The state is ready once Raft has
+        accepted the snapshot, and `applicable` has reached the snapshot's index.
+        """
         if self.phase is not InstallState.WRITING or applicable < self._point.index:
             return None
         state = self._state

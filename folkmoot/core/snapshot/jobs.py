@@ -29,7 +29,9 @@ class ArchivePort(Protocol):
     id: bytes
     public_key: str
     file_keys: list[list[bytes]]
-    """Backups need these keys and `public_key`. Both are empty without encryption at rest."""
+    """The files' encryption keys, which a backup needs together with `public_key`. Both fields are
+    empty without encryption at rest.
+    """
 
     def read(self, file_number: int, offset: int, size_bytes: int) -> bytes:
         """Return bytes of a file."""
@@ -100,15 +102,15 @@ class StorePort(Protocol):
         ...
 
     def keep_for_rescue(self, fault_indexes: Collection[int], committed: int) -> None:
-        """Preserve the snapshot and log from before these entries."""
+        """Keep the snapshot and log from before each state machine fault in `fault_indexes`."""
         ...
 
     def keep_past(self, *, is_wanted: bool) -> None:
-        """Keep earlier states from now on, or remove them."""
+        """Start keeping restore points for earlier states, or delete them if not `is_wanted`."""
         ...
 
     def archive(self) -> ArchivePort | None:
-        """Pin the snapshot."""
+        """Open the snapshot for reading and keep its files from deletion. None if there is none."""
         ...
 
     def space(self) -> DiskSpace:
@@ -120,7 +122,7 @@ class Job(Protocol):
     """One job. Jobs run in the order in which they were posted."""
 
     exclusive: ClassVar[bool]
-    """Whether the log writer must be paused, because the job changes state that it also changes."""
+    """Whether the log writer must pause during this job, because both change the same state."""
 
     def run(self, store: StorePort) -> object:
         """Run the job. The result is passed to the callback that was posted with it."""
@@ -145,7 +147,9 @@ class Roll:
 
     exclusive: ClassVar[bool] = True
     is_routine: bool = False
-    """Whether the next segment will probably be sealed early too."""
+    """Whether the next segment will probably be sealed before it is full too. If so, the storage
+    may preallocate less space for it.
+    """
 
     def run(self, store: StorePort) -> bool:
         """Seal the segment and return True, or return False if the disk lacks the space."""
@@ -181,7 +185,9 @@ class Sweep:
 
 @lazy_attrs.frozen
 class KeepForRescue:
-    """Preserve the snapshot and log from before these entries, and release all others.
+    """Keep the snapshot and log from before each state machine fault, so that data can be rescued.
+
+    `fault_indexes` are the log indexes of the faults. Files kept for other faults are released.
 
     An error is returned rather than raised: a file system without hard links must not stop the
     server.
@@ -299,7 +305,10 @@ class BeginReceiving:
 
 
 def _space_error(store: StorePort, size_bytes: int) -> StorageFull | None:
-    """Return an error if `size_bytes` more would leave no space for the install's new segment."""
+    """Return an error if `size_bytes` more of the snapshot would use space reserved for the log.
+
+    Installing the snapshot needs that space for a new log segment.
+    """
     return store.space().snapshot_refusal(size_bytes, store.incoming.missing_bytes)
 
 

@@ -17,7 +17,7 @@ from folkmoot.core.snapshot.compaction_policy import CompactionPolicy, Compactio
 from folkmoot.core.snapshot.jobs import Sweep, Trim
 
 TRIM_S = 1.0
-"""The interval between checks while some log is retained."""
+"""How often to try trimming, while the log still has entries that the snapshot includes."""
 
 
 class LogTrimmer:

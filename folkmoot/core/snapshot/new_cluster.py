@@ -43,10 +43,12 @@ from folkmoot.core.state.sessions.table import encode_restored
 from folkmoot.transport.codec import pack
 
 BUMP = 1_000_000_000
-"""The default jump of the log index: more than a week of writes at 1,600 entries a second."""
+"""How far a restore advances the log index by default, so that new fencing tokens exceed all those
+issued after the backup. This covers more than a week of writes at 1,600 entries a second.
+"""
 RECOVERY_BUMP = 300_000_000
-"""The jump for `folkmoot recover`. It is smaller, so that restoring an earlier backup with BUMP
-still moves past three recoveries.
+"""How far `folkmoot recover` advances the log index. It is under a third of BUMP, so that restoring
+an earlier backup still jumps past the indexes that three recoveries have skipped.
 """
 BUMP_MAX = 1 << 48
 DISCARDED_LEVEL = 6
@@ -60,7 +62,7 @@ class Beginning:
     """The initial contents of each restored member's directory, apart from the backup's files."""
 
     point: LogPoint
-    """The snapshot's log position in the new cluster, after the bump."""
+    """The snapshot's log position in the new cluster. Its index is the backup's plus `bump`."""
     epoch: int
     restore_id: bytes
     """A hash of the backup's ID, the epoch and the new index. It is the same on all members."""

@@ -44,12 +44,18 @@ WINDOW_CHUNKS = 16
 RESEND_S = 1.0
 """Outstanding requests are repeated after this long without a chunk."""
 PAUSE_S = 10.0
-"""How long offers are ignored after a full disk, and the first backoff for a refused archive."""
+"""How long snapshot offers are ignored after the disk was found full. It is also the first backoff
+for a snapshot that was refused as damaged or too large for memory.
+"""
 REFUSAL_MAX_S = 3600.0
 TOO_LARGE_MAX_S = 300.0
-"""The longest backoff after running out of memory, which may become available at any time."""
+"""The longest backoff for a snapshot that did not fit in memory. It is shorter than REFUSAL_MAX_S,
+because memory may become available at any time.
+"""
 RETRY_SIZE_RATIO = 0.9
-"""After an archive did not fit in memory, one below this fraction of its size is tried at once."""
+"""After a snapshot did not fit in memory, a new snapshot skips the backoff if it is smaller than
+this fraction of the failed one.
+"""
 DAMAGES_MAX = 1
 """How many times damaged files are fetched again before their archive is refused."""
 
@@ -212,7 +218,11 @@ class SnapshotReceiver:
             self._storage.post(DiscardReceived(), _ignore_result)
 
     def make_room(self, *, has_refused_log: bool) -> None:
-        """Free space on a low disk: abandon the transfer if the leader now sends log instead."""
+        """When disk space is short, delete the received files if the leader now sends entries.
+
+        That is the case if the log's last index has changed since snapshot data last arrived, or if
+        `has_refused_log` says that entries did not fit. A snapshot that is being installed is kept.
+        """
         if (has_refused_log or self._log_end != self._raft.last_index) and not self._is_held:
             self.give_up()
 

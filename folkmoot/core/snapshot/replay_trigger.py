@@ -1,7 +1,10 @@
 """Requests a compaction when the log would make the next start slow.
 
-Pure: no I/O, no clock, no randomness. Bytes are a poor measure of that: 8 MiB of large values is
-replayed in a few hundredths of a second, and 8 MiB of locks in several seconds.
+Pure: no I/O, no clock, no randomness.
+
+The trigger uses an estimate of the replay time, because the log's size predicts that time poorly. 8
+MiB of large values is replayed in a few hundredths of a second, and 8 MiB of lock commands in
+several seconds.
 """
 
 from __future__ import annotations
@@ -19,9 +22,10 @@ A busy server or a slow disk therefore spends little of its time on early compac
 
 
 class ReplayTrigger:
-    """Compares the replay time since the last freeze with a limit that grows with the snapshot.
+    """Fires when the log since the last compaction began would take too long to replay.
 
-    Each `replay_us` is a reading of `Multiplexer.replay_us`.
+    The time limit grows with the snapshot's size. Each `replay_us` argument is a reading of
+    `Multiplexer.replay_us`, the estimated time to replay all batches applied so far.
     """
 
     def __init__(self, limit_us: int | None, budget: DiskBudget) -> None:
@@ -43,11 +47,15 @@ class ReplayTrigger:
         return self._base_us + restore_us(self._budget.state_bytes, self._budget.item_bytes) // 2
 
     def share_of_limit(self, replay_us: int) -> float:
-        """Return the replay time since the last freeze, as a fraction of the limit."""
+        """Return the time to replay the log since `count_from`, as a fraction of `limit_us`."""
         return (replay_us - self._frozen_us) / self.limit_us
 
     def poll(self, replay_us: int, now: float) -> bool:
-        """Return whether a compaction is due, and schedule the next poll."""
+        """Return whether a compaction is due, and schedule the next poll.
+
+        It is due if the replay time has reached the limit, the cooldown after the previous
+        compaction is over, and the disk has space to spare.
+        """
         due_us = self._frozen_us + self.limit_us
         is_reached = replay_us >= due_us
         is_cooling_down = now < self._cooldown_until
@@ -60,7 +68,7 @@ class ReplayTrigger:
         self._began_at = min(self._began_at, now)
 
     def count_from(self, replay_us: int) -> None:
-        """Restart the count, after a freeze or after installing another member's snapshot."""
+        """Count replay time from `replay_us`, where a snapshot has just been begun or restored."""
         self._frozen_us = replay_us
         self.poll_at_us, self.poll_at = replay_us + self._base_us, math.inf
 

@@ -43,8 +43,9 @@ OFFER_S = 0.5
 SILENCE_S = 10.0
 """A transfer is abandoned after this long without a request from the follower."""
 REST_S = 5.0
-"""The pause in offers after one has timed out. The follower may lack space for the snapshot, and a
-leader with a low disk can shrink the snapshot only while its files are unpinned.
+"""How long the leader stops offering snapshots after an offer has gone unanswered. The follower may
+lack space for the snapshot, so the leader tries to shrink it. A leader that is itself low on disk
+space can do that only while no offer pins the snapshot's files.
 """
 ASKS_MAX = 32
 """The most pending requests per follower. Further ones are dropped, and the follower retries."""
@@ -100,8 +101,9 @@ class SnapshotSender:
         self._transfers: dict[NodeId, Sending] = {}
         self._overtaken: set[NodeId] = set()
         self._unanswered_since: dict[NodeId, float] = {}
-        """When each unanswered offer began, kept while a newer offer replaces it. The new offer
-        must not restart the timeout, or frequent compactions would keep files pinned forever.
+        """For each follower whose unanswered offer is being replaced by a newer one, when the first
+        offer began. The new offer must not restart the timeout, or frequent compactions would keep
+        files pinned forever.
         """
         self._paused_until = -math.inf
         self._is_opening = False

@@ -98,7 +98,7 @@ class Snapshots:
 
     @property
     def is_busy(self) -> bool:
-        """Whether the next turn is due at once."""
+        """Whether a received snapshot is being restored, so that `turn` must run again at once."""
         return self.install.is_restoring
 
     def deadline(self, now: float) -> float:
