@@ -38,13 +38,17 @@ _PERMANENT = (*CLOSED, LeaseLost, ResourceDeleted, ResourceBroken, UsageError)
 _FIRST_SLOW_DELAY_S = 1.0
 SLOW_DELAY_MAX_S = 30.0
 STUCK_S = 60.0
-"""The polling interval for stuck application calls. One is reported after one to two intervals."""
+"""How often the client checks for an application callback that has not returned. A stuck call is
+logged after one to two intervals.
+"""
 
 logger = loggers.client
 
 
 def slower(delay_s: float) -> float:
-    """Return the delay that follows this one, for a failure that probably needs an operator."""
+    """Return the next retry delay for a failure that probably needs an operator: twice `delay_s`,
+    kept between 1 and 30 seconds.
+    """
     return min(max(2 * delay_s, _FIRST_SLOW_DELAY_S), SLOW_DELAY_MAX_S)
 
 
@@ -95,7 +99,9 @@ class BackgroundRetry(Retry):
 
 
 def is_stopped_by_close(client: SessionDriver[Any], error: BaseException) -> bool:
-    """Return whether a function raised only because its client closes or hands its grants over."""
+    """Return whether an application's function raised `error` only because the client is closing or
+    closed, or is handing its grants over to another client.
+    """
     if isinstance(error, GrantLost):
         is_leaving = client.leaving is not None or client.is_ending or client.has_ended
         is_only_loss = isinstance(error.__cause__, GrantLost) or not isinstance(
@@ -160,7 +166,9 @@ def stuck_calls_reported(
 ) -> Periodic:
     """Return a context manager that logs one warning for each call that does not return.
 
-    `argument` returns the argument of the call in progress, or None. Polling keeps calls cheap.
+    `argument` returns the argument of the application's call in progress, or None. A call counts as
+    stuck if two polls in a row, STUCK_S apart, see the same object. Polling avoids a timer for each
+    call.
     """
     seen: object = None
     rounds = 0
@@ -184,7 +192,8 @@ def starting(
 ) -> Iterator[None]:
     """Apply a deadline to the start of a view or callback, and log why it is waiting.
 
-    `what` has the form "X was not loaded". `retry` is the one that the block uses.
+    `what` begins the messages, and has the form "X was not loaded". `retry` is the `Retry` that the
+    `with` block uses, whose latest error is logged as the reason for the wait.
     """
     client.check_running()
     began = client.now()

@@ -1,4 +1,4 @@
-"""The cancel scope around a block that a grant protects."""
+"""The cancel scope that interrupts a `with` block when its lock or other grant is lost."""
 
 from __future__ import annotations
 

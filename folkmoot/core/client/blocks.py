@@ -17,8 +17,8 @@ from folkmoot.transport.backend import caller
 T = TypeVar("T")
 
 ENCLOSING: ContextVar[Sequence[object]] = ContextVar("folkmoot_enclosing", default=())
-"""In a task that runs a call for a thread: the subjects of that thread's open blocks, such as
-claims.
+"""The claims and other objects whose `with` blocks the calling thread is inside. Set in the task
+that runs a blocking API call on that thread's behalf.
 """
 
 _FORWARDERS = frozenset(
@@ -43,10 +43,12 @@ class MultiMap(dict[object, list[T]]):
 
 
 class TaskBlocks(MultiMap[object]):
-    """The subjects of open blocks, such as claims, by the task that entered them."""
+    """For each task, the claims and other objects whose `with` blocks it is inside."""
 
     def enclosing(self) -> Sequence[object]:
-        """Return the subjects of the blocks around the caller, outermost first."""
+        """Return the claims and other objects whose `with` blocks enclose the calling task or
+        thread, outermost first.
+        """
         return ENCLOSING.get() or self.get(caller(), ())
 
 
@@ -62,7 +64,7 @@ class Statements(Generic[T]):
         self._sites: dict[T, object] = {}
 
     def add(self, value: T, frame: FrameType | None) -> None:
-        """Record what the code in `frame` has entered."""
+        """Record that a `with` statement in the stack frame `frame` has entered `value`."""
         self._sites[value] = _site(frame)
 
     def discard(self, value: T) -> None:
@@ -70,7 +72,9 @@ class Statements(Generic[T]):
         self._sites.pop(value, None)
 
     def take_only(self, frame: FrameType | None) -> T | None:
-        """Do what `take` does if only one statement is open and `frame` has entered it."""
+        """A fast path for `take`: if only one `with` statement is open, and the stack frame `frame`
+        entered it, remove and return its value. Otherwise return None.
+        """
         sites = self._sites.copy()
         if len(sites) == 1:
             value, site = sites.popitem()
@@ -80,7 +84,11 @@ class Statements(Generic[T]):
         return None
 
     def take(self, frame: FrameType | None, enclosing: Sequence[T]) -> T | None:
-        """Remove and return what the code in `frame` is leaving, or None if that is ambiguous."""
+        """Remove and return the value of the `with` statement that the stack frame `frame` exits.
+
+        Prefers a statement entered from the same place, then one in `enclosing` (the blocks around
+        the caller), then the only open statement. Returns None if there is no such statement.
+        """
         site, sites = _site(frame), self._sites
         mine = [one for one in enclosing if one in sites]
         found = (

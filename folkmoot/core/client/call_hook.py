@@ -16,11 +16,11 @@ class CallHook:
     """The default hook, which adds nothing. A subclass must log its own errors, not raise them."""
 
     def call(self, function: Callable[..., R], *args: object) -> R:
-        """Call a function of the blocking API, in the current thread."""
+        """Call an application's function that was passed to the blocking API, in this thread."""
         return function(*args)
 
     async def prepare(self) -> None:
-        """Prepare for a call in the event loop."""
+        """Run just before the async API calls an application's function in the event loop."""
 
 
 current = CallHook()

@@ -126,7 +126,11 @@ class Client(SessionDriver[ResourceHandle]):
             self.requests.remove(request)
 
     def leave_all_but(self, resource_ids: Container[int]) -> None:
-        """Note that the next command leaves all other resources, and so ends their events."""
+        """Prepare for a hand-over, which closes all of the session's resources but `resource_ids`.
+
+        The closed resources stop sending events, so their watchers and listeners get a "resync"
+        event.
+        """
         self.core.targets.leave_all_but(resource_ids)
         for resource in self.core.targets.handles():
             if resource.resource_id not in resource_ids:
@@ -164,7 +168,11 @@ class Client(SessionDriver[ResourceHandle]):
 
 
 def _reconcile(target: Target, type_version: int, config: Mapping[str, object]) -> None:
-    """Apply the arguments of a repeated request for a resource, or warn that they are ignored."""
+    """Handle the arguments of a request for a resource that already has a handle.
+
+    They replace the earlier arguments if opening the resource with those failed. Otherwise they are
+    ignored, with a warning if they ask for something different.
+    """
     is_same_version = target.type_version == type_version
     if target.is_refused:
         target.configure(type_version, config)

@@ -60,7 +60,9 @@ class Connection:
         self.limits: LimitsConfig | None = None
         """The limits that were last applied to the link."""
         self.refusal: Unavailable | None = None
-        """Set by a transport that knows that waiting for a server will not help."""
+        """The error of a failed attempt, if the transport knows that waiting for a server will not
+        help. Operations that are waiting for a session then fail with it.
+        """
 
     def attempt(self) -> anyio.CancelScope:
         """Return the attempt's cancel scope. Call this in a task, and enter the scope at once."""
@@ -120,7 +122,7 @@ class Connections:
         self._to_connect: list[tuple[str, Connection]] = []
         self._transport: Transport | None = None
         self._members: Sequence[str] = ()
-        """The member addresses that were last prefetched."""
+        """The servers' addresses that were last passed to `Transport.prefetch`."""
         self.poll_at = 0.0
         """When `feed` should next poll for incomplete frames, even if the inbox is empty."""
 
@@ -179,8 +181,8 @@ class Connections:
     def start(self, tasks: TaskGroup, transport: Transport, config: ClientConfig) -> None:
         """Start the queued attempts. Only the driver's task may call this.
 
-        A link's callback runs outside any task, where anyio cannot detect the event loop under
-        `asyncio.run`.
+        Attempts may be queued from a link's callback, but cannot be started there. The callback
+        runs outside any task, where anyio cannot detect the event loop under `asyncio.run`.
         """
         self._transport = transport
         to_connect, self._to_connect = self._to_connect, []

@@ -59,7 +59,9 @@ NO_DEADLINE = Deadline(None)
 class Retry:
     """The state of one retry loop: `except FolkmootError as error: await retry.after(error)`.
 
-    `is_established` is false for a first registration. `also` adds errors of the primitive itself.
+    Pass `is_established=False` for a request that has never succeeded. If its first attempt is
+    refused or times out, the error is then raised instead of retried. `also` lists further
+    exception types to retry.
     """
 
     __slots__ = ("_also", "_attempt", "_client", "_deadline", "is_established", "refusal")
@@ -76,7 +78,9 @@ class Retry:
         self._deadline = deadline
         self.is_established = is_established
         self.refusal = ""
-        """The text of the error that is being retried, unless that is a lost session."""
+        """The text of the error that is being retried. Empty if there is none, or if it is
+        SessionExpired or OutcomeUnknown.
+        """
         self._also = also
         self._attempt = 0
 
@@ -86,7 +90,9 @@ class Retry:
         return isinstance(error, self._also) or is_retried(error, is_established=is_established)
 
     def delay_after(self, error: BaseException) -> float:
-        """Return the seconds until the next attempt. Raises `error` if there is none."""
+        """Return the seconds until the next attempt. Raises `error` if that kind of error is not
+        retried, or the deadline has passed.
+        """
         delay_s = None
         if self.covers(error):
             jitter = self._client.random.random()

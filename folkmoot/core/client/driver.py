@@ -69,7 +69,9 @@ If the cluster does not respond in time, the session is left to expire.
 """
 _CLOSED = ConnectionState.CLOSED  # a faster lookup
 _TURNS_PER_TIMEOUT = 12
-"""The minimum number of turns per session timeout, so that the driver can detect a stall."""
+"""The driver wakes up about this many times per session timeout even when idle, so that a long gap
+between wake-ups reveals a stalled process or event loop.
+"""
 _TURN_INTERVAL_MIN_S = 0.05
 _NAME_CHARACTERS_MAX = 256
 
@@ -78,7 +80,10 @@ Handle = TypeVar("Handle")
 
 
 class Leaving(Protocol):
-    """A close or hand-over that has begun (`Pause` in `primitives/grants/drain.py`)."""
+    """A close of the client, or a hand-over of its grants to another client, that has begun.
+
+    Implemented by `Pause` in `primitives/grants/drain.py`.
+    """
 
     @property
     def has_ended(self) -> bool:
@@ -88,13 +93,22 @@ class Leaving(Protocol):
         """Return whether the request was already granted when the close or hand-over began."""
 
     def stop_latecomer(self, request: Request) -> None:
-        """Stop a caller that is only now entering the critical section of a covered grant."""
+        """Tell a caller to stop if it enters a grant's critical section only after the close or
+        hand-over began. Applies to grants that were held by then, and not to the caller that began
+        it.
+        """
 
     async def wait_to_report(self) -> None:
-        """Wait until the loss of a grant may be raised to the caller."""
+        """Wait for the close or hand-over to end before a grant's loss is raised, because the error
+        could end the program too early. Returns at once if the caller began it or is holding it up.
+        """
 
     async def wait_to_acquire(self) -> bool:
-        """Wait for the outcome, or return True if the caller may acquire before it is known."""
+        """Wait for the close or hand-over to end, and return False.
+
+        Returns True at once if the caller may acquire meanwhile, as cleanup code may during a
+        close. Raises ClosedError if the caller may not, and waiting would deadlock.
+        """
 
 
 class SessionDriver(ABC, Generic[Handle]):
@@ -119,7 +133,7 @@ class SessionDriver(ABC, Generic[Handle]):
         self.recorder: Recorder | None = None
         """Records the client's history. Set it before the client is entered."""
         self.proofs: SessionProofs | None = None
-        """Set it before the client is entered, to request the process lifetime."""
+        """File locks for `session_lifetime="process"`. Set this before the client is entered."""
         if len(self.config.name) > _NAME_CHARACTERS_MAX:
             report_unapplied("client_name", self.config.name, _NAME_CHARACTERS_MAX)
         self.name = (self.config.name or default_name())[:_NAME_CHARACTERS_MAX]
@@ -134,7 +148,7 @@ class SessionDriver(ABC, Generic[Handle]):
         self.numbers = numbers()
         """Generates the numbers that identify proxies' requests to state machines."""
         self.open_choices: set[int] = set()
-        """The choices of the `wait_any` calls in progress."""
+        """The numbers that identify the `wait_any` calls in progress."""
         self.requests = RequestTable(self.core.pipeline)
         self.requested = MultiMap[Request]()
         """Open claims, by resource and a weak reference to the task or thread that made them."""
@@ -142,7 +156,7 @@ class SessionDriver(ABC, Generic[Handle]):
         """The state of each lease in use, by number and secret."""
         self.guarding = TaskBlocks()
         self.stopped_blocks: set[Request] = set()
-        """Lost grants whose blocks are still running."""
+        """Lost grants whose `with` blocks were told to stop, but are still running."""
         self.default_timeout_s = self.config.operation_timeout_s or None
         self.unreported = UnreportedLosses()
         self.transactions = OpenTransactions()
@@ -153,24 +167,25 @@ class SessionDriver(ABC, Generic[Handle]):
         self._connections = Connections(self._take_turn)
         self._is_turn_scheduled = False
         self.collector: Callable[[Any], None] | None = None
-        """While a transaction is being built, receives the issued commands instead of the
-        session.
-        """
+        """While a transaction is being built, commands go to this function and are not sent."""
         self.waiter_type: type[Waiter[Any]] = Waiter
         """The class of the waiter for a command's result. A collector may replace it."""
         self.scope_type = anyio.CancelScope
-        """Once running, the backend's own class, which does not detect the backend on each call."""
+        """Once the client runs, anyio's class for asyncio or trio, which is faster to create."""
         self.is_ending = False
         """Whether the program is exiting, so threads must start no new job (sync/grant.py)."""
         self.leaving: Leaving | None = None
         self.siblings: WeakSet[SessionDriver[Handle]] = WeakSet()
-        """All clients of the same blocking cluster, which has a second for mutexes on shared://."""
+        """All clients of this blocking cluster. On shared://, mutexes may use a second client."""
         self.has_taken_over = False
-        """Whether its session may have grants from a hand-over that it has not acquired yet."""
+        """Whether this client has taken over another client's grants. Its session may then hold
+        grants that the application has not acquired yet.
+        """
         self._tasks: TaskGroup | None = None
         self._started: dict[Waiter[None], object] = {}
-        """For each task from `start_task`: a waiter for its end, and the object that it runs
-        for.
+        """Maps a waiter for the end of each running `start_task` task to the task's function, or
+        the object that it is bound to. A warning names that object if the task ignores
+        cancellation.
         """
         self._due = NEVER
         self._turned_at = NEVER
@@ -251,8 +266,9 @@ class SessionDriver(ABC, Generic[Handle]):
     async def leave(self, *, hurried: bool = False) -> None:
         """Send the queued commands and close the session, within CLOSE_TIMEOUT_S. Idempotent.
 
-        Guards are notified first, because the cluster gives their grants to other clients before
-        its response arrives. If `hurried` is true, the client does not reconnect just to close.
+        The holders of grants are notified first, because the cluster may give those grants to other
+        clients before its response arrives. If `hurried` is true, the client does not reconnect
+        just to close.
         """
         if self._running and not self._owner.is_fork:
             self.requests.closing()
@@ -315,8 +331,8 @@ class SessionDriver(ABC, Generic[Handle]):
         """
         if self._owner.is_fork:
             self._owner.check_process()
-        # The loop may replace the session at any point. Reading it last proves that the deadline
-        # was that of this session.
+        # The event loop's thread may replace the session at any point. So read the deadline first:
+        # if the session still has this ID afterwards, the deadline belonged to it.
         is_late = self._now() >= self.core.signs.local_deadline
         session = self.core.session
         if session.id != session_id or session.doomed:
@@ -366,12 +382,17 @@ class SessionDriver(ABC, Generic[Handle]):
         return [one for one in found if self.requests.find(one.resource, one.key) is one]
 
     async def decided(self) -> None:
-        """Wait for the outcome of a close or hand-over, unless that waits for the caller."""
+        """Wait until any close or hand-over in progress has ended. Returns at once if the caller
+        began it or is holding it up, because waiting would deadlock.
+        """
         if self.leaving is not None:
             await self.leaving.wait_to_report()
 
     async def stay(self) -> None:
-        """Wait until the caller may acquire. Raises ClosedError after a close or hand-over."""
+        """Delay an acquire while a close or hand-over is in progress, unless the caller is exempt.
+
+        Raises ClosedError if the client ends up closed, or if waiting would deadlock.
+        """
         while self.leaving is not None and not await self.leaving.wait_to_acquire():
             self._check()
 
@@ -457,7 +478,10 @@ class SessionDriver(ABC, Generic[Handle]):
             ended.set_result(None)
 
     async def _report_survivors(self) -> None:
-        """Name the tasks that resist cancellation. No task group or event loop can abandon them."""
+        """Log a warning for each background task that is still running some time after it was
+        cancelled. Closing must still wait for those tasks, because a task group cannot abandon
+        them.
+        """
         with real_time.move_on_after(shelter.CLEANUP_TIMEOUT_S, shield=True):
             for ended in tuple(self._started):
                 await ended.wait()
@@ -510,7 +534,11 @@ class SessionDriver(ABC, Generic[Handle]):
             self._wakeup.set()
 
     def release_scope(self) -> AbstractContextManager[object]:
-        """Return a shield for awaiting a release, which lasts at most about a session timeout."""
+        """Return a scope that shields the wait for a release from cancellation.
+
+        If no server responds, the session's expiry ends the wait. A session with the process
+        lifetime does not expire, so the scope then has the session timeout as its own deadline.
+        """
         if self.core.signs.can_time_out:
             return self.scope_type(shield=True)
         return real_time.move_on_after(self.config.session_timeout_s, shield=True)
@@ -521,7 +549,9 @@ class SessionDriver(ABC, Generic[Handle]):
         return secrets.token_bytes(size_bytes)
 
     def now(self) -> float:
-        """Return the time on the clock of deadlines. Safe from any thread, once it has started."""
+        """Return the time on the monotonic clock that deadlines use. Safe from any thread, once the
+        client has started.
+        """
         return self._now()
 
     @property
@@ -556,8 +586,8 @@ class SessionDriver(ABC, Generic[Handle]):
         logger.error("%s has failed: %r", what, error, exc_info=error)
 
     def _check(self) -> None:
-        # Check the session's state too. It closes a turn before the loop stops, and an operation
-        # issued in between would never complete.
+        # The session can become CLOSED before the driver's loop clears `_running`. An operation
+        # issued in between would never complete, so check both.
         if not self._running or self.core.state is _CLOSED:
             if self._was_entered:
                 raise self.core.closed(f"is closed ({self._why_closed}): nothing was sent")
@@ -581,7 +611,7 @@ class SessionDriver(ABC, Generic[Handle]):
     # The loop
 
     async def _run(self) -> None:
-        """Take turns until the client closes.
+        """Process network events, timers and queued operations until the client closes.
 
         The loop is shielded, because the session must be closed even if the application is
         cancelled.
@@ -617,7 +647,9 @@ class SessionDriver(ABC, Generic[Handle]):
             self._closed.set_result(None)
 
     def _check_holding(self) -> None:
-        """Tell the session whether it holds anything. Polling keeps this out of each acquire."""
+        """Tell the session whether the application holds a grant or relies on another request,
+        which selects the keep-alive rate. This is polled, so that it adds no cost to each acquire.
+        """
         now = self._now()
         if now >= self._holding_check_at and self.core.connector.addresses.keep_alive_s < NEVER:
             self._holding_check_at = now + self._turn_interval_s / 4
@@ -642,10 +674,13 @@ class SessionDriver(ABC, Generic[Handle]):
             )
 
     def _take_for_next_session(self, now: float) -> Sequence[Command]:
-        """If a stall has outlasted the session, take out the commands issued since the last turn.
+        """If this process stalled past the session's local deadline, remove and return the commands
+        issued since the last `_turn`, except releases and other undos.
 
-        They are sent in the next session. None are taken if the application held anything, because
-        the code that issued them may have relied on it.
+        Those commands are sent in the next session instead of failing. None are taken if the
+        application held a grant or relied on another request, because the commands may depend on
+        it. Nor are any taken if the application has already seen the expiry, or the client is
+        closing.
         """
         core = self.core
         if now < core.local_deadline or self._overdue is core.session or not self._running:
@@ -656,10 +691,10 @@ class SessionDriver(ABC, Generic[Handle]):
         return core.pipeline.take_issued_after(self._issued_at_turn)
 
     def _take_turn(self) -> None:
-        """Take a turn from a callback, after a network event or newly issued operations.
+        """Run `_turn` directly from a callback, after a network event or newly issued operations.
 
-        This saves the task switch of waking the loop. An exception is passed to the loop and raised
-        there, so that it is not mistaken for a failure of the link.
+        This saves the task switch of waking `_run`. An exception is passed to `_run` and raised
+        there, so that the transport does not mistake it for a failure of the connection.
         """
         if self._owner.is_fork:
             return

@@ -69,7 +69,9 @@ class StateChanges:
 
     @property
     def _is_asking(self) -> bool:
-        """Whether the current read awaits a server's response. This reader only awaits changes."""
+        """Whether the iterator is waiting for a server's response. Always false, because state
+        changes are produced locally.
+        """
         return False
 
     def __aiter__(self) -> Self:

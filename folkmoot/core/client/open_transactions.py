@@ -18,29 +18,33 @@ from folkmoot.transport.backend import caller
 
 @lazy_attrs.define(eq=False)
 class TransactionBlock:
-    """The block of one transaction. Only the transaction keeps it alive."""
+    """The state of one `with transaction()` block. `OpenTransactions` refers to it weakly, so an
+    abandoned transaction stops counting as open when it is garbage collected.
+    """
 
     has_direct_write: bool = False
 
 
 class OpenTransactions(dict[ref[TransactionBlock], object]):
-    """One client's open blocks, each with the task or thread that entered it."""
+    """One client's open transaction blocks, each with the task or thread that entered it."""
 
     def __init__(self) -> None:
         super().__init__()
         self._reported: set[tuple[str, str]] = set()
 
     def enter(self, block: TransactionBlock) -> None:
-        """Open a block around the caller."""
+        """Record that the calling task or thread has entered a transaction block."""
         self[ref(block, lambda key: self.pop(key, None))] = caller()
 
     def leave(self, block: TransactionBlock) -> None:
-        """Close a block. Idempotent."""
+        """Record that a transaction block has ended. Idempotent."""
         self.pop(ref(block), None)
 
     @contextmanager
     def unwatched(self) -> Iterator[None]:
-        """Enclose writes that the library makes for the caller, and that need no warning."""
+        """Suspend the caller's warnings about direct writes inside a transaction block. Used for
+        writes that the library itself makes.
+        """
         blocks = self._enclosing()
         for block in blocks:
             self.leave(block)
@@ -51,7 +55,9 @@ class OpenTransactions(dict[ref[TransactionBlock], object]):
                 self.enter(block)
 
     def note_write(self, target: Target, operation: object) -> None:
-        """Warn if the caller is inside a block, once for each operation of a primitive."""
+        """Log a warning if the caller makes this direct write inside a transaction block. It is
+        logged once for each pair of resource type and operation.
+        """
         kind, name = target.type_name, target.name
         operation_name = str(getattr(operation, "__name__", operation))
         self._warn(

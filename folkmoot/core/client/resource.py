@@ -114,7 +114,7 @@ class ResourceListener(Protocol):
 
 
 class Guard(Protocol):
-    """A guard of code that depends on a grant."""
+    """A callback that stops code that depends on a lock or other grant, when the session ends."""
 
     def on_lost(self, cause: str, index: int) -> None:
         """Handle the loss of the session and all its grants.
@@ -161,7 +161,9 @@ class Owner(Protocol):
     """What can be passed as `lease=`: a `Lease`."""
 
     def _scope(self, client: SessionDriver[ResourceHandle], fence: Any) -> LeaseScope:
-        """Return the scope that makes a command of `client` act for this lease."""
+        """Return the field to attach to a command of `client`, so that the command acts on behalf
+        of this lease instead of the session.
+        """
 
 
 def checked_lease(lease: Owner) -> Owner:
@@ -291,7 +293,7 @@ class Call(Awaited, Command, Generic[R]):
             self.waiter.set_exception(OutcomeUnknown(text))
 
     def _warn(self) -> None:
-        """Warn once that the resource differs from what was requested."""
+        """Warn once if the resource already exists with other settings than those requested."""
         note, self.note = self.note, None
         if note and self.target.warns_of(note):
             self.target.note = note
@@ -401,9 +403,10 @@ class AdminCall(Awaited, AdminRequest):
 class Undo(Call[Any]):
     """A command that releases or withdraws something that the session owns.
 
-    It keeps its place in session order even under overload, and reaches the resource that earlier
-    requests reached (see `Pipeline._may_be_recreated`). It ends when it is applied or the session
-    ends, which has the same effect. So its answer need not be awaited, and it cannot be withdrawn.
+    The command keeps its place in session order even under overload. It reaches the same resource
+    as the request that it undoes, even if that request recreated the resource (see
+    `Pipeline._may_be_recreated`). Either it is applied, or the session ends, which also releases
+    what the session owns. Its answer therefore need not be awaited, and it cannot be withdrawn.
     """
 
     __slots__ = ()
@@ -531,7 +534,8 @@ class ResourceHandle:
         try:
             return await call.wait(timeout_s)
         except BaseException:
-            # Not in `Call.wait`: callers of `send` may rely on a sent command being applied.
+            # Ask the server to drop the command. `Call.wait` does not do this itself, because
+            # callers of `send` may rely on a sent command being applied.
             self.client.cancel(call)
             raise
 

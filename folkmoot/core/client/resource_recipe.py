@@ -27,7 +27,7 @@ class ResourceRecipe:
         )
 
     def __call__(self, cluster: Any) -> Any:
-        """Return the handle in an async cluster."""
+        """Return the handle for the described resource in `cluster`, an async `Cluster`."""
         handle = cluster.client.resource(self.name, self.type_name, self.type_version, self.config)
         handle.machine = self.machine or handle.machine
         return handle

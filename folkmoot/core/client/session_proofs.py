@@ -1,4 +1,7 @@
-"""The process proofs of one client with `session_lifetime="process"`, one for each session."""
+"""The file locks (*proofs*) that show local servers that a client's process is alive.
+
+A client with `session_lifetime="process"` holds one for each session.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +14,9 @@ from folkmoot.system.process_proof import ProcessProof
 class SessionProofs:
     """Holds the proofs by which servers on this host see that the client's process is alive.
 
-    A session gets the process lifetime if the server finds its proof. The servers keep the grants
-    of an ended session until its proof is released.
+    A proof is a file lock. If the server finds a session's proof, the session lasts as long as the
+    process, instead of timing out. The servers keep the grants of an ended session until its proof
+    is released.
     """
 
     def __init__(self, root: str) -> None:
@@ -22,7 +26,9 @@ class SessionProofs:
         self._ended: list[ProcessProof] = []
 
     def follow(self, session: ClientSession) -> None:
-        """Make the proof for a new session. Call this before the session is requested."""
+        """If `session` is new, take the file lock that proves its process alive. Call this before
+        the session is requested from a server.
+        """
         if session is self._session:
             return
         self._end_current()

@@ -1,7 +1,8 @@
-"""Tracks lost grants from a bare `acquire()` until the application learns of the loss.
+"""Tracks lost grants that were acquired without a `with` block, until the application notices.
 
-No block can be cancelled for a grant from a bare `acquire()`. After a pause, its acquirer would
-continue writing in the next session. So its first unfenced write fails instead.
+When such a grant is lost, there is no block to cancel. If the session expired while the process was
+paused, the code that acquired the grant would continue writing in the next session. To stop it, its
+first write without `fence=` raises SessionExpired.
 """
 
 from __future__ import annotations
@@ -14,7 +15,9 @@ from folkmoot.core.errors import SessionExpired
 from folkmoot.transport.backend import ON_BEHALF_OF, caller
 
 THREAD_REQUEST: ContextVar[object] = ContextVar("folkmoot_request", default=None)
-"""Identifies the request that a thread serves, once it has acquired something (sync/blocks.py)."""
+"""Identifies the unit of work, such as a web request, that a reused thread is serving. Set once the
+thread acquires a grant (see `sync/blocks.py`).
+"""
 
 
 class LostGrant(Protocol):
@@ -28,7 +31,11 @@ class LostGrant(Protocol):
 
 
 def acquirer(who: object) -> ref[Any]:
-    """Return a weak reference to the caller `who`, or to its request if it is a thread."""
+    """Return a weak reference that identifies the acquirer of a grant.
+
+    That is the task or thread `who`, or the thread's current unit of work (THREAD_REQUEST) if it
+    has one.
+    """
     return ref((ON_BEHALF_OF.get() and THREAD_REQUEST.get()) or who)
 
 
@@ -41,7 +48,7 @@ class UnreportedLosses(dict[ref[Any], dict[str, LostGrant]]):
             self.setdefault(ref(alive, lambda key: self.pop(key, None)), {})[grant.title] = grant
 
     def acquired_again(self, acquired_by: ref[Any], title: str) -> None:
-        """Drop a loss, because its acquirer starts over with a new grant."""
+        """Forget the lost grant named `title`, because the same caller has acquired it again."""
         self.get(acquired_by, {}).pop(title, None)
 
     @property

@@ -53,28 +53,42 @@ _AVOID_MAX_S = 300.0
 _STABLE_S = 1.0
 """A connection that has carried the session for this long resets the backoff."""
 _GROWTH = 2.0
-"""The factor by which the maximum delay between rounds grows with each round."""
+"""The factor by which the maximum reconnection delay grows after each failed pass over the
+addresses.
+"""
 _GROWTH_UNREACHABLE = 1.25
-"""Replaces _GROWTH if the attempt did not connect. Such attempts cost the servers nothing, and
-frequent ones find a starting server sooner.
+"""The growth per round of the maximum reconnection delay, if the last attempt did not connect.
+
+It is lower than _GROWTH because such attempts cost the servers nothing, and frequent ones find a
+starting server sooner.
 """
 _STEP_TIMEOUT_S = 0.5
 """The initial timeout for each step of a connection attempt."""
 _STEP_LATENCIES = 2
-"""The step timeout is raised to this multiple of the write latency. A write takes two round trips,
-and every step takes fewer than four.
+"""The timeout for each step of a connection attempt is raised to this multiple of the measured
+write latency, up to `_step_max_s`. That suffices because a write takes two round trips, and every
+step takes fewer than four.
 """
 _WELCOMES_PER_S = 1024
-"""The assumed rate at which a server accepts clients, used to estimate the wait in a large herd.
+"""The assumed rate at which a server accepts clients. It is used to estimate how long a client must
+wait when all clients reconnect at once.
 
 A client that timed out too early would go to the back of the queue, and waste the server's work.
 """
 _QUEUE_SHARE = 0.2
-"""Limits the estimated wait for one step to this share of the session timeout."""
+"""Caps the estimated duration of one step of a connection attempt at this fraction of the session
+timeout, so that time is left to try other servers.
+"""
 _TLS_COST = 4
-"""A TLS client counts as this many plaintext clients in the herd, because of its handshake."""
+"""When estimating the load of all clients reconnecting, a TLS client counts as this many plaintext
+clients, because of its handshake.
+"""
 _TLS_QUEUE_SHARE = 0.4
-"""Replaces _QUEUE_SHARE with TLS, where a second attempt doubles the work that causes the wait."""
+"""With TLS, caps the estimated wait in a server's queue at this fraction of the session timeout.
+
+It is higher than _QUEUE_SHARE because a client that times out repeats its handshake, which adds to
+the load that caused the wait.
+"""
 _DIAL_TURNS = 8
 """Opening a TCP connection takes about this many turns of the client's event loop."""
 _HANDSHAKE_DIALS = 4
@@ -89,32 +103,46 @@ Most elections finish within this time. A fifth of the session timeout is used i
 _SPREAD_S = 1.0
 """Clients spread their moves to a new leader over at least this time."""
 _MOVES_PER_S = 256
-"""The rate at which a large herd moves to a new leader.
+"""The rate at which the clients of a cluster move to a new leader, or open standby connections.
 
-The moves begin only after a session timeout. Any server can serve a connected client, and the new
-leader must first serve the disconnected ones, whose sessions would otherwise expire.
+With more than _SMALL_HERD clients, the moves begin only after a session timeout (at most
+_WAIT_MAX_S). Any server can serve a connected client, and the new leader must first serve the
+disconnected ones, whose sessions would otherwise expire.
 """
 _WAIT_MAX_S = 30.0
 _SMALL_HERD = 256
-"""A herd of up to this size reconnects without delay when its server fails."""
+"""If a cluster has at most this many clients, they reconnect without delay when a server fails. A
+TLS client counts as _TLS_COST clients.
+"""
 _RECONNECTS_PER_S = 4096
-"""The rate at which a larger herd reconnects, so that the servers have time to elect a leader."""
+"""If a cluster has more than _SMALL_HERD clients, they spread their reconnections at about this
+rate after a server fails, so that the servers have time to elect a leader.
+"""
 _RECONNECT_SHARE = 0.2
 """Limits the delay before reconnecting to this share of the session timeout."""
 _RECONNECT_JITTER = 0.25
-"""The random share of the reconnection delay. The rest orders the clients by their deadlines."""
+"""The fraction of the reconnection delay that is random. The rest depends on when the session was
+last renewed, so that the sessions closest to expiry reconnect first.
+"""
 _FAILOVER_S = 3.0
-"""Maximum duration of failover. Afterwards, patience grows to suit a slow network or server."""
+"""How long after losing a working connection the client retries with reduced backoff. Afterwards,
+timeouts and delays grow as usual, in case the network or the servers are only slow.
+"""
 _FAILOVER_GROWTH_MAX = 10.0
-"""Limits the delay between rounds during failover to this multiple of the minimum."""
+"""During a failover, caps the delay between passes over the addresses at this multiple of
+`reconnect_delay_s`. Applies only if there are few clients, and the last attempt got no WELCOME.
+"""
 _POSTPONE_S = 1.25
-"""How long unproven addresses are skipped during failover after one was silent."""
+"""How long a failover skips all unproven addresses after one of them did not respond. An address is
+unproven if it was only advertised by a server, and has never served this client.
+"""
 _STAGGER_SHARE = 0.05
 """Parallel attempts start at least this share of the session timeout apart."""
 _STAGGER_MIN_S = 0.1
 _STAGGER_HERD, _STAGGERED_PER_S = 512, 2048
-"""A herd above this size waits longer before a parallel attempt. A silent server may only have a
-queue of clients, which more attempts would lengthen.
+"""With more than _STAGGER_HERD clients, parallel connection attempts start further apart: one
+second for each _STAGGERED_PER_S additional clients. A silent server may only have a queue of
+clients, which more attempts would lengthen.
 """
 
 
@@ -145,7 +173,9 @@ class Peer:
     unfinished_bytes: int = 0
     """How many bytes of an incomplete frame had arrived at the last poll."""
     trial_until: float = NEVER
-    """When the current step times out, if this is a trial connection."""
+    """When the current step of connecting times out. Used only for a trial connection, which is one
+    that is opened beside the current connection.
+    """
     trial_extra_s: float = 0.0
     """The second half of an address check's step timeout, or 0. It starts when the client notices
     that `trial_until` has passed, so a pause of the client uses up only one half.
@@ -153,7 +183,9 @@ class Peer:
     step_at: float = 0.0
     """When the current step of the attempt began."""
     expected_s: float = 0.0
-    """How long a step may take although the server works, because either side is busy."""
+    """How long a step of this attempt is expected to take with a healthy server, given how busy the
+    client and the server are. It is 0 if there is no estimate.
+    """
     is_accepted: bool = False
     """Whether the server's host has accepted the connection, which may still need a handshake."""
 
@@ -177,12 +209,14 @@ class Addresses:
         self._served: set[str] = set()
         """Addresses at which this client was served."""
         self._fallbacks_left: list[str] = []
-        """The fallback addresses to try before any fallback is repeated."""
+        """The fallback addresses that have not had their turn yet. Fallbacks are addresses that may
+        be unreachable, so each pass over the addresses includes only one.
+        """
         self._last_fallback = ""
         """The fallback address of the previous round."""
         self._round: list[str] = []
         self._rounds = 0
-        """The number of failed rounds since the last stable connection."""
+        """The number of failed passes over the addresses since the last stable connection."""
         self._unanswered = 0
         """How many attempts connected but got no WELCOME since the client was last served.
 
@@ -198,7 +232,9 @@ class Addresses:
             min(_RESPONSE_TIMEOUT_S, config.session_timeout_s / 5) * self._jitter
         )
         self._avoided: dict[int, tuple[float, float]] = {}
-        """For each avoided leader's node ID: when the avoidance ends, and its duration."""
+        """The leaders that the client avoids after failing to connect to them. Maps each node ID to
+        when the avoidance ends, and its duration.
+        """
         self.sessions = 0
         """The approximate number of sessions in the cluster, as last reported by a server."""
         self._keep_alives_per_s = 0
@@ -207,7 +243,7 @@ class Addresses:
         self._leader_at = 0.0
         """The earliest time to move to the leader. It is random, to spread the clients' moves."""
         self._referrer: Peer | None = None
-        """The unresponsive server whose leader is tried next."""
+        """A server that named a leader and then timed out. The next attempt goes to that leader."""
 
     def next(self) -> Peer:
         """Begin an attempt at the next address."""
@@ -245,12 +281,16 @@ class Addresses:
 
     @property
     def _step_max_s(self) -> float:
-        """Limits each estimate, so that the session has time left to try other servers."""
+        """The cap on the estimated duration of one step of a connection attempt. It leaves the
+        session time to try other servers.
+        """
         return _QUEUE_SHARE * self._config.session_timeout_s
 
     @property
     def keep_alive_s(self) -> float:
-        """The interval at which all sessions together would use up the keep-alive budget."""
+        """The keep-alive interval at which all sessions together would reach the rate that the
+        servers allow, or NEVER if the server reported no such rate.
+        """
         return self.sessions / self._keep_alives_per_s if self._keep_alives_per_s > 0 else NEVER
 
     def update_leader(self, peer: Peer, now: float, leader_id: int, leader_address: str) -> None:
@@ -269,12 +309,18 @@ class Addresses:
         return self._named_leader_at(current) if self._config.prefer_leader else NEVER
 
     def refer(self, silent: Peer, now: float) -> None:
-        """A server has not answered in time. Try the leader that it names next, unless avoided."""
+        """Make the next attempt go to the leader named by `silent`, a server that has timed out.
+
+        Does nothing if that server names no other server as leader, or if attempts at that leader
+        are still being delayed.
+        """
         if now >= max(self._named_leader_at(silent), self._postponed_until):
             self._referrer = silent
 
     def _named_leader_at(self, peer: Peer) -> float:
-        """When the leader that a server names may be tried."""
+        """Return the earliest time to try the leader that `peer` names, or NEVER if `peer` is the
+        leader itself or knows no leader's address.
+        """
         if peer.leader_id in (0, peer.node_id) or not peer.leader_address:
             return NEVER
         return max(self._leader_at, self._avoided.get(peer.leader_id, (0.0, 0.0))[0])
@@ -286,17 +332,27 @@ class Addresses:
         return peer
 
     def needs_standby(self, current: Peer) -> bool:
-        """Whether the herd is large and uses TLS, and the servers accept standby connections."""
+        """Whether to keep an idle connection to a second server, ready for a failover.
+
+        True if this client uses TLS, the cluster has many clients and several members, and the
+        current server supports standby connections.
+        """
         is_possible = current.limits.get("standby") and current.limits.get("members")
         return bool(is_possible and self._config.tls.directory and self._herd_size > _SMALL_HERD)
 
     def standby_delay_s(self) -> float:
-        """Draw a delay that outlasts a failover and spreads the clients' TLS handshakes."""
+        """Return a random delay before opening a standby connection.
+
+        The delay lets other clients finish their failover first, and spreads out the TLS
+        handshakes.
+        """
         spread_s = self._rng.uniform(0.0, self._herd_size / _MOVES_PER_S)
         return min(self._config.session_timeout_s, _WAIT_MAX_S) + spread_s
 
     def for_standby(self, current: Peer) -> Peer:
-        """Begin an attempt at an address that may lead to another server."""
+        """Begin an attempt at a standby connection, at a random address other than the current one
+        if there is any.
+        """
         known = [*self.cluster.given, *self.cluster.members]
         others = [address for address in known if address != current.address]
         peer = self._begin(self._rng.choice(others or known))
@@ -313,7 +369,10 @@ class Addresses:
 
     @property
     def _skips_backoff(self) -> bool:
-        """Whether failover suspends the backoff. A large herd keeps it, to protect the servers."""
+        """Whether to retry with reduced backoff, because a working connection was just lost.
+
+        False if the cluster has many clients, whose retries could overload the servers.
+        """
         return self.next_at < self._failover_until and self._herd_size <= _SMALL_HERD
 
     def _is_unproven(self, address: str) -> bool:
@@ -335,12 +394,16 @@ class Addresses:
 
     @property
     def _step_latency_s(self) -> float:
-        """How long a step may take because the network or the disks are slow."""
+        """The time to allow for one step of a connection attempt, given the latest
+        write latency.
+        """
         return min(_STEP_LATENCIES * self.latency_s, self._step_max_s)
 
     @property
     def _herd_size(self) -> int:
-        """The cost of reconnecting all sessions, in plaintext connections."""
+        """The number of clients that may reconnect at once. With TLS, each counts
+        _TLS_COST times.
+        """
         return self.sessions * (_TLS_COST if self._config.tls.directory else 1)
 
     @property
@@ -355,8 +418,9 @@ class Addresses:
     def trial_timeout_s(self, trial: Peer) -> float:
         """Return the step timeout for a trial connection.
 
-        The first cluster checks get the minimum, because the session waits for them. Later checks
-        get the full connect timeout, so that they do not miss a slow server.
+        A trial that only checks an address's cluster ID gets the minimum in the first round of
+        checks, because the session cannot open until that round ends. Later checks get the full
+        connect timeout, so that they do not miss a slow server.
         """
         if not trial.is_check:
             step_timeout_s = self._backed_off_s if trial.node_id else self.step_timeout_s
@@ -500,9 +564,11 @@ class Addresses:
         del self._advertised[:-_ADVERTISED_MAX]
 
     def _new_round(self, last: str, now: float) -> None:
-        """Build a shuffled round in which `last` is tried last. Attempts pop from the end.
+        """Fill `_round` with the addresses for the next pass, shuffled, so that the address `last`
+        is tried last. Attempts pop addresses from the end of the list.
 
-        Given addresses that have only ever failed come after the other given ones.
+        Configured addresses that have failed and never served this client are tried after the other
+        configured ones.
         """
         served = [address for address in self.cluster.members if address in self._served]
         if now < self._postponed_until:

@@ -3,8 +3,8 @@
 Pure: no I/O, no clock, no randomness.
 
 A cancelled command stays in flight and consumes its sequence number. If it is still queued at the
-server, a marker takes its place in the log. Another copy may get there first, so the caller's
-outcome remains unknown.
+server, the server logs a marker in its place. The command, or a copy sent on another connection,
+may reach the log first, so the caller cannot know whether it was applied.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ class Cancellations:
 
     def add(self, command: Command) -> None:
         """Cancel a command in flight. A transaction is cancelled once all its commands are."""
-        # A command with a codec claim is not cancelled: later ones may rely on the codec it
-        # records.
+        # A command with a codec claim may record the resource's codec on the servers. Later
+        # commands may rely on that record, so such a command is not cancelled.
         if command.claim is None:
             self._connections.setdefault(command, 0)
 

@@ -17,7 +17,9 @@ class State(StrEnum):
     REVOKED = auto()
     """The claim's `with` block was told to stop. The cluster still counts the claim as held."""
     KEPT = auto()
-    """Like REVOKED, but reserved for a hand-over, so the end of its block does not release it."""
+    """The claim's `with` block was told to stop for a hand-over to another client. Unlike in
+    REVOKED, the end of the block does not release the claim.
+    """
     RETURNING = auto()
     """A transaction that releases the claim is in flight."""
     RELEASING = auto()
@@ -41,7 +43,7 @@ class Input(StrEnum):
     """The cluster ended the claim by timeout, eviction or deletion."""
     END_SESSION = auto()
     DETACH = auto()
-    """The client forgets a grant that stays with its lease."""
+    """The client stops tracking a leased grant, without sending a release."""
     KEEP = auto()
     KEEP_FAILED = auto()
     RETURN = auto()
@@ -57,9 +59,11 @@ class Effect(StrEnum):
     """What a transition does."""
 
     STOP = auto()
-    """Record the cause, unless there is one, and tell the block to stop."""
+    """Record why the claim is ending, unless a cause is already recorded, and tell the claim's
+    `with` block to stop.
+    """
     CORRECT = auto()
-    """Replace the recorded cause."""
+    """Replace the recorded reason for the claim's end, after a hand-over has failed."""
     RELEASE = auto()
     WITHDRAW = auto()
 
@@ -124,4 +128,4 @@ IGNORED: dict[State, frozenset[Input]] = {
     State.RELEASED: frozenset(Input) - {Input.RETURN_UNKNOWN, Input.KEEP_FAILED},
     State.LOST: frozenset(Input) - {Input.KEEP_FAILED},
 }
-"""Inputs that can arrive late or twice, and change nothing."""
+"""For each state, the inputs that change nothing in it, such as late or duplicate ones."""

@@ -19,9 +19,11 @@ class Encoding(NamedTuple):
     """How the values in a command's arguments were encoded."""
 
     codec: str
-    """Empty for raw bytes, which say nothing about their codec."""
+    """The codec's name. Empty if the values were passed as raw bytes, whose codec is unknown."""
     convert: Callable[[tuple[Any, ...], str], tuple[Any, ...]] | None
-    """Returns the arguments in another codec. None if the codec was explicit."""
+    """A function that re-encodes the arguments for a resource with a given codec. None if the
+    application chose a codec explicitly, and the bytes do not depend on the resource's codec.
+    """
 
 
 class CodecSupport:
@@ -34,21 +36,37 @@ class CodecState:
     """The client's view of a resource's codec, shared by all proxies of the resource's handle."""
 
     followed = DEFAULT_CODEC
-    """The codec of proxies that were not given one."""
+    """The codec used by proxies without an explicit one. It is the codec that the cluster has
+    recorded for the resource if that is built in, and otherwise the default.
+    """
     record = ""
-    """The record as last seen. Empty if there is none."""
+    """The name of the codec that the cluster has recorded for the resource, as last seen. Empty if
+    none is recorded, or none has been seen.
+    """
     unchecked = ""
-    """An explicit codec that encoded a value, to compare with the record after the write."""
+    """The codec of a value being written, if it may differ from the resource's recorded codec.
+    Otherwise empty. After the write, the client compares the two again, and warns if they differ.
+    """
     index = 0
-    """The log index at which the record was last seen."""
+    """The log index as of which the client last learned the resource's recorded codec."""
     hint = ""
-    """The codec that an earlier handle of this name used. Cleared once the record is seen."""
+    """The codec that an earlier handle of this resource used. It serves as a guess, and is cleared
+    once a server reports the recorded codec.
+    """
     declared = ""
-    """The explicit codec of the latest proxy. Opening an empty resource records it."""
+    """The codec most recently passed explicitly to a proxy of this resource. The cluster records it
+    when the resource is opened, if the resource has neither values nor a recorded codec.
+    """
     is_settled = False
-    """Whether writes need no claim: nothing is left to record, and changes arrive as events."""
+    """Whether writes can omit the name of their codec.
+
+    True once the cluster has no codec left to record, and the session has the resource open, so
+    that any change of codec arrives as an event.
+    """
     pending: Encoding | None = None
-    """Set when a value is encoded while `is_settled` is false. The next operation consumes it."""
+    """How the latest value was encoded, if `is_settled` was false then. The next command takes this
+    to tell the servers its codec, and a read discards it.
+    """
     predecessors: tuple[CodecState, ...] = ()
     """The codec states of deleted resources whose readers have moved to this resource."""
 
@@ -67,7 +85,9 @@ class CodecState:
             state.followed = self.followed
 
     def learn(self, record: object, index: int) -> None:
-        """Note the record as of a log index."""
+        """Store the codec name that the cluster had recorded at `index`, unless a newer one is
+        known.
+        """
         if type(record) is not str:
             raise RemoteProtocolError(f"a codec record must be a string, not {record!r:.40}")
         vars(self).update(self.changes_for(record, index))

@@ -20,11 +20,16 @@ from __future__ import annotations
 ROUND_TRIP_S = 0.1
 """The target latency for commands in flight. It is well below the usual timeouts."""
 BASE_LATENCY_FACTOR = 3
-"""The target latency is at least this multiple of the connection's base latency."""
+"""The target latency for commands is at least this multiple of the connection's base latency, which
+is its round-trip time without a backlog.
+"""
 WINDOW_BYTES = 32 << 10
-"""The initial window, and also the minimum while responses take less than SLOW_S."""
+"""The initial congestion window, which limits the bytes of commands in flight. It is also the
+minimum window while responses take less than SLOW_S.
+"""
 SLOW_S = 0.5
-"""Above both this latency and the target, the minimum window shrinks in proportion to the latency.
+"""If a round trip takes longer than both this and the target latency, the minimum congestion window
+shrinks in inverse proportion to the round-trip time.
 
 It shrinks no faster because the cause may be a slow disk, where sending less does not help.
 """
@@ -63,7 +68,11 @@ def window_after(flight_bytes: int, round_trip_s: float, fastest_s: float) -> fl
 
 
 def is_worth_probing(flight_bytes: int, round_trip_s: float, fastest_s: float) -> bool:
-    """Whether latency holds the window back, and a probe would not queue behind own commands."""
+    """Whether to measure the connection's base latency again with a keep-alive probe.
+
+    True if round trips take over half the target latency, which keeps the window from growing
+    quickly, and so few bytes are in flight that this client's commands would not delay the probe.
+    """
     is_slow = 2 * round_trip_s > max(BASE_LATENCY_FACTOR * fastest_s, ROUND_TRIP_S)
     return is_slow and flight_bytes <= WINDOW_BYTES
 

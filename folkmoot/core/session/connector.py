@@ -65,11 +65,15 @@ class Carried(Protocol):
 
     @property
     def at_risk_at(self) -> float:
-        """When the session needs the rest of its timeout to find another server."""
+        """When two thirds of the session timeout will have passed without a renewal. From then on,
+        a slow server gets no extra time to respond.
+        """
 
     @property
     def urgent_until(self) -> float:
-        """Until when finding a server is worth parallel attempts."""
+        """The time until which the client may try several servers in parallel to save
+        its session.
+        """
 
 
 class Connector:
@@ -87,7 +91,9 @@ class Connector:
         self.standby = Standby(addresses)
         self.number = 0
         self.is_waiting = False
-        """Whether WELCOME has arrived, but the session must wait for the cluster checks."""
+        """Whether WELCOME has arrived, but the session cannot open until the client has checked
+        that its other configured addresses belong to the same cluster.
+        """
         self.doubt = Doubt()
         self.outage = Outage()
         self.effects = SessionEffects()
@@ -96,7 +102,9 @@ class Connector:
         self._name = name
         self._token = token
         self._stagger_at = NEVER
-        """When the latest attempt will have been silent long enough to start another."""
+        """When a parallel connection attempt may start, if no attempt makes progress
+        before then.
+        """
 
     @property
     def is_welcomed(self) -> bool:
@@ -106,7 +114,11 @@ class Connector:
     # Network events
 
     def handshaking(self, number: int, now: float) -> None:
-        """An attempt has a TCP connection, and begins its TLS handshake."""
+        """Handle the start of an attempt's TLS handshake.
+
+        Handshakes are too expensive to run in parallel, so this cancels the trial connections that
+        have no TCP connection yet.
+        """
         peer = self._peer(number)
         if peer is None:
             return
@@ -154,7 +166,11 @@ class Connector:
         self._begin(now)
 
     def update_leader(self, now: float, fields: list[Any]) -> None:
-        """Handle a LEADER frame. If the current server has no leader, test it at once."""
+        """Handle a LEADER frame, in which the current server reports its leader.
+
+        If the server has none, check at once whether it still reaches a quorum, unless the session
+        is still waiting for the address checks.
+        """
         assert self.current is not None, "LEADER without a connection"
         self.addresses.update_leader(self.current, now, *fields)
         self.doubt.leader_changed(now)
@@ -333,7 +349,7 @@ class Connector:
 
     @property
     def _parallel_at(self) -> float:
-        """When to start an attempt beside those in flight."""
+        """When to start a connection attempt in parallel with those in progress, or NEVER."""
         is_dialing = self.current is not None and not self.current.is_connected
         is_searching = bool(self.trials) if self.doubt.is_unresponsive else is_dialing
         if is_searching and self._stagger_at < self._session.urgent_until:
@@ -354,7 +370,9 @@ class Connector:
 
     @property
     def _standby_at(self) -> float:
-        """When to open a standby. Every other attempt has priority."""
+        """When to open a standby connection. It is NEVER while a trial connection is in progress,
+        or the session has no responsive server.
+        """
         is_served = self.current is not None and self.current.ready_at is not None
         is_free = not self.trials and not self.doubt.is_unresponsive
         return self.standby.due_at if is_served and is_free else NEVER
@@ -394,7 +412,9 @@ class Connector:
         self.effects.connect.append((peer.number, peer.address))
 
     def _finish_checks(self, now: float) -> None:
-        """Finish a round of cluster checks, and open the session if it was waiting for them."""
+        """Finish a round of checking the addresses' cluster IDs, and open the session if it was
+        waiting for that.
+        """
         self.addresses.cluster.end_round(now)
         if self.is_waiting:
             self._begin(now)
@@ -414,7 +434,11 @@ class Connector:
             self._restart_detector(now)
 
     def _on_trial_timeout(self, trial: Peer, now: float) -> None:
-        """Handle a trial's timeout: start its second half if it has one, or drop the trial."""
+        """Drop a trial connection that has timed out.
+
+        The timeout of a cluster ID check runs in two halves. If only the first has passed, start
+        the second instead.
+        """
         if trial.trial_extra_s:
             trial.trial_until, trial.trial_extra_s = now + trial.trial_extra_s, 0.0
             return
@@ -432,13 +456,19 @@ class Connector:
         self.doubt.record_progress(now, is_pending=True)
 
     def _on_overdue(self, now: float) -> None:
-        """Handle an overdue response: first send a test read, and later look for another server."""
+        """Handle an overdue response from the current server.
+
+        The first time, test whether the server reaches a quorum. If that test also goes unanswered,
+        suspend the session and look for another server. A server that has a leader and has recently
+        been slow may get more time first.
+        """
         current = self.current
         assert current is not None, "doubts without a connection"
         if current.leader_id and self.doubt.extend(now, self._session.at_risk_at):
             return
         if self.doubt.ask(now):
-            # Until then, the pending session request serves as the test.
+            # If the connection does not carry the session yet, its pending step, such as the
+            # session request, serves as the test.
             if current.ready_at is not None:
                 self.effects.send.append((self.number, _TEST_READ_FRAME))
             return
@@ -483,7 +513,9 @@ class Connector:
         self._begin(now)
 
     def _begin(self, now: float) -> None:
-        """Open or resume the session, unless it must wait for the cluster checks."""
+        """Open or resume the session, unless the client must first check that its other configured
+        addresses belong to the same cluster.
+        """
         cluster = self.addresses.cluster
         self.is_waiting = bool(cluster.seen_id and not cluster.is_checked and cluster.to_check)
         if self.is_waiting:

@@ -64,7 +64,9 @@ class ClientSession:
 
     secret: bytes
     requested_at: float | None = None
-    """When OPEN_SESSION was first sent. A retry may find the session open since then."""
+    """When OPEN_SESSION was first sent. The session timeout is counted from this time, because the
+    first request may have opened the session even if only a retry was answered.
+    """
     id: int = 0
     announced: bool = False
     doomed: bool = False

@@ -31,7 +31,7 @@ from folkmoot.core.session.resources import Target, Targets
 from folkmoot.transport.codec import unpack
 
 DELETED = "deleted"
-"""The directory's last event about a resource; it has no payload."""
+"""The kind of the final event of a resource that was deleted. It has no payload."""
 BROKEN = "broken"
 """The last event about a resource whose machine has failed; the payload says how."""
 LAST_EVENTS = ServerKinds({DELETED, BROKEN})
@@ -58,7 +58,7 @@ class EventChain:
         self._targets = targets
 
     def session_ended(self) -> None:
-        """Reset the chain for the next session."""
+        """Forget the index of the last event batch, so that the next session starts afresh."""
         self.last = 0
 
     def receive(self, batches: list[object], new: list[Event]) -> tuple[int, int]:

@@ -34,18 +34,26 @@ from folkmoot.core.protocol.unacknowledged_bytes import ANSWER_BYTES, RESULTS_BY
 from folkmoot.core.session.addresses import NEVER
 
 IDLE_KEEP_ALIVES, HOLDER_KEEP_ALIVES = 3, 10
-"""Keep-alives per session timeout."""
+"""Keep-alives per session timeout: for a session that holds nothing, and at most for one that holds
+a lock or another grant.
+"""
 HOLDER_INTERVAL_MIN_S = 0.2
-"""More frequent keep-alives would gain little, as they wait for the leader's next heartbeat."""
+"""The floor for the shortened keep-alive interval of a session that holds a grant. More frequent
+keep-alives would gain little, because they wait for the leader's next Raft heartbeat.
+"""
 OUTAGE_WARNING_S = 1.75
 """The first warning is logged when an outage has lasted this long."""
 OUTAGE_AGAIN_S = 10.0
 OUTAGE_AGAIN_MAX_S = 600.0
 """The interval between outage warnings starts at OUTAGE_AGAIN_S, and doubles up to this limit."""
 SLOW_LIMITS = 10
-"""After a late answer, the cluster counts as slow for this many times the limit of `Doubt`."""
+"""After a late response, the cluster counts as slow for this multiple of the response timeout
+(`Doubt.limit_s`). During that time, a silent server gets longer to respond.
+"""
 SLOW_MARGIN = 2
-"""A slow server may be silent for this many times its longest recent silence."""
+"""A server that has recently responded late may be silent for up to this multiple of its longest
+recent silence before it counts as unresponsive.
+"""
 
 
 class SignsOfLife:
@@ -68,7 +76,9 @@ class SignsOfLife:
         self._planned_at = NEVER
         """When the next keep-alive is due by the regular schedule."""
         self._least_interval_s = NEVER
-        """The shortest interval that this session needs and the servers allow."""
+        """The shortest keep-alive interval that the servers allow, if the session holds a grant.
+        NEVER selects the slower rate of an idle session.
+        """
         self._interval_s = 0.0
         self._drift_margin = drift_margin
         self._number = 0
@@ -120,8 +130,9 @@ class SignsOfLife:
     def resume(self, timeout_s: float, now: float, *, is_heartbeat: bool) -> None:
         """Schedule a keep-alive on a new connection, because the last ones may have been lost.
 
-        It is due at once, unless `is_heartbeat` says that the resume counted as a heartbeat.
-        The server does not retry that one, so a keep-alive follows if it is not acknowledged soon.
+        The keep-alive is due at once, unless `is_heartbeat` says that the server renews the session
+        on RESUME_SESSION. The server does not retry that renewal, so a keep-alive still follows if
+        the renewal is not acknowledged within a tenth of the timeout.
         """
         self.timeout_s, self._interval_s = timeout_s, self._interval_for(timeout_s)
         self.due_at = self._planned_at = now + timeout_s / 10 if is_heartbeat else now
@@ -169,7 +180,11 @@ class SignsOfLife:
         return self._number
 
     def kept(self, number: int) -> float | None:
-        """Record that a keep-alive and all before it were acknowledged. Return when it was sent."""
+        """Record that keep-alive `number` and all earlier ones were acknowledged.
+
+        Returns when the newest of them was sent, or None if none was pending. The special number
+        RESUMED acknowledges the RESUME_SESSION request instead.
+        """
         sent_at = None
         while self._keep_alives and self._keep_alives[0][0] <= number:
             sent_at = self._keep_alives.popleft()[1]
@@ -228,8 +243,8 @@ class Doubt:
     therefore has time to process waiting responses before it blames the server.
 
     In a cluster that has recently answered late, silence more likely means a queue than a failure,
-    and moving only adds work. The second half then grows with the silences that ended in an answer,
-    as far as the session can afford.
+    and moving to another server only adds work. The second half is then extended according to the
+    longest recent silence, but not past the time at which the session is at risk of expiring.
     """
 
     def __init__(self) -> None:
@@ -237,7 +252,9 @@ class Doubt:
         self.is_unresponsive = False
         """Whether the server has failed to answer the test read in time."""
         self.due_at = NEVER
-        """When to call `ask`."""
+        """When the server's silence next calls for action: `ask` then requests a test read, or
+        marks the server as unresponsive.
+        """
         self._since: float | None = None
         self.is_test_sent = False
         self._silent_since = 0.0
@@ -290,7 +307,9 @@ class Doubt:
         self._forget_late_answers(now)
 
     def leader_changed(self, now: float) -> None:
-        """Leave an election out of the current silence, because it does not show a slow server."""
+        """Measure the server's current silence from now, because the leader has changed. Time spent
+        waiting for an election does not show that the server is slow.
+        """
         self._silent_since = now
 
     def _forget_late_answers(self, now: float) -> None:
@@ -298,7 +317,9 @@ class Doubt:
             self._late_answers.popleft()
 
     def extend(self, now: float, until: float) -> bool:
-        """Give a slow server more time for the test read. Return whether it got any."""
+        """Extend the wait for the test read's response, at most to `until`, if there were late
+        responses recently. Return whether the wait was extended.
+        """
         self._forget_late_answers(now)
         if not self.is_test_sent or not self._late_answers:
             return False
@@ -314,7 +335,8 @@ class Doubt:
             self._begin(now - self.limit_s / 2)
 
     def ask(self, now: float) -> bool:
-        """Advance when half of the limit has passed, and return whether to send a test read.
+        """Handle a silence of half of `limit_s`. Return whether to send a test read, which checks
+        that the server reaches a quorum.
 
         If the test read was already sent, mark the server as unresponsive instead.
         """

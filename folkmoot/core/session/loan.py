@@ -2,10 +2,10 @@
 
 Pure: no I/O, no clock, no randomness. Driven by `sync/direct/`, which explains the design.
 
-The borrower changes nothing in the session. It computes frames and answers from an immutable
-`Progress`, so it can be interrupted anywhere. The event loop ends the loan by entering the last
-progress into the session. An operation that is still unanswered then becomes an ordinary one, and
-retries, errors and timeouts are handled as for any other.
+The borrowing thread computes frames and answers from an immutable `Progress`, and changes shared
+state only in atomic steps, so it can be interrupted anywhere. The event loop ends the loan by
+updating the session's counters from the last `Progress`. An operation that is still unanswered then
+becomes an ordinary one, and retries, errors and timeouts are handled as for any other.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from folkmoot.core.types import ConnectionState, Consistency
 from folkmoot.transport.frame import FRAME_HEADER
 
 OPERATION_BYTES_MAX = 32 << 10
-"""A larger operation is sent by the event loop."""
+"""The largest operation that a thread sends directly. Larger ones go through the event loop."""
 CLOSES_MAX = 8
 """The most dropped resources that are closed in one frame. Later frames close the rest."""
 _FRAME_OVERHEAD_BYTES = 64 + 24 * CLOSES_MAX
@@ -41,18 +41,26 @@ _SIZE_BYTES = 4
 _SEQUENTIAL = Consistency.SEQUENTIAL
 
 Progress = tuple[int, int, int, int, int, int]
-"""The numbers of answered commands and reads, the highest index seen, the bytes of command results,
-the number of closes among the commands, and the number of dropped targets that were considered.
+"""What a thread has done since it borrowed the session.
+
+The fields are: commands answered, reads answered, the highest log index seen, the bytes of command
+results, how many of the commands were `Close` commands, and how many entries of `Targets.dropped`
+were examined.
 """
 Change = Callable[[], object]
-"""A C function that changes the session as part of a commit. It must not return False."""
+"""An update to the session's state, run when a borrowing thread records a reply.
+
+It must be implemented in C, so that no signal handler can interrupt it, and must not return False.
+"""
 
 DIRECT_CALL: ContextVar[Any] = ContextVar("folkmoot_direct_call", default=None)
 """The `DirectCall` (`sync/direct/calls.py`) that runs a proxy's method in the calling thread."""
 
 
 class NeedsLoop(BaseException):
-    """A direct call has sent nothing, and must start again in the event loop."""
+    """A call cannot be sent directly from the calling thread. Nothing was sent, and the call must
+    start again in the event loop.
+    """
 
 
 def is_idle(core: SessionClient) -> bool:
@@ -84,7 +92,9 @@ class SessionLoan:
         self.closes_max = min(CLOSES_MAX, pipeline.window - 1, pipeline.frame_operations - 1)
 
     def end(self, progress: Progress) -> None:
-        """Enter the answered operations into the session. Called in the event loop."""
+        """End the loan: update the session's counters for the operations that the borrowing thread
+        completed. Called in the event loop.
+        """
         core, (commands, reads, seen_index, size_bytes, closes, _) = self.core, progress
         core.traffic.saw(seen_index)
         core.reads.skip(reads)
@@ -103,7 +113,7 @@ class SessionLoan:
 
 
 class LentRequest:
-    """One frame that a borrower sends, and what its reply means.
+    """One request frame sent by a thread that has borrowed the session, and its decoded reply.
 
     Only `adopt` changes the session. After a successful `accept`, the borrower must commit
     `progress` and `changes` before it uses `value`.
@@ -120,12 +130,18 @@ class LentRequest:
         raise NotImplementedError
 
     def adopt(self, operation: Any, sent_at: float) -> None:
-        """Record the frame as sent by `operation`. Called in the event loop, after `end`."""
+        """Hand the unanswered request over to the session, which tracks it as `operation`.
+
+        Called in the event loop, after `SessionLoan.end`.
+        """
         raise NotImplementedError
 
 
 class LentCommand(LentRequest):
-    """A command, followed by the closes that the event loop would send with it."""
+    """A command sent by a thread that has borrowed the session.
+
+    Its frame also carries `Close` commands for resources whose handles were garbage collected.
+    """
 
     closed: Sequence[Target] = ()
     note: str | None = None
@@ -158,7 +174,9 @@ class LentCommand(LentRequest):
         return found
 
     def accept(self, data: bytes) -> bool:
-        """Return whether the command succeeded, and each close left nothing open."""
+        """Decode the reply. Return whether the command succeeded, every `Close` in its frame closed
+        its resource, and the result can be recorded without the event loop.
+        """
         closed, closes = self.closed, len(self.closed)
         fields = _only_success(data, RESULTS, self.sequence, 1 + closes)
         if fields is None or (closes and any(fields[2][1:])):
@@ -210,7 +228,9 @@ class LentCommand(LentRequest):
         return True
 
     def adopt(self, operation: Command, sent_at: float) -> None:
-        """Record the frame as sent, with `operation` as its command."""
+        """Make the session track this frame's commands as in flight, with `operation` as
+        the first.
+        """
         core = self._loan.core
         closes = [Close(core.targets, target) for target in self.closed]
         for target in self.closed:
@@ -237,7 +257,8 @@ class LentRead(LentRequest):
         self._loan, self._before, self._target = loan, progress, target
         self._asks_codec = not target.known and target.takes_claims
         operation = target.head(fenced=False) + body
-        # The size in bytes is an upper bound on the number of lists, dicts and pairs.
+        # PARTS_MIN limits the number of lists, dicts and dict entries. Each takes at least one
+        # byte, so checking the body's length avoids counting them.
         if len(operation) > loan.bytes_max or len(body) > PARTS_MIN:
             raise NeedsLoop
         after = 0
@@ -265,10 +286,11 @@ class LentRead(LentRequest):
         return True
 
     def adopt(self, operation: Query, sent_at: float) -> None:
-        """Record the frame as sent, with `operation` as its read."""
+        """Make the session track this frame's read as in flight, as `operation`."""
         core = self._loan.core
         reads = core.reads
-        # A finalizer in the loop's thread may have queued something, which must go second.
+        # A finalizer in the loop's thread may have queued other operations. Set them aside, so that
+        # this read gets the request ID with which it was already sent.
         queued, reads.queued = reads.queued, {}
         outbox, core.pipeline.outbox = core.pipeline.outbox, {}
         core.read(operation)
@@ -279,7 +301,9 @@ class LentRead(LentRequest):
 
 
 def _learning_codec(target: Target, record: object, index: int) -> Change | None:
-    """Return the change of `CodecState.learn`, or None if it needs the event loop."""
+    """Return a function with the effect of `CodecState.learn(record, index)`, or None if the event
+    loop must handle this record.
+    """
     codec = target.codec
     if type(record) is not str or codec.predecessors:
         return None
@@ -287,7 +311,9 @@ def _learning_codec(target: Target, record: object, index: int) -> Change | None
 
 
 def _only_success(data: bytes, frame_type: int, number: int, count: int) -> list[Any] | None:
-    """Return the fields if `data` is one whole frame with `count` values, for that number."""
+    """Return the decoded fields if `data` is exactly one frame of `frame_type`, with `count` values
+    and no errors, for the sequence number or request ID `number`. Otherwise return None.
+    """
     if len(data) < FRAME_HEADER.size:
         return None
     size_bytes, found_type, _ = FRAME_HEADER.unpack_from(data)

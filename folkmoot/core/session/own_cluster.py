@@ -38,7 +38,9 @@ class OwnCluster:
         self.members: Sequence[str] = ()
         """The members' addresses, as last advertised."""
         self.is_checked = False
-        """Whether the first round of checks is over, or none was needed."""
+        """Whether the first round of asking the configured addresses for their cluster IDs is over,
+        or none was needed.
+        """
         self.next_round = Reminder(-math.inf)
         self._ours: set[str] = set()
         """Given addresses at which this cluster has answered."""
@@ -50,7 +52,7 @@ class OwnCluster:
         """The given address at which a check found another cluster, if any."""
         self._expected_name = expected_name
         self._wrong_name = ""
-        """The error message for the last server that reported another name."""
+        """The error message for the last server that reported an unexpected cluster name."""
         self._rollback = ""
         """The error message, once the cluster has lost something that it had acknowledged."""
 
@@ -126,9 +128,10 @@ class OwnCluster:
                 self._mismatched_address = address
 
     def rolled_back(self, address: str, evidence: str) -> None:
-        """The cluster has an older history than the client has seen, so the client must end.
+        """Record a fatal error: the cluster has lost state that this client has already seen.
 
-        Its revisions and fencing tokens will be issued again, with other meanings.
+        The client must close, because the cluster will reuse revisions and fencing tokens that the
+        application may still have.
         """
         self._rollback = (
             f"the cluster at {address} was rolled back, as by restoring an older copy of its data "
@@ -137,7 +140,10 @@ class OwnCluster:
 
     @property
     def to_check(self) -> list[str]:
-        """The addresses that are still to be checked in this round."""
+        """The configured addresses to ask for their cluster ID in this round of checks. Excludes
+        those that are confirmed, are advertised by the cluster, or have already failed in this
+        round.
+        """
         done = self._ours.union(self.members, self._silent)
         return [address for address in self.given if address not in done]
 

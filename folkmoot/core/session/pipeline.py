@@ -62,7 +62,9 @@ from folkmoot.core.session.resources import Target
 _body = attrgetter("body")
 
 Scope = tuple[int, int] | LeaseScope
-"""The fourth field of an operation: a fence, or the lease that it acts for."""
+"""An operation's optional fourth field: a fence, as the (resource ID, token) of a grant that must
+still be held, or the lease on whose behalf the operation acts.
+"""
 
 
 class SentOperation:
@@ -182,7 +184,9 @@ class Command(SentOperation):
         self.together: Sequence[Command] = ()
         """All commands of this command's transaction, in order, or empty. They share one frame."""
         self.head_bytes = 0
-        """The length of the head at the start of `body`, or 0 until the frame is built."""
+        """The length of the encoded resource reference (the head) at the start of `body`, or 0
+        until the frame is built.
+        """
         self.number = 0
         self.sequence = 0
         self.session_id = 0
@@ -191,17 +195,24 @@ class Command(SentOperation):
     def claim_codec(
         self, encoding: Encoding, name: str, args: tuple[object, ...], fence: Scope | None
     ) -> None:
-        """Attach a claim, and keep what is needed to encode the command again."""
+        """Attach the name of the codec that encoded the command's values, for the servers to check.
+
+        If the values can be converted, also keep the arguments for re-encoding, and convert them
+        now to the codec that the resource most likely uses.
+        """
         self.claim = CodecClaim(encoding.codec, follows=encoding.convert is not None)
         if encoding.convert is not None:
             self._original = encoding.convert, name, args, fence
             if (likely := self.target.codec.likely) != encoding.codec:
-                # The guess may be outdated, so let the servers decide.
+                # If the conversion fails, send the values as they are. The guessed codec may be
+                # outdated, and the servers will check.
                 with suppress(FolkmootError):
                     self.encode_as(likely)
 
     def encode_as(self, codec: str) -> None:
-        """Re-encode an unsent command that has no explicit codec. Its position is unchanged."""
+        """Re-encode the values of an unsent command for `codec`. The command keeps its place in the
+        outbox. Only for commands whose `Encoding` had a `convert` function.
+        """
         convert, name, args, fence = self._original
         SentOperation.__init__(self, self.target, name, convert(args, codec), fence)
         self.claim = CodecClaim(codec, follows=True)
@@ -265,7 +276,9 @@ class Pipeline:
         """Whether this client has ever issued a transaction."""
         self._repeated = 0
         self._frames: deque[tuple[int, float, int]] = deque()
-        """Unanswered frames, as (first sequence number, time first sent, load at that time)."""
+        """Unanswered frames, as (first sequence number, time first sent, bytes of the congestion
+        window in use just after sending).
+        """
         self.pace_bytes: float = WINDOW_BYTES
         """The congestion window. It limits the load: bytes in flight, plus COMMAND_BYTES for each
         command.
@@ -287,7 +300,7 @@ class Pipeline:
 
     @property
     def sent(self) -> int:
-        """Every command with a number up to this has left the outbox."""
+        """The highest `Command.number` up to which all commands have been sent or withdrawn."""
         return next(iter(self.outbox)) - 1 if self.outbox else self.issued
 
     @property
@@ -345,7 +358,9 @@ class Pipeline:
         return frames
 
     def adopt(self, commands: list[Command], session_id: int, sent_at: float) -> None:
-        """Record commands that a borrower of the session has sent in one frame."""
+        """Track commands as in flight that a thread has already sent directly, in one frame, while
+        it had borrowed the session (see `loan.py`).
+        """
         for command in commands:
             command.number = self.issued = self.issued + 1
             command.add_head()
@@ -366,7 +381,11 @@ class Pipeline:
         return first
 
     def _take_lone(self) -> list[Command] | None:
-        """Shortcut for `_gather`: an idle session's only command, if it is sent by resource ID."""
+        """A fast path for `_gather`: take the only queued command, if nothing is in flight.
+
+        Returns None if that does not apply, if the command must carry its resource's name or a
+        codec, or if the client has ever issued a transaction.
+        """
         if self.in_flight or len(self.outbox) != 1 or self._has_transactions:
             return None
         (command,) = self.outbox.values()
@@ -379,7 +398,9 @@ class Pipeline:
         return [command]
 
     def _gather(self) -> list[Command]:
-        """Remove one frame's worth of commands from the outbox, and prepend their heads."""
+        """Remove as many commands from the outbox as fit into one frame and the send windows, and
+        prepend each one's resource reference to its body.
+        """
         free_slots = self.window - (self.last_sequence - self.low_water)
         bytes_left = self.window_bytes - self.flight_bytes
         pace_left = self.pace_bytes - self.flight_bytes - COMMAND_BYTES * len(self.in_flight)
@@ -415,18 +436,24 @@ class Pipeline:
         return taken
 
     def _may_be_recreated(self, target: Target) -> bool:
-        """Whether a request by name is unanswered. An undo must then follow it by name:
+        """Whether a command that addresses `target` by name, and so may recreate it, is unanswered.
+
+        A release or other undo must then use the name too, because of this race:
 
         1. requests A and B are sent by name; the answer to A reports id 5
         2. the resource is deleted before B, which creates it again with id 9
         3. B is cancelled: an undo sent to id 5 would leave it behind
 
-        Otherwise the id is that of the latest resource that any request reached.
+        If no such command is unanswered, `target.id` identifies the latest resource that any
+        request reached, so the undo can use it.
         """
         return bool(self.in_flight) and self.in_flight[0].number <= target.named_by
 
     def take_issued_after(self, number: int) -> list[Command]:
-        """Take the newer commands out of the outbox, except undos. `take_back` restores them."""
+        """Remove and return the unsent commands that were issued after command `number`.
+
+        Commands with `keeps_place`, such as releases, stay. `take_back` requeues the others.
+        """
         found = [one for one in self.outbox.values() if one.number > number and not one.keeps_place]
         for command in found:
             del self.outbox[command.number]
@@ -460,7 +487,11 @@ class Pipeline:
         del taken[begin:]
 
     def renew_codec_claims(self) -> None:
-        """Mark the claims of unanswered commands as repeated, or drop them for an older server."""
+        """Rebuild the resource references of unanswered by-name commands for a new connection.
+
+        Their codec claims are marked as repeated, so that the server does not refuse a command that
+        may already be in the log. The claims are omitted if the server does not support them.
+        """
         for command in self.in_flight:
             if command.by_name:
                 claim, resource_id = (
@@ -485,7 +516,9 @@ class Pipeline:
         self._next_probe_at = -math.inf if takes_probes else math.inf
 
     def probed(self, latency_s: float) -> None:
-        """Record that a write takes this long without a backlog."""
+        """Raise the connection's base latency to at least `latency_s`, which a probe measured while
+        the server had no backlog.
+        """
         self._fastest_s = max(self._fastest_s, latency_s)
 
     def left(self) -> None:
@@ -597,7 +630,7 @@ class Pipeline:
             self.is_probe_due, self._next_probe_at = True, now + PROBE_INTERVAL_S
 
     def frame_end(self, first: int) -> int:
-        """The last sequence of the frame that began with `first`."""
+        """Return the last sequence number of the frame whose first sequence number is `first`."""
         later = (begin for begin, *_ in self._frames if begin > first)
         return next(later, self.last_sequence + 1) - 1
 
@@ -623,7 +656,8 @@ class Pipeline:
             # 2. The server has no capacity for the frame, so it refuses everything from 5 on.
             # 3. The server now expects 5, but the client would send 8. Reconnecting resolves this.
             return [], True
-        # Frees nothing if these commands were already taken back.
+        # Keep the commands before `first`, and those sent on an earlier connection. If an earlier
+        # refusal already removed the rest, the loop frees nothing.
         keep = max(first - 1, self._repeated)
         freed = []
         while self.last_sequence > keep:

@@ -108,7 +108,9 @@ class Reads:
         return self._request_id
 
     def skip(self, count: int) -> None:
-        """Count reads that were sent and answered during a loan, each in its own frame."""
+        """Advance the counters past `count` reads that a thread completed while it had borrowed the
+        session (see `loan.py`). Each used one request ID.
+        """
         self.issued += count
         self._request_id += count
 
@@ -231,7 +233,9 @@ class Reads:
         return [query for request_id in list(self.in_flight) for query in self._end(request_id)]
 
     def requeue_after(self, command_number: int) -> None:
-        """Requeue the frames whose reads must follow a command that is returning to the outbox."""
+        """Requeue the reads of each frame in flight that has a sequential read issued after command
+        `command_number`. That command will be sent again, and such a read must see its effect.
+        """
         for request_id, frame in list(self.in_flight.items()):
             if any(query.after >= command_number for query in frame.queries):
                 self.queued |= {query.number: query for query in self._end(request_id)}
@@ -293,7 +297,9 @@ class AdminRequests:
         return frames
 
     def answer(self, request_id: int, code: str | None, result: object) -> AdminRequest | None:
-        """Match one ADMIN_RESULT."""
+        """Complete and return the request that an ADMIN_RESULT frame answers, or return None if
+        that request is no longer in flight.
+        """
         request = self.in_flight.pop(request_id, None)
         if request is not None:
             request.answered = True

@@ -8,8 +8,9 @@ happens to a request when its life is cut short:
     the session expires                 it ends, or is interrupted if it `reopens`
     the client closes                   it ends
 
-A deletion needs the undo because a command that was sent by name may have created the resource
-again. Primitives subclass `Request` to decode events and wake their callers.
+To *undo* a request is to send the command that removes it from the servers. That is needed even
+after a deletion, because a command that was sent by name may have created the resource again.
+Primitives subclass `Request` to decode events and wake their callers.
 """
 
 from __future__ import annotations
@@ -56,10 +57,13 @@ class Ending:
 
 
 class Request:
-    """A row of the table. The `on_` methods run in the client's loop and must not block or raise.
+    """Something that a session registers on the servers, such as a lock claim or a subscription.
 
-    A row with an integer key receives the events whose payload starts with that number. Rows with
-    equal keys share one registration on the servers, which the last of them undoes.
+    The `on_` methods run in the client's loop and must not block or raise.
+
+    A request with an integer key receives the events whose payload starts with that number.
+    Requests with the same resource and key share one registration on the servers, which is removed
+    when the last of them is cancelled.
     """
 
     reopens: ClassVar[bool] = False
@@ -96,10 +100,12 @@ class Request:
         """Handle the end of the request, after the table has removed it."""
 
     def on_interrupted(self) -> None:
-        """Handle the loss of its session, if it `reopens`."""
+        """Handle the expiry of the session. Called instead of `on_end` if `reopens` is true."""
 
     def on_new_session(self) -> None:
-        """Handle the start of the session that follows an interruption."""
+        """Handle the start of a new session, after `on_interrupted` reported the loss of the old
+        one.
+        """
 
     def on_closing(self) -> None:
         """Handle the start of an orderly close. Commands can still be sent."""
@@ -114,7 +120,9 @@ class RequestTable:
         self._receivers: dict[object, dict[Request, None]] = {}
         self._interrupted: dict[Request, None] = {}
         self.on_add: Callable[[Request], None] | None = None
-        """Called with each added request. Set if several users share the client."""
+        """Called with each added request. Set if several copies of a blocking cluster share this
+        client, to record which copy made the request (see `sync/workers/sharing.py`).
+        """
 
     def all(self) -> list[Request]:
         """Return all requests. Safe from any thread."""
@@ -146,12 +154,16 @@ class RequestTable:
             self._receivers.setdefault(request.resource, {})[request] = None
 
     def resent(self, request: Request, call: Command) -> None:
-        """Record another command that registers a request."""
+        """Make `call` the latest command that registers the request on the servers, and remember
+        whether an earlier command may already have done so.
+        """
         request.needs_undo = self._may_exist(request)
         request.call = call
 
     def rekey(self, request: Request, key: object) -> None:
-        """Change the key of a request, once the cluster has assigned its name."""
+        """Change the key of an open request, as when the cluster has assigned a group member's
+        name.
+        """
         if request.is_open and key != request.key:
             is_interrupted = request in self._interrupted
             self.remove(request)
@@ -179,7 +191,10 @@ class RequestTable:
         self._interrupted.pop(request, None)
 
     def cancel(self, request: Request) -> None:
-        """Remove a request, and undo it unless it is certain to have had no effect. Idempotent."""
+        """Remove a request, and undo its registration if that may exist on the servers. Idempotent.
+
+        If another request shares the registration, the undo is left to that request.
+        """
         if not request.is_open:
             return
         self.remove(request)

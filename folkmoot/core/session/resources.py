@@ -38,7 +38,9 @@ _NO_CODEC = CodecSupport()
 _NOT_REGISTERED: Iterator[object] = iter(())
 
 _Heads = tuple[bytes, bytes, object]
-"""A cache of (unfenced head, fenced head, resource reference). Any thread may replace it."""
+"""The cached encoded prefixes of a target's operations: (prefix without a fence, prefix with a
+fence, the resource reference that both encode). Any thread may replace the tuple.
+"""
 _NO_HEADS: _Heads = b"", b"", None
 
 
@@ -95,17 +97,23 @@ class Target:
         self.known = False
         self.deleted = False
         self.is_left = False
-        """Whether the session may have left the resource, so that the ID is no longer reliable."""
+        """Whether a hand-over may have closed the resource for this session. The cluster may then
+        remove it as idle, so operations must use its name instead of its ID.
+        """
         self.named_by = 0
         """The number of the latest command that was sent by name, and so may create the
         resource.
         """
         self.note = ""
-        """How the configuration differs from that of the existing resource, if it does."""
+        """The server's description of how the requested configuration differs from the existing
+        resource's, as last warned about. Kept so that the warning is not repeated.
+        """
         self.owner: Callable[[], Any] | None = None
-        """A weak reference to its handle."""
+        """A weak reference to the `ResourceHandle` that uses this target."""
         self.unregistering = _NOT_REGISTERED
-        """Removes its name from `Targets` in one C call, the first time that it is advanced."""
+        """A one-item iterator. The first `next()` removes this target from `Targets._by_name`, and
+        later ones remove nothing. That is a single C call, so threads need no lock.
+        """
         self.codec = CodecState()
         self._support = support
         self._heads: _Heads = _NO_HEADS
@@ -121,7 +129,9 @@ class Target:
             pack_resource(by_name)
         self.type_version, self.config, self.by_name = type_version, config, by_name
         self.is_refused = False
-        """Whether its last operation by name failed, so that this configuration created nothing."""
+        """Whether the last attempt to open the resource by name failed. The configuration then
+        created nothing, and a later request for the resource may replace it.
+        """
 
     @property
     def takes_claims(self) -> bool:
@@ -137,11 +147,15 @@ class Target:
         return len(self._pack(self.by_name, fenced=False)) + claim_bytes
 
     def warns_of(self, note: str | None) -> bool:
-        """Return whether an answer's note about the configuration calls for a warning."""
+        """Return whether to warn about `note`, a server's report that the resource exists with a
+        different configuration. True if the note is new and concerns settings, and the caller
+        passed any.
+        """
         return bool(note and note != self.note and self.config and self.settings_note(note))
 
     def settings_note(self, note: str) -> str:
-        """Return the part of a note that concerns settings, or an empty string.
+        """Return a server's note about a configuration mismatch without its part about the type
+        version, or an empty string if nothing else differs.
 
         A server also reports the `type_version` that created the resource. That differs after every
         upgrade of a machine, and needs no action.
@@ -162,7 +176,8 @@ class Target:
     def leave(self) -> None:
         """Refer to the resource by name from now on.
 
-        An idle resource is removed when its last session leaves. Its ID would then look deleted.
+        The cluster removes an idle resource once no session has it open. An operation that used the
+        old ID would then fail with ResourceDeleted.
         """
         self.is_left, self.known = True, False
         self.codec.is_settled = False
@@ -183,11 +198,16 @@ class Target:
         return heads[1] if fenced else heads[0]
 
     def head_by_name(self, claim: CodecClaim | None = None, *, fenced: bool = False) -> bytes:
-        """Return the head of an operation that must not rely on the ID."""
+        """Return an operation's array header and a reference by name, even if the ID is known."""
         return self._pack(self._reference(claim), fenced=fenced)
 
     def head_with_claim(self, claim: CodecClaim, *, fenced: bool) -> tuple[bytes, bool]:
-        """Return the head of a command that has a codec claim, and whether it is by name."""
+        """Return the encoded prefix of a command that declares its codec, and whether the prefix
+        refers to the resource by name.
+
+        Only a reference by name can carry `claim`. The claim is omitted if the servers need not
+        check it, or do not support it.
+        """
         codec = self.codec
         holds = codec.is_settled and (not claim.follows or claim.codec == codec.followed)
         if holds or not self.takes_claims:
@@ -197,7 +217,9 @@ class Target:
         return self.head_by_name(claim, fenced=fenced), True
 
     def _reference(self, claim: CodecClaim | None = None) -> object:
-        """Return `by_name`, with a claim if the server accepts one."""
+        """Return the [name, type, version, config] reference to the resource. If codec claims are
+        supported, the config also carries `claim`, or else the explicitly declared codec, if any.
+        """
         if not self._support.is_supported:
             return self.by_name
         if claim is None and self.codec.declared:
@@ -206,7 +228,9 @@ class Target:
 
     @staticmethod
     def _pack(reference: object, *, fenced: bool) -> bytes:
-        """Encode a head without validation, because `configure` has checked the reference."""
+        """Encode an operation's array header and resource reference. Skips validation, because
+        `configure` has checked the reference.
+        """
         return (FENCED_HEAD if fenced else PLAIN_HEAD) + pack_checked(reference)
 
     def __repr__(self) -> str:
@@ -235,7 +259,9 @@ class Targets:
 
     def __init__(self) -> None:
         self.directory = Target("", "directory", 1, {})
-        """The directory itself, which always exists."""
+        """The target for the directory, the built-in resource that manages all others. It always
+        exists.
+        """
         self.directory.learn(DIRECTORY)
         self.dropped: list[Owner] = []
         """References to handles that were garbage collected, oldest first. Any thread may
@@ -275,7 +301,9 @@ class Targets:
         return _usable_handle(self._by_name.get((name, type_name)))
 
     def share(self, target: Target, handle: H) -> H:
-        """Register a new target's handle and return it, or return one that was registered first."""
+        """Register `handle` for a new target and return it. If a usable handle with that name and
+        type was registered first, as by another thread, return that one instead.
+        """
         owner = Owner(handle, self.dropped.append)  # a C function, which no signal can interrupt
         owner.target, target.owner = target, owner
         first: H | None = self._register(target)
@@ -289,13 +317,19 @@ class Targets:
     def must_close(self, target: Target) -> bool:
         """Return whether dropping a target closes its resource.
 
-        A newer target of that name may already have sent commands, which a close would undo.
+        True only if the resource is open and this is the newest target of its name and type. A
+        newer target may already have sent commands, and would lose its events if the resource were
+        closed.
         """
         is_open = target.known and not target.deleted
         return is_open and self._by_name.get((target.name, target.type_name)) is target
 
     def learning(self, target: Target, resource_id: int) -> list[Callable[[], object]]:
-        """Return C functions that do what `learned` does, for the commit of a direct call."""
+        """Return functions with the effect of `learned`, for a thread that has borrowed the
+        session.
+
+        They are implemented in C, so that no signal handler can interrupt them.
+        """
         return [
             partial(self._by_id.update, {resource_id: target}),
             partial(self._open.pop, resource_id, None),
@@ -330,7 +364,9 @@ class Targets:
         self._open.pop(target.id, None)
 
     def deleted(self, resource_id: int, target: Target) -> None:
-        """Note a resource's last event. A target that has since created another one continues."""
+        """Record that resource `resource_id` was deleted. The target is marked as deleted too,
+        unless it has since opened a new resource of the same name.
+        """
         del self._by_id[resource_id]
         target.deleted = target.deleted or target.id == resource_id
 
@@ -358,7 +394,9 @@ class Targets:
     def _remember_codec(self, target: Target) -> None:
         """Remember a dropped target's codec for the next target of that name.
 
-        Otherwise a program that creates a proxy for each call would have to send each write twice.
+        Without this hint, a new target's first write uses the default codec, and is refused and
+        resent if the resource uses another. A program that creates a proxy for each call would send
+        every write twice.
         """
         hints, codec = self._codec_hints, target.codec.likely
         hints.pop(target.name, None)
@@ -384,7 +422,9 @@ class Targets:
         return None
 
     def leave_all_but(self, resource_ids: Container[int]) -> None:
-        """Note that the session is about to leave all other resources."""
+        """Make all targets except `resource_ids` use their names from now on, because a hand-over
+        is about to close their resources for this session.
+        """
         for target in list(self._by_name.values()):
             if target.id not in resource_ids:
                 target.leave()

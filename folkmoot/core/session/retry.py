@@ -22,7 +22,11 @@ TRANSIENT_ERRORS = (*PASSING, OperationTimeout)
 
 
 def is_retried(error: BaseException, *, is_established: bool) -> bool:
-    """Whether to retry. A request that is not established yet reports refusals to its caller."""
+    """Whether to retry a request after `error`.
+
+    A lost session or an unknown outcome is always retried. Other transient errors are retried only
+    if `is_established`, so that a first registration reports them to its caller.
+    """
     return isinstance(error, TRANSIENT_ERRORS if is_established else SESSION_ERRORS)
 
 

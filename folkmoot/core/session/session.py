@@ -72,8 +72,9 @@ _NO_REPLAY = 1 << 62
 _ORDINARY = frozenset({FrameType.RESULTS, FrameType.EVENTS, FrameType.READ_RESULTS, FrameType.KEPT})
 """Routine frames, which do not by themselves require the timers to be recomputed."""
 _REFUSALS_MAX = 3
-"""After this many refusals for malformed frames, the client fails its reads in flight. If there are
-none, it gives up the session.
+"""After servers have rejected its frames as malformed this many times, the client fails its reads
+in flight. If there are none, it gives up the session, provided that commands are in flight or the
+session could not be resumed.
 """
 
 
@@ -102,7 +103,7 @@ class SessionClient:
         self.session = ClientSession(b"")
         self.bound = False
         self.knows_leases = False
-        """Whether the latest server accepts a lease scope. An older one would disconnect."""
+        """Whether the latest server accepts commands for a lease. Older ones disconnect on them."""
         self.due_at = -NEVER
         """When `tick` and `effects` must be called next, even if nothing happens. Until then `tick`
         does nothing.
@@ -130,7 +131,9 @@ class SessionClient:
         self._requested_at = 0.0
         """When OPEN_SESSION or RESUME_SESSION was last sent."""
         self._seen_before = 0
-        """The highest index seen before the request that the next SESSION frame answers."""
+        """The highest log index seen before the client asked to open or resume the session. A lower
+        index in the SESSION response shows that the cluster was rolled back.
+        """
         self._handlers: dict[int, Callable[[float, list[object]], None]] = {
             FrameType.RESULTS: self._on_results,
             FrameType.EVENTS: self._on_events,
@@ -185,7 +188,9 @@ class SessionClient:
         self.reads.issue(query, self.pipeline.issued)
 
     def set_holding(self, is_holding: bool) -> None:
-        """Say whether the session holds something. If so, it sends keep-alives more often."""
+        """Set whether the session holds a grant, or anything else that the application relies on.
+        If so, keep-alives are sent more often, as far as the servers allow.
+        """
         self._is_holding = is_holding
         self._pace()
 
@@ -234,7 +239,9 @@ class SessionClient:
         self._change(ConnectionState.CLOSED, cause)
 
     def fail_waiting(self, error: FolkmootError) -> None:
-        """Fail the operations that wait for a new session. A live session's operations stay."""
+        """Fail the unsent commands and all unanswered reads with `error`. Does nothing if the
+        application has a live session.
+        """
         if self.session.owns:
             return
         for command in list(self.pipeline.outbox.values()):
@@ -251,7 +258,7 @@ class SessionClient:
     # Network events
 
     def handshaking(self, number: int, now: float) -> None:
-        """An attempt has a TCP connection, and begins its TLS handshake."""
+        """Handle a connection attempt that has connected over TCP and begins its TLS handshake."""
         self.reschedule()
         self.connector.handshaking(number, now)
 
@@ -287,7 +294,8 @@ class SessionClient:
                         self._on_fleet_size(1 << flags)
                 elif number in connector.trials:
                     connector.on_trial_frame(number, now, frame_type, decode(frame_type, body))
-                    # The trial became the current connection, and cluster checks are due.
+                    # If this frame made the trial the current connection, the session may now be
+                    # waiting for checks of the other addresses, which `tick` starts.
                     if connector.is_waiting:
                         self.reschedule()
                 elif connector.is_standby(number):
@@ -339,7 +347,9 @@ class SessionClient:
             self.connector.tick(now, is_bound=self.bound, may_move=self._may_move)
 
     def deadline_passed(self, now: float) -> None:
-        """End the session for the application, unless it is over already."""
+        """Report the session as expired because its local deadline has passed, and arrange to close
+        it on the cluster. Does nothing without a live session.
+        """
         if self._running and self.session.owns:
             self._doom("no heartbeat was acknowledged before the local deadline", now)
 
@@ -420,7 +430,8 @@ class SessionClient:
     def _send_resume(self, now: float) -> None:
         """Send RESUME_SESSION on the current connection."""
         session, self._resumed_on = self.session, self.connector.number
-        # A doomed session is resumed only to close it, so it needs no missed events or results.
+        # A session that the client has declared lost (`doomed`) is resumed only to close it, so it
+        # needs no missed events or results.
         missed = (self.traffic.events.last, self.pipeline.low_water + 1)
         event_index, first = (_NO_REPLAY, _NO_REPLAY) if session.doomed else missed
         self._requested_at, self._seen_before = now, self.traffic.seen_index
@@ -444,8 +455,9 @@ class SessionClient:
     def _on_malformed(self, error: RemoteProtocolError, now: float) -> None:
         """Handle a server's report of a malformed frame, so that it is not resent forever.
 
-        After repeated reports, the reads in flight fail, or else the session does. A doomed session
-        is replaced at once, and left to expire on the cluster.
+        After _REFUSALS_MAX reports, the reads in flight fail. If there are none, and commands are
+        in flight or the resume failed, the session is declared lost. A session that was already
+        declared lost is replaced at once, and left to expire on the cluster.
         """
         self._refusals += 1
         if self.session.doomed:
@@ -567,8 +579,9 @@ class SessionClient:
         self.traffic.session_ended(SessionExpired(text), cause, self._effects)
 
     def _report_loss(self, cause: str, now: float) -> AdminRequest:
-        """Build a report of whether the client was stalled or unserved, which servers cannot
-        see.
+        """Build an admin request that tells the cluster why the session was lost.
+
+        Either this process stalled, or no server served it. The servers cannot tell these apart.
         """
         session, (stall_ended_at, stall_s) = self.session, self._last_stall
         what, lasted_s = UNSERVED, now - self.signs.alive_at
@@ -599,12 +612,18 @@ class SessionClient:
 
     @property
     def at_risk_at(self) -> float:
-        """When the session needs the rest of its timeout to find another server."""
+        """When two thirds of the session timeout will have passed without a renewal. The last third
+        is reserved for finding another server.
+        """
         return self.signs.at_risk_at
 
     @property
     def urgent_until(self) -> float:
-        """Until when to try servers in parallel: for a timeout after a keep-alive was missed."""
+        """The time until which the client may try several servers in parallel.
+
+        That is one session timeout after an idle session's next keep-alive was due. Without a
+        session that can time out, there are no parallel attempts.
+        """
         signs = self.signs
         is_timed = self.session.id and signs.can_time_out
         return signs.alive_at + signs.timeout_s * 4 / 3 if is_timed else -NEVER

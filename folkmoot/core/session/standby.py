@@ -3,8 +3,8 @@
 Pure: no I/O, no clock, no randomness. Driven by `core/session/connector.py`.
 
 Hundreds of simultaneous handshakes can take longer than a session's timeout. If a cluster has many
-TLS clients, they therefore do theirs in advance. A standby has no session, so a full server evicts
-it first.
+TLS clients, each therefore connects to a second server in advance. A standby connection has no
+session, so a server at its connection limit evicts it first.
 """
 
 from __future__ import annotations

@@ -14,7 +14,9 @@ from folkmoot.core.session.addresses import NEVER
 
 SWEEP_INTERVAL_S = 1.0
 _SWEPT_PER_S = 1000
-"""A large heap is swept less often, so that an idle client's work does not grow with it."""
+"""The interval between sweeps for finished operations is at least one second for each this many
+heap entries, so that an idle client's CPU use does not grow with the heap.
+"""
 
 
 class Pending(Protocol):

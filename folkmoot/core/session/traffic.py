@@ -198,7 +198,8 @@ class Traffic:
         return next((error for error in found if isinstance(error, SessionEnded)), None)
 
     def _repeat_mismatched(self, begin: int, effects: SessionEffects) -> None:
-        """Resend the last commands if they failed because the codec record changed in flight.
+        """Resend the commands at the end of `effects.answers[begin:]` that failed because the
+        resource's recorded codec changed while they were in flight. Transactions are not resent.
 
         A command keeps its error if a later one has completed, since resending it would break
         session order. An automatic `Close` does not count, because the application did not issue
@@ -221,7 +222,11 @@ class Traffic:
     def _resend_as(
         self, commands: list[Command], codecs: dict[Target, str], effects: SessionEffects
     ) -> None:
-        """Put commands back in their places, and convert all unsent values for these targets."""
+        """Return `commands` to the front of the outbox. Then, for each target in `codecs`,
+        re-encode the unsent commands whose encoding depends on that target's codec.
+
+        A command that cannot be converted, or becomes too large, fails with its whole transaction.
+        """
         self.reads.requeue_after(commands[0].number)
         self.pipeline.take_back(commands)
         for command in list(self.pipeline.outbox.values()):
@@ -374,8 +379,9 @@ class Sender:
             if frames:
                 connector = self._connector
                 connector.effects.send += zip(repeat(connector.number), frames)
-                # These frames count as an acknowledgement only if no earlier command is in flight,
-                # because the server may be holding that command back.
+                # Command frames also acknowledge received events and results. Rely on that only if
+                # no earlier command is in flight: the server may be holding that command back, and
+                # these frames would wait behind it.
                 if is_first_in_line:
                     signs.sent()
                 doubt.expect_response(now)
