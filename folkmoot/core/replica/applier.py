@@ -31,7 +31,7 @@ A byte limit is not enough: entries can be tiny, and one entry can notify many s
 
 
 class Applier:
-    """Applies entries in log order, in bounded steps."""
+    """Applies committed entries in log order, a limited amount per main loop iteration."""
 
     def __init__(
         self,
@@ -60,8 +60,8 @@ class Applier:
         self._maintenance = maintenance
         self._drop_log = DropLog()
         self.on_loss: Callable[[Applied], None] = lambda _: None
-        """Called before any reply if a batch ended a session, dropped a session's events or broke a
-        resource.
+        """Called if an applied batch ended a session, dropped a session's events or broke a
+        resource. It runs before any of that batch's results are sent to clients.
         """
 
     def apply(self, commit_index: int, now: float) -> None:
@@ -105,9 +105,10 @@ class Applier:
             local.raft.applied(state.index)
 
     def _prepare_compaction(self, batch: Batch, ends_at: float) -> bool:
-        """Start a snapshot if one is due, and save the records that `batch` is about to change.
+        """Start a snapshot if one is due, and protect a snapshot in progress from `batch`.
 
-        Returns False if the turn's time ran out first.
+        A snapshot is saved incrementally, so state that `batch` will change must be saved first.
+        Returns False if `ends_at` passed before that was done. The batch must then wait.
         """
         if self._compacting.is_due:
             self._compacting.maybe_start()
@@ -163,7 +164,10 @@ class Applier:
             self._report_drops(applied.dropped, now)
 
     def _report_drops(self, queues: list[str], now: float) -> None:
-        """Count and log deleted dead letters. As in `_count_losses`, only a leader counts them."""
+        """Count and log the dead letters that queues have deleted, given one queue name for each.
+
+        Only a leader that has replayed its log counts them, so a restart does not count them again.
+        """
         if self._local.raft.is_leader_ready:
             self._counts.dead_letters_dropped += len(queues)
             self._drop_log.unreported.update(queues)

@@ -39,19 +39,20 @@ allows for new reports to arrive and for the transfer itself.
 REPORTS_LEVEL = 4
 """The lowest feature level at which a member understands SPACE frames."""
 ROUTINE_REPORTS_MAX = 32
-"""Routine reports are skipped once this many reports were sent within MEASURE_S. With a small disk
-reserve, every append triggers a measurement, and would otherwise send a report.
+"""The limit on disk space reports per MEASURE_S, beyond which those that show no shortage and
+little change are skipped. With a small disk reserve, every append triggers a measurement, and would
+otherwise send a report.
 """
 _ROUTINE_CHANGE = 1 / 8
 """A disk space report is routine if `allowance_bytes` changed by less than this fraction since the
 last report sent, and neither report shows a shortage.
 """
 _UNLIMITED_BYTES = 1 << 62
-"""A member that has not reported is assumed to have space."""
+"""The free space that is assumed for a member without a recent disk space report."""
 
 
 class ClusterSpace:
-    """This server's view of the free space in its cluster.
+    """This server's view of the members' free space, and of shortages that the leader announces.
 
     - An announcement is valid for REPORT_TTL_S, and only while its sender leads in the same term.
     """
@@ -64,7 +65,9 @@ class ClusterSpace:
         self._memory = memory
         self._post = post
         self.own_shortage: Shortage | None = None
-        """The shortage, as computed by this server. It applies only while this server leads."""
+        """The cluster's shortage of disk space or memory as computed by this server, or None. It is
+        enforced only while this server is the leader.
+        """
         self.awaits_successor = False
         """Whether this leader delays commands, because it expects to transfer leadership."""
         self._successor_deadline = math.inf
@@ -75,9 +78,9 @@ class ClusterSpace:
         self._reported_at = deque([-math.inf] * ROUTINE_REPORTS_MAX, ROUTINE_REPORTS_MAX)
         """When the latest reports were sent, oldest first."""
         self._listeners: set[NodeId] = set()
-        """The connected members whose release understands SPACE frames."""
+        """The connected members whose release understands disk space reports (SPACE frames)."""
         self._reports: dict[NodeId, tuple[SpaceReport, float]] = {}
-        """Each member's last report, and when it arrived."""
+        """Each member's last disk space report, and when it arrived."""
         self._low_since = math.inf
         self._commit_marks = [(-math.inf, 0)] * 2
         """The last two (time, commit index) samples, taken at most once per MEASURE_S. A follower
@@ -85,24 +88,34 @@ class ClusterSpace:
         """
         self._announced: tuple[int, Shortage | None] = (0, None)
         self._heard: tuple[NodeId | None, int, Shortage | None] = (None, 0, None)
-        """The sender, term and content of the last announcement."""
+        """The sender, Raft term and content of the last shortage announcement received."""
         self._heard_until = -math.inf
 
     # -- inputs ----------------------------------------------------------------------------------
 
     def peer_up(self, node_id: NodeId, level: int) -> None:
-        """Note the feature level that a member supports."""
+        """Handle a new link to a member that supports feature levels up to `level`.
+
+        The member is sent disk space reports only if `level` is at least REPORTS_LEVEL.
+        """
         self.peer_down(node_id)
         if level >= REPORTS_LEVEL:
             self._listeners.add(node_id)
 
     def peer_down(self, node_id: NodeId) -> None:
-        """Forget a member, which may return with another version."""
+        """Forget a disconnected member's free space, and stop sending it disk space reports.
+
+        The member may reconnect with a release that does not understand such reports.
+        """
         self._listeners.discard(node_id)
         self._reports.pop(node_id, None)
 
     def heard_report(self, report: SpaceReport, now: float) -> None:
-        """Record another member's measurement."""
+        """Record another member's disk space report.
+
+        If that member's disk is full, a leader replies with the cluster's current shortage, in case
+        the member has missed the announcement.
+        """
         self._reports[report.node_id] = report, now
         if report.is_full and self._local.raft.role is Role.LEADER:
             self._send_shortage(report.node_id)
@@ -110,12 +123,19 @@ class ClusterSpace:
     def heard_shortage(
         self, sender: NodeId, term: int, shortage: Shortage | None, now: float
     ) -> None:
-        """Record the announcement of the leader of `term`, unless a later leader has made one."""
+        """Record a leader's announcement that the cluster is, or is no longer, short of space.
+
+        The announcement is ignored if one from a later Raft term has already arrived.
+        """
         if term >= self._heard[1]:
             self._heard, self._heard_until = (sender, term, shortage), now + REPORT_TTL_S
 
     def measured(self, now: float) -> None:
-        """Report this server's new measurement, unless it is routine and many were just sent."""
+        """Send this server's new disk measurement to the other members, and call `update`.
+
+        A measurement that shows no shortage and little change is not sent if ROUTINE_REPORTS_MAX
+        reports were already sent within MEASURE_S.
+        """
         self._low_since = math.inf if self._disk.shortage is None else min(self._low_since, now)
         report = self._own_report
         if now >= self._reported_at[0] + MEASURE_S or not _is_routine(self._reported, report):
@@ -128,7 +148,8 @@ class ClusterSpace:
         members = self._local.raft.configuration.members
         for node_id in sorted(self._listeners & members.keys()):
             self._post(node_id, encode_space(report))
-        # Repeat the announcement of a shortage before it expires.
+        # Reset the recorded term, so that a leader's `_announce` repeats an ongoing shortage before
+        # the followers' copies of the announcement expire.
         self._announced = 0, self._announced[1]
 
     # -- the leader's decision -------------------------------------------------------------------
@@ -145,7 +166,11 @@ class ClusterSpace:
         return any(report.shortage is not None for report, _ in self._reports.values())
 
     def update(self, now: float) -> None:
-        """Recompute the shortage and the allowance. A leader announces a changed shortage."""
+        """Recompute whether the cluster is short of space, and how much more log it can store.
+
+        A leader also tells Raft which followers have full disks, and announces any change in the
+        shortage to the other members.
+        """
         local, raft = self._local, self._local.raft
         if now >= self._commit_marks[1][0] + MEASURE_S:
             self._commit_marks = [self._commit_marks[1], (now, raft.commit_index)]
@@ -207,7 +232,11 @@ class ClusterSpace:
     # -- queries ---------------------------------------------------------------------------------
 
     def shortage(self, now: float) -> Shortage | None:
-        """Return the cluster's shortage. During one, only commands that free space are accepted."""
+        """Return the cluster's shortage of disk space or memory, or None if there is none.
+
+        During a shortage, only commands that free space are accepted. A follower relies on its
+        current leader's last announcement, until that expires.
+        """
         state = self._local.raft.state
         if state.role is Role.LEADER:
             return self._enforced_shortage
@@ -216,7 +245,7 @@ class ClusterSpace:
         return shortage if is_current else None
 
     def is_short_of_disk(self, now: float) -> bool:
-        """Return whether the cluster is short of disk space, as opposed to memory or nothing."""
+        """Return whether the cluster is short of disk space. A memory shortage does not count."""
         shortage = self.shortage(now)
         return shortage is not None and shortage.supply is Supply.DISK
 
@@ -225,7 +254,8 @@ class ClusterSpace:
         report, local = self._report(node_id, now), self._local
         if report is None or report.shortage is None:
             return set()
-        # Members may share a disk, so ignore reports that predate this server's shortage.
+        # If this server's own disk is the low one, ignore reports from before it became low. Other
+        # members may share that disk, so their older reports could overstate their free space.
         since = self._low_since if node_id == local.node_id else -math.inf
         return self._with_more_space(
             report, [self._own_report, *self._reachable_reports(now, since)]

@@ -32,7 +32,11 @@ class DeadLettersDropped(TraceEvent):
 
 
 class DropLog:
-    """Logs the first deletion immediately, then at most one total per queue and INTERVAL_S."""
+    """Limits the rate of log messages about dead letters that queues have deleted.
+
+    The first deletion is logged immediately. Later ones are summed for each queue, and logged at
+    most once per INTERVAL_S.
+    """
 
     def __init__(self) -> None:
         self.unreported = Counter[str]()

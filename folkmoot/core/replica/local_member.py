@@ -23,15 +23,19 @@ class LocalMember:
     """This member's settings, Raft state and applied state. It refers to no other component."""
 
     config: NodeConfig
-    """The configuration, with the cluster's replicated limits."""
+    """This server's settings, with `limits` replaced by the limits that the cluster shares."""
     node_id: NodeId
     raft: Raft
     multiplexer: Multiplexer
-    """Installing a snapshot replaces this object, so do not keep it between calls."""
+    """The root of the replicated state, as applied so far. Installing a snapshot replaces this
+    object, so do not keep a reference to it between calls.
+    """
     clock: Callable[[], float]
     started_at: float
     is_persistent: bool = False
-    """Whether the data outlives the process. Only then is replay time bounded and old log kept."""
+    """Whether the data outlives the process. Only then does the server compact its log to limit the
+    replay time at startup, and keep compacted log files for restoring past states.
+    """
     trace: Callable[[Any], None] = lambda event: None
     """Receives each `TraceEvent` for the server's log."""
     history: RecentHistory = attrs.field(factory=RecentHistory)
@@ -42,6 +46,10 @@ class LocalMember:
         return self.raft.configuration.members.keys() == {self.node_id}
 
     def estimated_log_time(self) -> int:
-        """Estimate the current log time in ms. The state's own time advances only with entries."""
+        """Estimate the current log time, the replicated clock that entries carry, in ms.
+
+        That clock advances only when an entry is applied, so this adds the wall time that has
+        passed since the last applied entry.
+        """
         state = self.multiplexer
         return state.time + max(self.raft.state.unix_ms() - state.journal.unix(state.time), 0)

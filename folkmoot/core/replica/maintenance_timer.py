@@ -15,8 +15,9 @@ class MaintenanceTimer:
         self.due_at = -math.inf
         """When the next turn must run, even without input."""
         self.poll_at = -math.inf
-        """Turns from this time on include maintenance. It precedes `due_at` while a task must be
-        polled after every input.
+        """Any iteration of the main loop from this time on includes maintenance. Unlike `due_at`,
+        this time does not wake the loop. It is earlier than `due_at` while a task must be polled
+        after every input.
         """
         self.was_requested = False
         """Whether `request` was called since this turn's maintenance began."""

@@ -64,8 +64,10 @@ _FROM_MEMBERS: dict[int, tuple[Callable[[bytes], object], int]] = {
     Kind.LOSS_REPORT: (decode_loss_report, SMALL_BYTES_MAX),
     Kind.KEEP_ALIVE: (decode_keep_alive, 1 << 30),
 }
-"""The decoder and maximum size of each kind of group that members may forward, besides commands.
-One keep-alive group can cover all sessions of a server, so only the frame size limits it.
+"""For each kind of log entry that a follower may forward, except commands: the function that
+decodes its payload, and the payload's maximum size in bytes.
+
+One keep-alive entry can cover all sessions of a server, so only the frame size limits it.
 """
 _SHORTAGE = struct.Struct("<QBQQ")
 """Body of SHORTAGE: term, `Supply`, free bytes and reserve. The last three are 0 without a
@@ -73,7 +75,10 @@ shortage. From feature level 4, the ID of the affected member follows; it defaul
 """
 _NODE_ID = struct.Struct("<Q")
 _SPACE = struct.Struct("<qQ??QQ")
-"""Body of SPACE: allowance, free bytes, low flag, full flag, reserve, command bytes per second."""
+"""Body of a SPACE frame: the bytes of log that the sender can still accept, its free bytes, and
+whether its disk is low and whether it is full. Its reserve in bytes and the permitted command bytes
+per second follow, and are 0 unless the disk is low.
+"""
 
 
 def encode_consensus(message: Message) -> bytes:
@@ -172,7 +177,7 @@ def decode_transfer(body: bytes) -> tuple[int, int]:
 
 
 def encode_finish_upgrade(feature: str) -> bytes:
-    """Return the frame that asks the leader to finish the upgrade for a feature."""
+    """Return the frame that asks the leader to activate the feature level that `feature` needs."""
     return encode_frame(FINISH_UPGRADE, feature.encode())
 
 
@@ -203,7 +208,11 @@ def decode_digests(body: bytes) -> tuple[int, Digests]:
 
 
 def encode_shortage(term: int, shortage: Shortage | None, *, names_member: bool = False) -> bytes:
-    """Return the frame in which the leader of `term` announces the cluster's shortage."""
+    """Return the frame in which the leader of `term` announces a shortage of disk or memory.
+
+    None announces that there is no shortage. `names_member` adds the ID of the affected member,
+    which older releases cannot decode.
+    """
     if shortage is None:
         return encode_frame(SHORTAGE, _SHORTAGE.pack(term, 0, 0, 0))
     body = _SHORTAGE.pack(term, shortage.supply, shortage.free_bytes, shortage.reserve_bytes)
@@ -211,7 +220,10 @@ def encode_shortage(term: int, shortage: Shortage | None, *, names_member: bool 
 
 
 def decode_shortage(sender: NodeId, body: bytes) -> tuple[int, Shortage | None]:
-    """Return the term and the shortage. Raises only RemoteProtocolError."""
+    """Decode a SHORTAGE frame into the leader's term and the shortage, which may be None.
+
+    Raises only RemoteProtocolError.
+    """
     node_id: int = sender
     if len(body) == _SHORTAGE.size + _NODE_ID.size:
         (node_id,) = _NODE_ID.unpack_from(body, _SHORTAGE.size)
@@ -227,7 +239,7 @@ def decode_shortage(sender: NodeId, body: bytes) -> tuple[int, Shortage | None]:
 
 
 def encode_space(report: SpaceReport) -> bytes:
-    """Return the frame with this member's report."""
+    """Return the SPACE frame that reports this member's free disk space."""
     low = report.shortage
     details = (0, 0) if low is None else (low.reserve_bytes, int(low.command_bytes_per_s))
     sizes = report.allowance_bytes, report.free_bytes
@@ -235,7 +247,7 @@ def encode_space(report: SpaceReport) -> bytes:
 
 
 def decode_space(sender: NodeId, body: bytes) -> SpaceReport:
-    """Return a member's report. Raises only RemoteProtocolError."""
+    """Decode a member's disk space report from a SPACE frame. Raises only RemoteProtocolError."""
     if len(body) != _SPACE.size:
         raise RemoteProtocolError(f"SPACE: {len(body)} bytes, {_SPACE.size} are needed")
     allowance_bytes, free_bytes, is_low, is_full, reserve_bytes, rate = _SPACE.unpack(body)

@@ -67,7 +67,7 @@ class MemberRecovered(TraceEvent):
 
 @lazy_attrs.define
 class _Follower:
-    """The samples of one follower in one term."""
+    """One follower's replication progress and round-trip times, in the leader's current term."""
 
     position: tuple[int, int] = (-1, 0)
     """The follower's match index, and how many bytes of a snapshot it has received."""
@@ -88,7 +88,10 @@ class _Probe:
 
 
 class MemberProgress:
-    """Samples the followers while this server leads. It sets no timer: heartbeats drive it."""
+    """Tracks the followers' replication progress while this server is the leader.
+
+    It needs no timer, because the leader's maintenance calls `turn` at each heartbeat.
+    """
 
     def __init__(self, local: LocalMember, sender: SnapshotSender) -> None:
         self._local = local
@@ -99,7 +102,7 @@ class MemberProgress:
         self._probe = _Probe(0, -math.inf)
 
     def turn(self, now: float) -> None:
-        """Take a sample if one is due."""
+        """On a leader, record each follower's progress, at most once per _SAMPLE_S."""
         raft = self._local.raft
         if raft.role is not Role.LEADER or raft.term != self._term:
             self._term, self._followers, self._probe = raft.term, {}, _Probe(0, -math.inf)

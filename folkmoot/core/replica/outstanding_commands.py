@@ -49,7 +49,9 @@ from folkmoot.core.protocol.batch import Group
 from folkmoot.core.replica.timings import Timings
 
 FRAME_OVERHEAD_BYTES = 64
-"""Slack per frame in a session's byte limit: clients count operations, but not frame headers."""
+"""Extra bytes allowed per frame when checking a session's byte limit. Clients count only their
+operations against that limit, but the server's count includes the frame headers.
+"""
 DECODED_BYTES_MAX = 4 << 20
 """While more bytes than this are outstanding, new commands are kept only in encoded form. The
 decoded form can be eighty times as large.
@@ -61,17 +63,22 @@ could exceed the frame size limit or delay heartbeats.
 IN_FLIGHT_BYTES = 4 << 20
 """The limit on bytes that are routed but not yet applied. Every later command queues after them."""
 IN_FLIGHT_COMMANDS = 16_384
-"""The limit on commands that are routed but not yet applied. A subscriber's acknowledgement queues
-after them, so this limit and IN_FLIGHT_BYTES are a quarter of a session's default event buffer.
+"""The limit on commands that are proposed or forwarded, but not yet applied.
+
+A subscriber's acknowledgement of events queues after these commands, which may each produce more
+events. To keep its event buffer from overflowing meanwhile, this limit and IN_FLIGHT_BYTES are a
+quarter of that buffer's default size.
 """
 BATCH_S = 0.05
 """The target time for applying one batch."""
 IN_FLIGHT_BATCHES = 5
-"""How many batches of the target size may be in flight."""
+"""Limits the commands that are proposed or forwarded, but not yet applied, to about this many
+batches that each take BATCH_S to apply.
+"""
 BATCH_BYTES_MIN = 8 << 10
 LIGHT_SESSION_DIVISOR = 256
-"""A session may use the reserved quarter of `bytes_max` only while its own commands take at most
-`bytes_max // LIGHT_SESSION_DIVISOR`.
+"""The last quarter of `OutstandingCommands.bytes_max` is reserved for light sessions: those whose
+unapplied commands take at most `bytes_max // LIGHT_SESSION_DIVISOR` bytes.
 """
 ROUND_BYTES = 32 << 10
 """The bytes that each session may send per round of fair queueing."""
@@ -85,7 +92,7 @@ class SessionCommands:
 
     next_sequence: int
     groups: deque[tuple[int, Group]] = attrs.field(factory=deque)
-    """Each group of commands, preceded by its first sequence number."""
+    """A (first sequence number, commands) pair for each accepted frame of commands."""
     routed: int = 0
     """How many groups at the front of `groups` are in flight. The rest wait to be routed."""
     since: float = 0.0
@@ -94,7 +101,9 @@ class SessionCommands:
     """
     size_bytes: int = 0
     finish_bytes: int = 0
-    """The virtual finish time of the last scheduled group, in bytes. A round lasts ROUND_BYTES."""
+    """The session's position in fair queueing: the virtual time at which its last scheduled group
+    finishes. Virtual time is counted in bytes, and advances by ROUND_BYTES per round.
+    """
 
 
 @lazy_attrs.define
@@ -117,19 +126,26 @@ class OutstandingCommands:
     """Pending requests to open a session, by the hash of the session's secret."""
     closes: dict[int, Group] = attrs.field(factory=dict)
     held: dict[int, float] = attrs.field(factory=dict)
-    """The sessions that are held until they acknowledge results, with the time each hold began."""
+    """The sessions whose commands are held back until their clients acknowledge earlier results.
+    Each session ID maps to the time at which the hold began.
+    """
     keep_alives: dict[int, list[int]] = attrs.field(factory=dict)
-    """The latest unrouted keep-alive, by session ID. These are not retried: clients send more."""
+    """Each session's latest keep-alive that has not been proposed or forwarded, by session ID.
+    Keep-alives are not retried, because clients send new ones regularly.
+    """
     first: dict[Any, Group] = attrs.field(factory=dict)
-    """Groups that bypass fair queueing, each under a key that deduplicates it: open requests,
-    reports, close requests with no commands ahead of them, and disconnected clients' last commands.
+    """Entries that are proposed or forwarded ahead of the commands in fair queueing.
+
+    These are requests to open a session, close requests with no commands ahead of them, the last
+    commands of disconnected clients, and reports of faults, lost sessions and process exits. The
+    keys prevent duplicates.
     """
     waiting: dict[int, int] = attrs.field(factory=dict)
-    """The sessions that have commands to route and are not held, longest waiting first. Each maps
-    to the round in which it began to wait.
+    """The sessions that have commands to propose or forward and are not in `held`, longest waiting
+    first. Each session ID maps to the fair queueing round in which it began to wait.
     """
     has_backlog: bool = False
-    """Whether the last `take` left groups waiting, or found the route unavailable."""
+    """Whether the last `take` left entries waiting, or could not pass any to a leader."""
     _round: int = 0
     """The current round of fair queueing."""
     _route: object = None
@@ -160,9 +176,10 @@ class OutstandingCommands:
         self.sessions[session_id] = SessionCommands(next_sequence)
 
     def detach(self, session_id: int) -> None:
-        """Drop the outstanding commands of a session that has disconnected or ended.
+        """Drop the unapplied commands of a session that has disconnected or ended.
 
-        Commands that still wait are routed once, unless they could overtake those of other clients.
+        Commands that were waiting to be proposed or forwarded get one attempt, without retries.
+        During a backlog they do not, because they would overtake other clients' waiting commands.
         """
         gone = self.sessions.pop(session_id, None)
         if gone is not None:
@@ -186,7 +203,10 @@ class OutstandingCommands:
         return session.next_sequence - session.groups[0][0] if session.groups else 0
 
     def route_again(self, session_id: int, now: float) -> None:
-        """Schedule an early retry, because a session's commands were deferred during apply."""
+        """Schedule an early retry of a session's commands.
+
+        They reached the log, but were deferred instead of executed when their batch was applied.
+        """
         session = self.sessions.get(session_id)
         if session is not None:
             session.since = now - self.retry_s
@@ -237,7 +257,10 @@ class OutstandingCommands:
         return self.is_full(session_id, size_bytes)
 
     def skip_to(self, session_id: int, sequence: int) -> None:
-        """Advance to `sequence`, because the commands before it were applied by another route."""
+        """Set a session's next expected sequence number to `sequence`.
+
+        The skipped commands were already applied, from copies that the client had sent earlier.
+        """
         session = self.sessions[session_id]
         assert sequence > session.next_sequence, f"{sequence} is not after {session.next_sequence}"
         session.next_sequence = sequence
@@ -257,7 +280,11 @@ class OutstandingCommands:
             self.waiting[session_id] = self._round
 
     def rewrite_queued(self, session_id: int, rewrite: Callable[[int, Group], Group]) -> None:
-        """During a backlog, replace each unrouted group with `rewrite(first sequence, group)`."""
+        """Replace each of a session's groups that is waiting to be proposed or forwarded.
+
+        The replacement is `rewrite(first sequence number, group)`. Nothing is replaced unless
+        `has_backlog` is set.
+        """
         if not self.has_backlog:
             return
         session = self.sessions[session_id]
@@ -371,7 +398,11 @@ class OutstandingCommands:
         self.waiting.clear()
 
     def _take_fairly(self, taken: list[Group], now: float) -> None:
-        """Append waiting commands to `taken`, ordered by round and then by arrival."""
+        """Append waiting commands to `taken`, until a per-turn or in-flight limit is reached.
+
+        Groups are ordered by their fair queueing round. Within a round, large groups come last, and
+        ties go to the session that has waited longest.
+        """
         turns = [
             (self._schedule_key(session_id), number, session_id)
             for number, session_id in enumerate(self.waiting)
@@ -406,7 +437,11 @@ class OutstandingCommands:
                 self.first[session_id] = self.closes[session_id]
 
     def _schedule_key(self, session_id: int) -> tuple[int, bool]:
-        """Return the sort key of a session's next group: by round, with large groups last."""
+        """Return the sort key of a session's next group of commands.
+
+        Groups sort by the fair queueing round in which they finish. Within a round, those larger
+        than ROUND_BYTES come last.
+        """
         session = self.sessions[session_id]
         is_large = len(session.groups[session.routed][1].payload) > ROUND_BYTES
         return self._finish_bytes(session_id) // ROUND_BYTES, is_large

@@ -28,22 +28,28 @@ RETRY_S = 0.5
 
 
 class ProcessWatch:
-    """Polls the file locks of the process-lifetime sessions that this member opened."""
+    """Detects the exit of clients whose sessions last as long as their processes.
+
+    Each such client holds a file lock. This member polls the locks of the sessions that it opened.
+    """
 
     def __init__(self, local: LocalMember, outstanding: OutstandingCommands) -> None:
         self._local = local
         self._outstanding = outstanding
         self.running: Callable[[Iterable[bytes]], set[bytes] | None] = lambda _: None
-        """Returns the given secret hashes whose processes are alive, or None if that is unknown."""
+        """Takes the hashes of sessions' secrets, and returns those whose client processes still
+        hold their file locks. Returns None if that cannot be determined.
+        """
         self.due_at = math.inf
         self._reported: dict[int, float] = {}
         """When the exit of each session's process was last reported."""
 
     def witness_for(self, secret_hash: bytes) -> int:
-        """Return this member's ID if a new session gets the process lifetime, otherwise 0.
+        """Return this member's ID if a new session will last as long as its process, otherwise 0.
 
-        Only a single-member cluster offers this lifetime. In a larger one, losing this host would
-        leave the session's grants held forever.
+        The client must hold its file lock, and this must be the cluster's only member. In a larger
+        cluster, losing this host would leave the session's locks held forever. Raises Unavailable
+        if the session qualifies but the required feature level is not active yet.
         """
         node_id, configuration = self._local.node_id, self._local.raft.configuration
         if configuration.members.keys() != {node_id} or not self.running([secret_hash]):

@@ -11,7 +11,9 @@ from folkmoot.core.raft.state import State
 from folkmoot.core.util.recent import RecentValues
 
 _TRANSFER_TIMEOUTS = 2
-"""An election won within this many election timeouts of a leadership transfer is no failover."""
+"""An election that is won within this many election timeouts after a leadership transfer is not
+counted as a failover.
+"""
 
 
 class RecentHistory:

@@ -96,8 +96,10 @@ from folkmoot.core.types import NodeId
 
 DEFER_ENTRIES = 32
 DEFER_S = 0.03
-"""A busy follower without clients applies once per this many entries or seconds. Applying several
-entries together takes less CPU time than applying one after each sync."""
+"""A busy follower without sessions or pending reads postpones applying committed entries until
+DEFER_ENTRIES have accumulated or DEFER_S has passed. Applying several entries together takes less
+CPU time than applying one after each disk sync.
+"""
 
 
 class Replica:
@@ -164,7 +166,8 @@ class Replica:
         self._wants_commit = False
         """Whether this server has sessions or pending reads, and so needs commits promptly."""
         self._defers_apply = False
-        """Whether applying is postponed to `settle` or the next turn, unless a client is waiting.
+        """Whether applying committed entries is postponed to `settle` or a later turn. The flag is
+        ignored while this server has sessions or pending reads.
         """
         self._defer_until = self.due_at
         self.on_applied: Callable[[], None] | None = None
@@ -333,7 +336,7 @@ class Replica:
         )
 
     def _continue_request(self, read: PendingRead) -> None:
-        """Continue a resume or an admin request, now that this server has caught up."""
+        """Continue a session resume or admin request that waited for this server to catch up."""
         if read.resume is not None:
             self.sessions.resume(read.connection, read.resume)
         else:
@@ -342,7 +345,11 @@ class Replica:
             )
 
     def _replace_state(self, state: Multiplexer) -> None:
-        """Serve from an installed snapshot. Clients have missed entries, so they must resume."""
+        """Switch to the state from an installed snapshot, and disconnect all clients.
+
+        The snapshot skips entries whose results and events were not delivered, so the clients must
+        reconnect and resume their sessions.
+        """
         for connection in list(self.table.connections):
             connection.link.close("this server fell behind and installed a snapshot")
             self.table.closed(connection)
@@ -464,7 +471,8 @@ class Replica:
             and self.applicable - self.local.multiplexer.index < DEFER_ENTRIES
         )
         self._process_ready(now)
-        # A slow write counts as a stall. Keep a missed deadline, so the next turn detects it.
+        # Do not move `due_at` up to `now` if it passed during a slow disk write. The next turn
+        # detects such a stall by measuring how late it is.
         was_due = min(self.due_at, now)
         self.due_at = was_due if self._is_behind else max(self.timer.due_at, was_due)
 
@@ -507,7 +515,7 @@ class Replica:
                 self._flush_peers()
             if clients.answers.unflushed:
                 clients.answers.flush()
-        # `settle` checks this if applying was deferred.
+        # If applying was deferred, `settle` runs next, and checks for remaining work itself.
         is_behind = not self._defers_apply and self._is_behind
         self.due_at = now if is_behind else max(self.timer.due_at, now)
 

@@ -29,8 +29,10 @@ from folkmoot.core.state.sessions.table import decode_keep_alive, encode_close, 
 from folkmoot.core.types import GATEWAY_NAME_PREFIX, NodeId
 
 BATCH_ENTRIES_MAX = 2048
-"""The maximum number of entries in a batch, however small, because a batch is applied in one turn.
-A single group (one client frame) is never split, and may exceed this.
+"""The maximum number of entries in a batch. It applies even to tiny entries, because a whole batch
+is applied without interruption.
+
+The commands of one client frame are never split across batches, and may exceed this limit.
 """
 KEEP_ALIVE_DELAY_DIVISOR = 10
 """A keep-alive may be delayed by at most its session's timeout divided by this number. Each batch
@@ -48,7 +50,9 @@ class Counts:
     entries_applied: int = 0
     batches_proposed: int = 0
     groups_dropped: int = 0
-    """Groups that the leader dropped as out of order, duplicate or over a limit. Senders retry."""
+    """How many groups of entries the leader dropped as out of order, duplicate or over a limit. The
+    servers that sent the commands retry them.
+    """
     stalls: int = 0
     late_turns: int = 0
     sessions_lost: int = 0
@@ -122,7 +126,8 @@ class Router:
         self._throttle = CommandThrottle()
         self._expiry = SessionExpiry(local.raft)
         self.boot_id = b""
-        """Identifies the boot that `now` counts from, if that clock runs while this server is down.
+        """The ID of the host's current boot, if `now` is measured from that boot and so keeps
+        advancing while this server is down. Otherwise empty.
         """
         self.dead_origins: set[str] = set()
         """Connection origins whose clients are all known to have died. The leader closes their
@@ -160,7 +165,7 @@ class Router:
         self._next_sequence.pop(session_id, None)
 
     def deadline(self, now: float) -> float:
-        """When a leader must propose something even if nothing arrives."""
+        """Return when a leader must next propose a session expiry or a TICK, even without input."""
         return self._expiry.deadline(self._local.multiplexer, now)
 
     @property
@@ -174,7 +179,11 @@ class Router:
         return self._expiry.is_left_to_log(self._local.multiplexer)
 
     def keep_alive(self, session_id: int) -> None:
-        """Mark a new keep-alive as urgent, unless its session can afford to wait a heartbeat."""
+        """Decide whether a session's new keep-alive must be proposed immediately.
+
+        It must if the session is unknown here, or has a timeout shorter than
+        KEEP_ALIVE_DELAY_DIVISOR heartbeats. Otherwise it waits for the next batch or heartbeat.
+        """
         session = self._local.multiplexer.sessions.get(session_id)
         heartbeat_ms = 1000 * self.config.raft.heartbeat_s
         if session is None or session.timeout_ms < KEEP_ALIVE_DELAY_DIVISOR * heartbeat_ms:
@@ -222,7 +231,10 @@ class Router:
         return (leader, groups) if leader is not None and groups else None
 
     def _hold_commands(self, now: float) -> None:
-        """Keep commands that this leader cannot propose yet; forwarded ones only up to a limit."""
+        """Leave commands queued, because this leader cannot propose them yet.
+
+        If those forwarded by followers exceed `pending_bytes_max`, all forwarded ones are dropped.
+        """
         # Report that there is no route, which stops the retry timer.
         self.outstanding.take(None, now)
         if self.forwarded_bytes > self.config.limits.pending_bytes_max:
@@ -298,9 +310,9 @@ class Router:
         session_id, first, _, _ = COMMANDS_HEADER.unpack_from(group.payload)
         expected = self._next_sequence.get(session_id, 0)
         if first != expected:
-            # The applied sequence number can be ahead of `_next_sequence`, which is reset when
-            # commands are deferred: copies that were already later in the log may have been applied
-            # since.
+            # Also check the session's applied sequence number, which can be ahead of
+            # `_next_sequence`. That record is cleared when commands are deferred during apply, but
+            # later copies of those commands may already have been in the log, and been applied.
             session = self._local.multiplexer.sessions.get(session_id)
             expected = max(expected, 1 if session is None else session.sequence + 1)
         end = first + group.count
@@ -350,7 +362,7 @@ class Router:
                 self._keep_alives += by_session.values()
 
     def _without_new_data(self, groups: list[Group], shortage: Shortage) -> list[Group]:
-        """Replace the commands that add data with StorageFull markers.
+        """Replace each command that adds data with an entry that only returns StorageFull.
 
         Raises Unavailable or StorageFull if the whole batch must be retried later.
         """
@@ -363,7 +375,10 @@ class Router:
         return groups
 
     def take_forwarded(self, sender: NodeId, groups: list[Group]) -> None:
-        """Queue a member's forwarded groups. Raises RemoteProtocolError before queueing any."""
+        """Validate the groups of entries that a member has forwarded, and queue them to propose.
+
+        If any group is invalid, RemoteProtocolError is raised and none is queued.
+        """
         check_forwarded(sender, groups)
         for group in groups:
             if group.kind == Kind.KEEP_ALIVE:

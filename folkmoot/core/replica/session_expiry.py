@@ -30,7 +30,9 @@ GRACE_MAX_S = 5.0
 period would delay releasing the locks of dead ones.
 """
 WALL_ERROR_MAX_MS = 100
-"""A larger difference between the replicated wall time and the leader's clock is corrected."""
+"""If the replicated wall time differs from the leader's clock by more than this, the leader
+proposes a TICK entry that corrects it.
+"""
 
 
 class SessionExpiry:
@@ -54,7 +56,10 @@ class SessionExpiry:
         self._offsets.clear()
 
     def grant(self, now: float, lost_s: float) -> None:
-        """Postpone all expiries after a stall of `lost_s`, by at most GRACE_MAX_S."""
+        """After this leader stalled for `lost_s`, expire no session for that long again.
+
+        The grace period is at most GRACE_MAX_S.
+        """
         hold = self._raft.leader_time(now) + int(min(lost_s, GRACE_MAX_S) * 1000)
         self._hold_until = max(self._hold_until, hold)
 
@@ -121,7 +126,12 @@ class SessionExpiry:
         return first is not None and not self._needs_tick(state, first)
 
     def _correct_wall_time(self, state: Multiplexer, measured: int) -> list[Group]:
-        """Return a TICK with the leader's offset, if the replicated one differs from it."""
+        """Return a TICK that corrects the replicated wall time, if that is needed and possible.
+
+        `measured` is the leader's Unix time minus log time, in ms. A correction is needed if the
+        smallest of the last three measurements differs from the replicated offset by more than
+        WALL_ERROR_MAX_MS.
+        """
         offsets = self._offsets
         offsets.append(measured)
         # A pause between reading the two clocks looks like a jump forward, which would expire keys
@@ -145,5 +155,8 @@ class SessionExpiry:
         return max(expiry, self._hold_until)
 
     def _needs_tick(self, state: Multiplexer, deadline: int) -> bool:
-        """Return whether a new entry is needed, as no unapplied one will trigger `deadline`."""
+        """Return whether a new entry is needed to trigger a state machine's `deadline`.
+
+        None is needed if the log has an unapplied entry whose log time has reached the deadline.
+        """
         return deadline > self._raft.log_time or state.index >= self._raft.last_index

@@ -26,7 +26,9 @@ from folkmoot.core.replica.maintenance_timer import MaintenanceTimer
 from folkmoot.core.replica.ports import Post, StoragePort
 
 _RECORD_BYTES = 64
-"""An upper bound on what the log adds to each batch: its frame, and a tag if it is encrypted."""
+"""An upper bound on the bytes that storage adds to each batch: a record header, and an
+authentication tag if the log is encrypted.
+"""
 _HEADERS_BYTES = BATCH_HEADER.size + _RECORD_BYTES
 _GROUP_BYTES = GROUP_HEADER.size
 
@@ -51,11 +53,11 @@ class SpaceMonitor:
         self.cluster = ClusterSpace(local, self.disk, self.memory, post)
         self.measure_at = -math.inf
         self.refusals = 0
-        """How many appends this member has refused."""
+        """How many Append messages this member has refused, wholly or partly, for lack of space."""
         self._unmeasured_bytes = 0
-        """How much more may be appended before the next measurement."""
+        """How many more bytes may be appended to the log before free space is measured again."""
         self._refused_bytes = 0
-        """The size of the last append, if this member refused it."""
+        """The size of the first batch in the last Append that did not fit, or 0 if all fitted."""
 
     @property
     def is_low(self) -> bool:
@@ -92,7 +94,10 @@ class SpaceMonitor:
         )
 
     def _log_bytes_after(self, index: int) -> int:
-        """Return the size of the entries after `index`. They must be unapplied, and so cached."""
+        """Return the size in bytes of the log entries after `index`.
+
+        Only cached entries are counted, so they must be unapplied: those are always in the cache.
+        """
         log, size_bytes = self._local.raft.log, 0
         batch = log.get(max(index, log.start_index) + 1)
         while batch is not None:
@@ -126,7 +131,7 @@ class SpaceMonitor:
         return attrs.evolve(append, batches=append.batches[:count]) if count else None
 
     def _count_fitting(self, append: Append, now: float) -> int:
-        """Return how many of the append's batches are stored already, or fit."""
+        """Return how many of the append's leading batches are already stored or fit on disk."""
         raft, disk = self._local.raft, self.disk
         new = [one for one in append.batches if not raft.has_entry(one.first_index, one.term)]
         if new and new[0].first_index <= raft.last_index:
@@ -159,8 +164,8 @@ class SpaceMonitor:
         if cost_bytes > self._unmeasured_bytes:
             self._refused_bytes, was_low = 0, self.is_low
             self.measure(now)
-            # Request maintenance only on a change. It retries the leader's own entries, so
-            # requesting it after every refusal would make the loop spin.
+            # Request maintenance only if `is_low` has changed. Maintenance proposes the leader's
+            # own entries again, so requesting it after every refusal would make the loop spin.
             if self.is_low != was_low:
                 self._timer.request()
             if (shortage := self.cluster.shortage_for(size_bytes)) is not None:

@@ -44,7 +44,11 @@ SMALL_BYTES_MAX = 1 << 10
 
 
 def sift_late(group: Group, shortage: Shortage, state: Multiplexer) -> Group:
-    """Filter an already accepted frame on the leader, replacing rejected commands with markers."""
+    """On the leader, reject the accepted commands that cannot be stored during a shortage.
+
+    Each command that frees nothing is replaced by an entry that only returns StorageFull. If a disk
+    that a quorum needs is full, so is each command whose arguments exceed SMALL_BYTES_MAX.
+    """
     if group.decoded is None:
         group.decoded = decode_operations(group.payload)
     session = state.sessions.get(COMMANDS_HEADER.unpack_from(group.payload)[0])
@@ -64,7 +68,9 @@ def sift_late(group: Group, shortage: Shortage, state: Multiplexer) -> Group:
 def sift(
     group: Group, shortage: Shortage, is_freeing: Callable[[list[object]], bool], *, is_new: bool
 ) -> Group | None:
-    """Replace the commands that free nothing with markers, or return None to refuse the frame.
+    """Filter a frame of commands during a shortage, or return None to refuse the whole frame.
+
+    Each command that frees nothing is replaced by an entry that only returns StorageFull.
 
     Only a frame that `is_new`, meaning that none of it was sent before, can be refused whole.
 

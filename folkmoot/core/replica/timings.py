@@ -26,7 +26,7 @@ REPORT_INTERVAL_S = 5.0
 
 
 class Delay(enum.Enum):
-    """The cause of a delay. Where delays overlap, the cause that is listed first gets the time."""
+    """The cause of a delay. Overlapping time is attributed to the cause that is listed first."""
 
     HELD_UP = "with this process stopped or its event loop busy"
     NO_LEADER = "without a leader"
@@ -58,7 +58,11 @@ class Timings:
         self._reported = 0
 
     def delayed(self, delay: Delay, began: float, ended: float) -> None:
-        """Record a delay of at least DELAY_MIN_S, and log it if the server stalled."""
+        """Record an interval in which the server was delayed, unless it is below DELAY_MIN_S.
+
+        If the server took no input for at least `slow_s`, also log that, at most once per
+        REPORT_INTERVAL_S.
+        """
         if ended - began >= DELAY_MIN_S:
             self._delays.append((delay, began, ended))
         # Log the stall itself: requests that waited in sockets are timed only from when they are

@@ -40,7 +40,9 @@ ADMIN_OPERATIONS: Mapping[str, Operation] = {
     for owner, names in _OPERATIONS.items()
     for name in names.split()
 }
-"""The admin operations by name. Their arguments are validated like a state machine's."""
+"""The admin operations by name, except for backups. A request's arguments are validated against the
+handler's type annotations, as for a state machine's commands.
+"""
 _ACTIONS = {name: declared_action(one.function) for name, one in ADMIN_OPERATIONS.items()}
 _CENSORED = frozenset({"status", "history"})
 _UNAUDITED = frozenset(
@@ -80,7 +82,11 @@ class AdminRequests:
         self._meter = meter
 
     def take(self, connection: ClientConnection, body: bytes, now: float) -> None:
-        """Handle an ADMIN frame. If the access rules may be stale, catch up with the log first."""
+        """Handle an ADMIN frame from a client.
+
+        If the operation needs an access right and this server's access rules may be stale, the
+        request is queued until this server has caught up with the log.
+        """
         self._meter.work += ADMIN_WORK
         request = decode(FrameType.ADMIN, body)
         if self._access_control.must_catch_up(connection) and action_of(request[1]) != ANYBODY:

@@ -25,7 +25,9 @@ Address = Annotated[str, Size(300, 1)]
 Entry = Annotated[int, Between(0, INDEX_MAX)]
 """A log index, such as that of the configuration that the operator saw, or a member ID."""
 DRAINED_MAX = 100
-"""The clients disconnected per `drain` request, so that they do not all reconnect at once."""
+"""The most clients that one `drain` request disconnects. The limit keeps all of a server's clients
+from reconnecting at once.
+"""
 
 
 class MemberRequests:
@@ -59,7 +61,9 @@ class MemberRequests:
         cluster: str,
         certificate: Annotated[str, Size(200)] = "",
     ) -> dict[str, object] | None:
-        """Add a joining server, and return its bootstrap data. None means that it must ask again.
+        """Add a joining server, and return the data with which it initializes its directory.
+
+        Returns None until the change has committed. The joining server then repeats its request.
 
         `AccessControl` has verified that a joining server's `certificate` is its own.
         """
@@ -87,12 +91,19 @@ class MemberRequests:
         after: Entry,
         is_forced: bool,
     ) -> int | None:
-        """Remove a member. Return the change's log index, or None if the client must retry."""
+        """Remove a member. Return the change's log index, or None if the client must retry.
+
+        `after` is the log index of the configuration that the operator saw. `is_forced` skips the
+        check that a majority of the remaining voters is working.
+        """
         return self._member_changes.remove(now, node_id, after, is_forced=is_forced)
 
     @operates
     def promote_member(self, now: float, node_id: int, after: Entry, replaces: Entry) -> int | None:
-        """Make a learner a voter once it has caught up. None means that the client must retry."""
+        """Plan to make a learner a voter once it has caught up.
+
+        Returns the log index of the entry that records the plan, or None if the client must retry.
+        """
         return self._member_changes.promote(now, node_id, after, replaces)
 
     @operates
@@ -135,7 +146,11 @@ class MemberRequests:
 
     @operates
     def request_transfer(self, now: float, node_id: Annotated[int, Between(0, INDEX_MAX)]) -> None:
-        """Like `transfer_leader`, but a follower forwards the request and gets no answer."""
+        """Request a leadership transfer through any server.
+
+        A follower that knows the leader forwards the request, and does not learn the outcome. Any
+        other server calls `transfer_leader` itself.
+        """
         leader = self._local.raft.leader
         if leader is None or leader == self._local.node_id:
             self.transfer_leader(now, node_id)
@@ -143,7 +158,7 @@ class MemberRequests:
             self._post(leader, encode_transfer(self._local.raft.term, node_id))
 
     def transfer_requested(self, now: float, term: int, node_id: int) -> None:
-        """Handle a leadership transfer request that a follower has forwarded."""
+        """Handle a follower's forwarded request to transfer leadership, if `term` is current."""
         if term == self._local.raft.term:
             with suppress(FolkmootError):  # the operator will see that the leader is unchanged
                 self.transfer_leader(now, node_id)

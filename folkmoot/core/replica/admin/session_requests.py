@@ -24,7 +24,9 @@ SESSIONS_MAX = 1000
 OWNERS_MAX = 50
 """The maximum number of sessions in a response to `owners`."""
 INSPECTED_MAX, LISTED_MAX = 5000, 200
-"""How many resources one response may inspect, and may list, over all of its sessions."""
+"""The most resources that one response may inspect (INSPECTED_MAX) and list (LISTED_MAX). Both
+limits are divided among the sessions in the response.
+"""
 _ITEMS_PER_INSPECTION = 10
 """Counting this many owned items costs about as much as inspecting one more resource."""
 _WORDS_MAX = 8
@@ -56,7 +58,10 @@ class SessionRequests:
         search: str,
         limit: Annotated[int, Between(1, OWNERS_MAX)],
     ) -> list[dict[str, object]]:
-        """List sessions and their holdings, for IDs above `after` and names containing `search`."""
+        """List up to `limit` sessions, each with what it owns, such as locks.
+
+        A session is listed only if its ID is above `after` and its client's name contains `search`.
+        """
         state = self._local.multiplexer
         matching = (one for one in state.sessions if one.id > after and search in one.client_name)
         found = list(islice(matching, limit))
@@ -65,7 +70,10 @@ class SessionRequests:
 
     @operates
     def lease(self, now: float, number: int) -> dict[str, object] | None:
-        """Describe a lease and its holdings. Return None once it has ended and released them."""
+        """Describe a lease and what it owns, such as locks.
+
+        Returns None if the lease is unknown, or has ended and released everything.
+        """
         state = self._local.multiplexer
         found = state.sessions.get(number) or state.sessions.leaving.get(number)
         if not isinstance(found, Lease):
@@ -130,7 +138,11 @@ def _row(session: Session, time: int) -> dict[str, object]:
 
 
 def _holdings(session: Session, sharing: int) -> dict[str, object]:
-    """List a session's holdings. The response's limits are divided among `sharing` sessions."""
+    """List the resources in which a session owns or watches something.
+
+    The response covers `sharing` sessions, which get equal parts of INSPECTED_MAX and LISTED_MAX.
+    `is_cut` is true in the result if either limit ended the list early.
+    """
     work, owns = INSPECTED_MAX // sharing, list[object]()
     for resource in session.opened.values():
         if work <= 0 or len(owns) >= LISTED_MAX // sharing:

@@ -24,12 +24,14 @@ from folkmoot.core.state.machine import for_anybody, needs, operates
 from folkmoot.core.state.resources.queue_census import AGES, COUNTS
 
 COUNTED_MAX = 10_000
-"""A report examines at most this many resources, and this many sessions."""
+"""The `report` admin request examines at most this many resources, and this many sessions."""
 REPORT_WORK = 1000
 BROKEN_MAX = 20
 """The maximum number of broken resources that a status report lists."""
 QUEUES_PER_REQUEST = 1000
-"""How many changed queues one request recounts. The limit keeps the turn short."""
+"""The most queues whose statistics one `count_queues` request refreshes, so that the request does
+not block the main loop for long.
+"""
 
 
 class StatusReport:
@@ -102,7 +104,7 @@ class StatusReport:
 
     @needs("read")
     def metrics(self, now: float) -> dict[str, object]:
-        """Return the status with cluster-wide metrics, but no resource names or paths."""
+        """Return the status plus the counters for monitoring, without resource names or paths."""
         found: dict[str, Any] = self.status(now)
         return found | {
             "storage": found["storage"] | {"directory": ""},
@@ -122,7 +124,10 @@ class StatusReport:
 
     @needs("read")
     def count_queues(self, now: float) -> int:
-        """Recount some of the changed queues. Return how many more calls are needed to finish."""
+        """Refresh the statistics of up to QUEUES_PER_REQUEST queues that have changed.
+
+        Returns how many more calls are needed to refresh the remaining queues.
+        """
         state = self._local.multiplexer
         self._meter.work += state.queues.refresh(QUEUES_PER_REQUEST, state.time)
         return math.ceil(len(state.queues.stale) / QUEUES_PER_REQUEST)

@@ -14,7 +14,10 @@ from folkmoot.core.state.machine_faults.votes import SETTLED_MS, Findings
 
 
 class FaultReporter:
-    """Submits this member's fault reports (`Findings`) to the log, and processes applied ones."""
+    """Tells the other members, through the log, which state machines have failed on this member.
+
+    It also passes the members' applied fault reports to `Findings`, which compares them.
+    """
 
     def __init__(
         self, local: LocalMember, findings: Findings, outstanding: OutstandingCommands
@@ -61,7 +64,9 @@ class FaultReporter:
 
     @property
     def _may_report(self) -> bool:
-        """Whether a leader is known, and the entries that existed at startup are applied.
+        """Whether this member may submit a report of its state machine faults.
+
+        A leader must be known, and the log entries that existed at startup must be applied.
 
         Those entries may already contain this member's report.
         """

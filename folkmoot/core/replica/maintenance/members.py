@@ -46,13 +46,16 @@ class MemberMaintenance:
         """The last log index at startup."""
 
     def turn(self, now: float) -> None:
-        """Run if the configuration has changed or the interval has passed."""
+        """Do the membership work if it is due, `is_waiting` is set or the configuration changed."""
         is_changed = self.is_waiting or self._local.raft.configuration is not self._followed
         if is_changed or now >= self._due_at:
             self._follow(now)
 
     def deadline(self) -> float:
-        """Return when `turn` is next due. A leader runs at each heartbeat anyway."""
+        """Return when `turn` is next due.
+
+        On a leader this omits the periodic run, because each heartbeat triggers maintenance anyway.
+        """
         due = self._lifecycle.deadline()
         return due if self._local.raft.role is Role.LEADER else min(due, self._due_at)
 
@@ -78,7 +81,7 @@ class MemberMaintenance:
             len(present.members) == 1 and self._local.multiplexer.index <= self._startup_index
         )
         self.is_waiting = lifecycle.founding is not None or not is_committed or is_starting
-        # A leader runs this at each heartbeat, and needs no turn of its own for it. Half the
-        # interval ensures that the work is due by then.
+        # On a leader, each heartbeat triggers maintenance, so this work needs no timer of its own.
+        # Using half the heartbeat interval ensures that the work is due at the next heartbeat.
         timing, leads = self._local.config.raft, raft.role is Role.LEADER
         self._due_at = now + (timing.heartbeat_s / 2 if leads else timing.election_timeout_s)

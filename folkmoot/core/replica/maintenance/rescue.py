@@ -45,13 +45,19 @@ class PastUnavailable(TraceEvent):
 
 
 class RescueKeeper:
-    """Keeps recently compacted log, and the files that restore broken resources, if they fit."""
+    """Tells storage which files to keep after compaction, as long as the disk has space.
+
+    Recently compacted log is kept for restoring past states. Files are also kept for restoring a
+    broken resource (one whose state machine has failed) to its state before the failure.
+    """
 
     def __init__(self, local: LocalMember, storage: StoragePort) -> None:
         self._local = local
         self._storage = storage
         self._covered: tuple[Set[int], bool] | None = None
-        """The broken resources and whether the disk was low, when the last job was posted."""
+        """The inputs of the last `update`, or None before the first: the IDs of the broken
+        resources, and whether their rescue files were given up because the disk was low.
+        """
         self._keeps_past: bool | None = None
 
     def update_past(self, *, has_space: bool) -> None:

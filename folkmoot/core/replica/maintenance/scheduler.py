@@ -55,13 +55,16 @@ class Maintenance:
         self.awaits_leader_ready = False
         """Whether this server is the leader, but is not yet ready to propose."""
         self.awaits_deadline = False
-        """Whether the timer omits the state machines' deadlines, because an unapplied entry will
-        trigger the earliest. A preceding entry could cancel that deadline and leave the later ones
-        unscheduled, so maintenance is requested after every batch while this is set.
+        """Whether the maintenance timer currently ignores the state machines' deadlines.
+
+        It does so when an entry that is already in the log will trigger the earliest deadline. But
+        an entry before that one could cancel the deadline, and no timer would then be set for later
+        deadlines. While this flag is set, `Applier` therefore requests maintenance after each
+        batch.
         """
 
     def before(self, now: float) -> None:
-        """Run the tasks that may produce messages and writes."""
+        """Run the tasks that may produce messages and writes, before this turn routes commands."""
         self._timer.was_requested = False
         if self._outstanding.held:
             self._gate.review_held(now)
@@ -73,7 +76,10 @@ class Maintenance:
         self._processes.turn(now)
 
     def after(self, now: float, applicable: int) -> None:
-        """Run the remaining tasks, and set the timer."""
+        """Run the tasks that follow applying entries, and schedule the next maintenance.
+
+        `applicable` is the highest log index that is both committed and durable on this server.
+        """
         raft, timer = self._local.raft, self._timer
         self._storage.after(now, applicable)
         self._local.history.turn(raft.state, self._router.counts.sessions_lost, now)

@@ -34,23 +34,31 @@ from folkmoot.core.types import NodeId
 
 ROUND_MS = 5000
 ROUND_WORK_S = 0.005
-"""The time budget of one round. No further resource is hashed once it is spent."""
+"""The time budget for hashing resources in one round of the state comparison. No further resource
+is hashed once it is spent.
+"""
 STATE_BYTES_MAX = 1 << 20
 """A resource whose state machine reports a larger size is compared by size only."""
 SLOW_S = 0.02
 SKIP_MS = 60 * ROUND_MS
-"""A resource that took SLOW_S to hash is skipped until log time reaches a multiple of this."""
+"""A resource that took at least SLOW_S to hash is left out of the state comparison until log time
+reaches the next multiple of SKIP_MS.
+"""
 ROUNDS_KEPT = 4
-"""How many rounds of digests are kept. A member that lags further is not compared."""
+"""For how many comparison rounds this member keeps its own digests. A member that lags by more
+rounds is not compared.
+"""
 DIFFERING_MAX = 1024
 """The maximum number of diverged resources that are tracked."""
 LISTED_MAX = 20
 """The maximum number of diverged resources that a status report lists."""
 UNREAD = bytes(DIGEST_BYTES)
 _GOLDEN = 0x9E3779B9
-"""2**32 divided by the golden ratio, used to place each round's window. Its multiples spread
-evenly, even if only every second or tenth is used. Every resource is therefore compared eventually,
-although rounds without writes are skipped.
+"""2**32 divided by the golden ratio. Multiplied by the round number, it selects the first resource
+that a comparison round hashes.
+
+Its multiples spread evenly modulo 2**32, even if only every second or tenth is used. Every resource
+is therefore compared eventually, although rounds without writes are skipped.
 """
 
 
@@ -83,10 +91,14 @@ class StateComparison:
         self._own: dict[int, Digests] = {}
         """This member's digests from the latest rounds, by log index."""
         self._heard: dict[NodeId, tuple[int, Digests]] = {}
-        """Each member's latest unmatched index and digests, in case that member is ahead."""
+        """For each other member, the latest (log index, digests) that could not be compared on
+        arrival. They are kept because this member may not have reached that index yet.
+        """
         self._differing: dict[int, set[NodeId]] = {}
         self._skipped_until: dict[int, int] = {}
-        """The log time until which each slow resource is skipped. A round adds at most one."""
+        """For each resource ID that was slow to hash, the log time until which it is not hashed. A
+        comparison round adds at most one resource.
+        """
 
     def differing(self) -> dict[int, list[NodeId]]:
         """Return, by resource ID, the members whose state differed at the last comparison."""
@@ -105,7 +117,10 @@ class StateComparison:
         self.versions.peer_up(node_id, versions, self.differing())
 
     def heard_older(self, sender: NodeId, index: int, theirs: Digests) -> None:
-        """Check digests from a member with an older machine. Raises ConfigError on a mismatch."""
+        """Check digests from a member that runs an older version of a custom state machine.
+
+        Raises ConfigError if this member's newer version has produced a different state.
+        """
         self.versions.heard(sender, index, theirs)
         self._schedule()
 
@@ -120,7 +135,11 @@ class StateComparison:
         self.due_at = 0 if self.versions.is_pending else self._round_at
 
     def _take_round(self) -> None:
-        """Compute and send the digests of the round that the last batch has started."""
+        """Start a comparison round: hash some resources, and send the digests to all members.
+
+        The round is skipped if there is no other member, or if this member is far behind in
+        applying its log.
+        """
         state, members = self._local.multiplexer, self._local.raft.configuration.members
         self._round_at = _next(state.time, ROUND_MS)
         others = sorted(members.keys() - {self._local.node_id})
@@ -192,7 +211,11 @@ def _next(time: int, period_ms: int) -> int:
 
 
 def _window(resources: Mapping[int, Resource], round_number: int) -> list[Resource]:
-    """Return the resources to compare in a round, wrapping around. `resources` is in ID order."""
+    """Return up to DIGESTS_MAX consecutive resources to hash in a comparison round.
+
+    `resources` is in ID order. The round number determines the first resource, and the selection
+    wraps around from the highest ID to the lowest.
+    """
     first = (round_number * _GOLDEN % 2**32) * len(resources) // 2**32
     ring = chain(islice(resources.values(), first, None), islice(resources.values(), first))
     return list(islice(ring, DIGESTS_MAX))

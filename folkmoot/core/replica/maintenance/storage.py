@@ -47,11 +47,15 @@ class StorageMaintenance:
         self._versions = versions
         self._on_installed = on_installed
         self.is_installing = False
-        """A snapshot is replacing the log, so its remaining entries will never be applied."""
+        """Whether a received snapshot is replacing the log. If so, the log's remaining entries must
+        not be applied.
+        """
         self._is_exchanging = False
         self._seen_refusals = 0
         self._awaits_leader = False
-        """Whether compaction waits for a leader, so that other members can check replayed state."""
+        """Whether compaction is suspended after startup until a leader is known. This gives the
+        other members time to check the replayed state before it is saved in a snapshot.
+        """
 
     def before_replay(self, now: float) -> None:
         """Decide whether compaction may start a snapshot during the replay at startup.
@@ -64,7 +68,11 @@ class StorageMaintenance:
         self.hold_compaction()
 
     def before(self, now: float) -> None:
-        """Measure free space, if that is due."""
+        """Measure free space, if that is due.
+
+        Between measurements, a leader that knows of a member that is low on space recomputes the
+        cluster's shortage, which depends on which members are reachable.
+        """
         space = self._space
         if now >= space.measure_at:
             space.measure(now)
@@ -97,7 +105,11 @@ class StorageMaintenance:
         return self._is_exchanging or self._space.cluster.own_shortage is not None
 
     def deadline(self, now: float) -> float:
-        """Return when more work is due. An idle server measures only during a shortage."""
+        """Return when storage maintenance is next due.
+
+        The next measurement of free space counts only while this server is low on disk or memory.
+        Otherwise an idle server does not wake up to measure.
+        """
         if self._compacting.is_slicing or (self._is_exchanging and self._snapshots.is_busy):
             return now
         due = min(self._compacting.deadline(now), self._trimmer.deadline())
@@ -117,10 +129,12 @@ class StorageMaintenance:
         return {"backups": len(self._snapshots.backups), "receiving": receiving, "storage": found}
 
     def hold_compaction(self) -> None:
-        """Suspend compaction while the members may disagree about a machine's fault or version.
+        """Suspend compaction while this member's state is in doubt, and resume it otherwise.
 
-        The suspension never lets the log accumulate on a low disk, because the fault report that
-        ends it may come after more entries than the disk can store.
+        The state is in doubt while the members may disagree about a state machine's fault or
+        version. An urgent compaction is never suspended. A low disk also ends the wait for a leader
+        and relaxes the wait for fault reports, because the awaited report may come after more
+        entries than the disk can store.
         """
         is_low = self._space.disk.shortage is not None
         self._awaits_leader = self._awaits_leader and self._local.raft.leader is None and not is_low

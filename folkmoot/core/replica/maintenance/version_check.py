@@ -79,7 +79,12 @@ class VersionCheck:
         self._send(node_id, [*suspects, *_sample(resources.values(), types)], differing)
 
     def take_round(self, window: Sequence[Resource], differing: Differing) -> None:
-        """Compute a comparison round's digests, and send them to members with newer machines."""
+        """Do the version check for the resources (`window`) of one state comparison round.
+
+        Members with newer state machines are sent digests only while they are fewer than half of
+        the voters, because a mismatch stops them. Where this member's own version is above the
+        active one, it keeps its digests to check against those of older members.
+        """
         voters = self._local.raft.configuration.voters
         if 2 * len(voters & self._newer.keys()) < len(voters):
             for node_id in self._newer:
@@ -90,7 +95,8 @@ class VersionCheck:
                 del self._own[next(iter(self._own))]
 
     def _send(self, node_id: NodeId, resources: Iterable[Resource], differing: Differing) -> None:
-        # A resource that also differs from a third member says nothing about the new version.
+        # Skip resources that are known to differ between this member and a third one. This member's
+        # copy may be the wrong one, so a mismatch would not show a fault in the newer version.
         digests = self._digests(
             one
             for one in resources
@@ -114,11 +120,15 @@ class VersionCheck:
 
     @property
     def is_pending(self) -> bool:
-        """Whether a check waits for an entry to be applied."""
+        """Whether received digests are waiting for this member to apply their log index."""
         return bool(self._pending)
 
     def heard(self, sender: NodeId, index: int, theirs: Digests) -> None:
-        """Check an older member's digests at `index`. Raises ConfigError on a mismatch."""
+        """Check the digests that a member with an older state machine computed at `index`.
+
+        The check is postponed if this member has not applied `index` yet. Digests from learners are
+        ignored. Raises ConfigError on a mismatch.
+        """
         if sender not in self._local.raft.configuration.voters:
             return  # a learner must not be able to stop this server: any client can add one
         if index < self._local.multiplexer.index:
@@ -128,7 +138,10 @@ class VersionCheck:
             self.applied()
 
     def applied(self) -> None:
-        """Run the checks that wait for the last applied entry. Raises ConfigError."""
+        """Check the received digests whose log index has just been applied.
+
+        Raises ConfigError if they differ from this member's.
+        """
         state = self._local.multiplexer
         resources = state.directory.resources
         for sender, (index, theirs) in list(self._pending.items()):
@@ -146,7 +159,9 @@ class VersionCheck:
                 raise self._refusal(resource, sender, index)
 
     def _is_ahead(self, resource: Resource) -> bool:
-        """Whether this member's version of the resource's machine is above the active version."""
+        """Whether this member has a newer version of the resource's state machine than the cluster
+        has activated.
+        """
         name = resource.type_name
         return self._versions.get(name, 0) > level_of(self._local.multiplexer.levels, name)
 

@@ -50,9 +50,13 @@ from folkmoot.transport.address import check_reachable
 CATCH_UP_TIMEOUT_S = 60.0
 """A join or promotion is abandoned if the learner's lag does not shrink for this long."""
 TRANSFER_COOLDOWN = 10
-"""The minimum interval between leadership transfers, in election timeouts. Each delays writes."""
+"""The minimum interval between leadership transfers, in election timeouts. Transfers are limited
+because writes must wait during each one.
+"""
 LOW_DISK_COOLDOWN = 2
-"""Replaces TRANSFER_COOLDOWN while writes are already waiting for a leader with more disk space."""
+"""The minimum interval between leadership transfers, in election timeouts, while a leader with a
+low disk is delaying writes until another member takes over. It replaces TRANSFER_COOLDOWN.
+"""
 JOINING_MAX = 16
 """The maximum number of servers that may join at once. Each must be sent the entire state."""
 NEWS_MAX = 16
@@ -144,7 +148,11 @@ class MemberChanges:
         return raft.is_leader_ready and not present.is_joint and raft.commit_index >= present.index
 
     def _hand_over(self, now: float) -> bool:
-        """Transfer leadership to a preferred, caught-up member. Return whether a transfer began."""
+        """Transfer leadership to a better, caught-up member. Return whether a transfer began.
+
+        If this leader's disk is low, members with more space are preferred. Otherwise the target
+        needs a higher `rank`. No transfer begins during the cooldown after the previous one.
+        """
         cooldown = LOW_DISK_COOLDOWN if self._space.awaits_successor else TRANSFER_COOLDOWN
         raft, cooldown_s = self._local.raft, cooldown * self._local.config.raft.election_timeout_s
         members = raft.configuration.members
@@ -187,11 +195,20 @@ class MemberChanges:
         return self._begin(attrs.evolve(present, members=reported), ", ".join(moved), now)
 
     def _raise_levels(self, now: float) -> bool:
-        """Activate the levels that all members support, as far as a rollback stays possible."""
+        """Activate the feature level and machine versions that may rise without a request.
+
+        All members must support them. Feature levels that would prevent a rollback to an earlier
+        release are left to `raise_levels_to`. Returns whether a change was proposed.
+        """
         return self._raise_to(self._local.multiplexer.directory.types.automatic_levels, now)
 
     def raise_levels_to(self, wanted: Levels, now: float, news: str) -> None:
-        """Activate `wanted` as far as all members support it, unless another change is running."""
+        """Raise the feature level and machine versions towards `wanted`, logging `news` on a
+        change.
+
+        Each rises only as far as all members support. Nothing happens unless this leader is ready
+        and the previous configuration change has committed.
+        """
         automatic = self._local.multiplexer.directory.types.automatic_levels
         if self._is_settled() and self._raise_to(higher(automatic, wanted), now):
             self._log_change(news, 0)
@@ -219,7 +236,11 @@ class MemberChanges:
         return self._begin(attrs.evolve(present, levels=levels, calls=calls), text, now)
 
     def _replace_lost(self, now: float) -> bool:
-        """Replace a voter that has long been unreachable or stalled with a learner."""
+        """Plan for a learner to replace a voter that is unreachable or stores no entries.
+
+        This happens only if `replace_after_s` is set and the fault has lasted that long. The
+        learner must have caught up. Returns whether a change was proposed.
+        """
         timeout_s = self._local.config.replace_after_s
         if not timeout_s:
             return False
@@ -260,7 +281,8 @@ class MemberChanges:
             return False
         progress = raft.status()["progress"]
         ready = [i for i in joining if self._is_caught_up(progress.get(i, {}))]
-        # Promote them together, so that one voter can become three without a two-voter stage.
+        # Promote all caught-up learners in one change, so that a cluster can grow from one voter to
+        # three without a two-voter stage.
         target = caught_up(present, ready)
         if ready and self._have_responded(target.voters, now):
             text = ", ".join(f"member {node_id} has caught up" for node_id in ready)
@@ -335,7 +357,7 @@ class MemberChanges:
             )
         known = [i for i, one in present.members.items() if one.directory_id == info.directory_id]
         same = [i for i, one in present.members.items() if one.peer_address == info.peer_address]
-        # A joining server whose address has changed knows no member to notify, so it joins again.
+        # A server that changes address while joining knows no member to notify, so it joins again.
         moved = [i for i in known if i not in same and present.members[i].is_new]
         if known and not moved:
             return (
@@ -401,7 +423,11 @@ class MemberChanges:
         }
 
     def lacking(self, levels: Levels, calls: Calls) -> str:
-        """Return why a server with these levels and calls could not apply the log, or ""."""
+        """Return why a joining server could not apply the log, or "" if it could.
+
+        `levels` holds the feature level and state machine versions that the server supports, and
+        `calls` identifies the commands that its state machines have.
+        """
         types, present = self._member_types, self._local.raft.configuration
         return lacking(present.levels, levels) or types.lacking(present.calls, calls)
 
@@ -460,7 +486,8 @@ class MemberChanges:
     ) -> int | None:
         if not is_forced:
             self._check_majority(target.voters, now)
-            # Raft refuses a request that is based on an outdated configuration.
+            # If the request is based on an outdated configuration, do not wait for the voters:
+            # `change_members` below refuses it.
             is_current = after == self._local.raft.configuration.index
             if is_current and not self._have_responded(target.voters, now):
                 return None
@@ -482,7 +509,10 @@ class MemberChanges:
         return present
 
     def _check_replaceable(self, node_id: int, leaving: Sequence[int] = ()) -> None:
-        """Raise unless `node_id` can be replaced. Replacement plans of `leaving` are ignored."""
+        """Raise unless `node_id` is a member that no other member is already due to replace.
+
+        The members in `leaving` are about to be removed, so their plans to replace it do not count.
+        """
         members = self._known(node_id).members
         taking = [i for i, info in members.items() if info.replaces == node_id and i not in leaving]
         other = next(iter(taking), None)

@@ -35,7 +35,10 @@ class DuplicateDetector:
         self._conflicts: dict[NodeId, _Conflict] = {}
 
     def connected(self, node_id: NodeId, process: float) -> None:
-        """Record a HELLO. Raises `NotAMember` if the process is a duplicate."""
+        """Record a HELLO from a member. `process` is the start time of the sending process.
+
+        Raises `NotAMember` if an earlier process is known to be still running as that member.
+        """
         before, conflict = self._processes.get(node_id, process), self._conflicts.get(node_id)
         if before != process:
             if conflict == _Conflict(before, process, is_first_back=True):

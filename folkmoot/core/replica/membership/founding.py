@@ -54,9 +54,13 @@ class Introduction:
     directory_id: bytes
     is_founded: bool
     beginning: Mapping[str, Any] = attrs.field(factory=dict)
-    """The settings that all initial members must share, by name. Empty once founded."""
+    """The settings that all initial members must share, by name. Empty once the sender has finished
+    bootstrapping.
+    """
     machines: Sequence[object] = ()
-    """One checksum per machine type, of the calls that it supports. Empty once founded."""
+    """For each of the sender's state machine types, a checksum of the commands that it supports.
+    Empty once the sender has finished bootstrapping.
+    """
     claim: str = ""
     """Why the member delays bootstrapping, if another cluster still lists it as a member."""
 
@@ -66,7 +70,10 @@ class Introduction:
         return self.cluster_id != NO_CLUSTER
 
     def is_ahead_of(self, other: Introduction) -> bool:
-        """Return whether this comes from the same directory as `other`, at a later stage."""
+        """Return whether this introduction shows more bootstrap progress than `other`.
+
+        Always false if the two come from different data directories.
+        """
         steps = (self.has_cluster, self.is_founded), (other.has_cluster, other.is_founded)
         return self.directory_id == other.directory_id and steps[0] > steps[1]
 
@@ -145,7 +152,8 @@ class Founding:
         """Return the next identity to store, or None while waiting for other members."""
         own, heard = self.identity, self._heard.values()
         if any(one.is_founded and one.cluster_id == own.cluster_id for one in heard):
-            # A founded member proves that all members have stored the ID.
+            # A member finishes bootstrapping only after all members have stored the cluster ID, so
+            # this server need not wait to hear from the rest.
             return attrs.evolve(own, is_founded=True)
         if self.waiting():
             return None
@@ -160,8 +168,8 @@ class Founding:
             node_id: attrs.evolve(one, directory_id=directories[node_id])
             for node_id, one in bootstrap.configuration.members.items()
         }
-        # Omit types whose calls differ between members. The first leader activates the common
-        # calls.
+        # Leave out the state machine types whose commands differ between members. The first leader
+        # will activate the commands that all members have.
         calls = {
             name: own
             for name, own in bootstrap.configuration.calls.items()
@@ -223,7 +231,11 @@ def differences(ours: Mapping[str, Any], theirs: Mapping[str, Any]) -> str:
 def new_identity(
     config: NodeConfig, directory_id: bytes, levels: Levels, calls: Calls | None = None
 ) -> Identity:
-    """Return the identity of a new data directory, for a server with these levels and calls."""
+    """Return the identity to store in a new data directory.
+
+    `levels` holds the initial feature level and state machine versions, and `calls` identifies the
+    state machines' commands.
+    """
     return Identity(directory_id, config.node_id, Bootstrap.of(config, levels, calls).encode())
 
 

@@ -93,7 +93,10 @@ class PeerHandshake:
     # -- outgoing frames ---------------------------------------------------------------------------
 
     def present(self, certificate: str) -> None:
-        """Set the certificate name to announce. Raises ConfigError if another one is registered."""
+        """Set the name of the TLS certificate that this server announces to the other members.
+
+        Raises ConfigError if the cluster has registered a different name for this member.
+        """
         node_id = self._local.node_id
         known = self._local.raft.configuration.certificate_of(node_id)
         if known not in ("", certificate):
@@ -167,7 +170,8 @@ class PeerHandshake:
         info, theirs = _parse_introduction(node_id, cluster_id, announced)
         own = self._lifecycle.identity
         if cluster_id == self._lifecycle.cluster_id and self._is_successor_of(wanted):
-            # This server also dials its predecessor's address, and so reaches itself.
+            # This server also dials the member whose address it took, and so reaches itself. Skip
+            # the membership check for such a HELLO.
             if node_id != own.node_id:
                 self._check_member(theirs)
             taken = Unavailable(f"member {own.node_id} has taken the address of member {wanted}")
@@ -184,7 +188,11 @@ class PeerHandshake:
         raise refusal
 
     def _is_successor_of(self, node_id: object) -> bool:
-        """Whether this server joined after `node_id`, and knows no different address for it."""
+        """Whether this server may have taken over the peer address of member `node_id`.
+
+        True if that member has a lower ID, and so joined earlier, and is either missing from the
+        configuration or listed at this server's address.
+        """
         if type(node_id) is not int or not 0 < node_id < self._local.node_id:
             return False
         members = self._local.raft.configuration.members
@@ -204,7 +212,8 @@ class PeerHandshake:
         _check_abilities(node_id, announced)
         self._check_sender(node_id, cluster_id, announced, identity)
         met = self._meet(node_id, cluster_id, announced)
-        # During bootstrap, `Founding` reports differing limits, and needs the link to stay open.
+        # Compare limits only once both sides have finished bootstrapping. Until then `Founding`
+        # reports differing limits, and needs the link to stay open.
         if met.is_up:
             check_peer_limits(met.node_id, self._local.config.limits, announced.get("limits", {}))
         return self._record(met)
@@ -246,12 +255,12 @@ class PeerHandshake:
         if present.is_retired(identity):
             raise RemoteProtocolError(f"{refused}: it belongs to a member that was removed")
         # A server with a leader learns of new members through the log, so it can refuse unknown
-        # ones. For a sole voter, see `MemberLifecycle.outgrown`.
+        # ones. A sole voter stops instead: see `MemberLifecycle.stop_as_stale`.
         is_unknown = node_id > present.last_id and node_id != raft.leader
         if is_unknown and raft.is_led(self._local.clock()) and not present.is_alone(own):
             raise RemoteProtocolError(f"{refused}: no such member is known here")
-        # Only a sole voter applies the access rules here. Another member's rules may be stale, and
-        # could make it refuse its own leader.
+        # Only a sole voter applies the access rules here. With several voters, this server's copy
+        # of the rules may be stale, and could make it refuse its own leader.
         is_shut_out = self._local.multiplexer.sessions.policy.shuts_out(identity)
         if is_unknown and is_shut_out and present.is_alone(own):
             raise RemoteProtocolError(f"{refused}: a rule denies it everything")
@@ -353,13 +362,14 @@ class PeerHandshake:
             raise RemoteProtocolError(f"INFO of member {sender}: {error}") from error
 
     def lost(self, node_id: NodeId) -> None:
-        """Forget a disconnected member's announcement, which may differ when it reconnects."""
+        """Forget a disconnected member's `MemberInfo`, which may differ when it reconnects."""
         self.announced.pop(node_id, None)
 
     def regained(self, node_id: NodeId, announced: Mapping[str, Any]) -> None:
-        """Restore a member's announcement when its link comes up.
+        """Restore the `MemberInfo` from a member's handshake when its link comes up.
 
-        `lost` has removed it if the old link's end was handled after the new link's handshake.
+        The handshake has already recorded it. But if the end of the member's old link was handled
+        after that handshake, `lost` has removed the record again.
         """
         if "info" in announced:
             self.announced.setdefault(node_id, MemberInfo.decode(*announced["info"]))

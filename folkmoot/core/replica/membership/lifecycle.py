@@ -37,7 +37,9 @@ JOIN_SILENCE_MAX_S = 120.0
 been abandoned (see CATCH_UP_TIMEOUT_S in changes.py).
 """
 CLAIM_S = 5.0
-"""How long a new server delays bootstrapping after another cluster contacts it as a member."""
+"""How long a new server delays bootstrapping after an existing cluster contacts it, expecting to
+find one of its own members at this address.
+"""
 
 
 @lazy_attrs.frozen
@@ -95,7 +97,7 @@ class MemberLifecycle:
         self.succeeds = Bootstrap.decode(identity.bootstrap).succeeds
         """The IDs of earlier clusters that lost their majority and were recovered as this one."""
         self.not_a_member: NotAMember | None = None
-        """Why this server has to stop."""
+        """The error with which this server must stop because it is not a valid member, or None."""
         self._is_storing = False
         self._reminder: Reminder | None = None
         self._begins_at: float | None = None
@@ -150,7 +152,11 @@ class MemberLifecycle:
         self._peers.greet()
 
     def silent(self, node_id: NodeId, directory_id: bytes) -> None:
-        """Handle a member's disconnection. During bootstrap, this may repeat the handshakes."""
+        """Handle a member's disconnection.
+
+        If this makes the bootstrap protocol forget the member's introduction, the handshakes are
+        repeated to request a new one.
+        """
         if self.founding is not None and self.founding.silent(node_id, directory_id):
             self._peers.greet()
 
@@ -202,7 +208,10 @@ class MemberLifecycle:
     # -- bootstrapping and joining -----------------------------------------------------------------
 
     def turn(self, now: float) -> None:
-        """Advance bootstrapping and log the missing members, or check a join for a timeout."""
+        """Advance bootstrapping, and periodically log which initial members it is waiting for.
+
+        On a server that is joining an existing cluster, check whether the join has timed out.
+        """
         founding = self.founding
         if founding is None and self._joined_at is not None:
             self._notice_silence(now)
@@ -241,11 +250,14 @@ class MemberLifecycle:
         return self._joined_at is not None
 
     def join_abandoned(self, reason: str) -> None:
-        """Stop, because the cluster no longer expects this server."""
+        """Make this joining server stop, because the cluster no longer expects it."""
         self.not_a_member = abandoned(reason, self._local.config.member().peer_address)
 
     def first_levels(self) -> Levels:
-        """Return the levels that were active before the first entry, where a new member starts."""
+        """Return the feature level and machine versions that were active before the first entry.
+
+        A new member needs them to apply the log from its start.
+        """
         return Bootstrap.decode(self.identity.bootstrap).configuration.levels
 
     def waiting(self) -> Mapping[NodeId, str]:

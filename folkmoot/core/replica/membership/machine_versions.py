@@ -68,22 +68,29 @@ class MemberTypes:
         self._levels: Levels = {}
         self._active_calls = self._own
         self._linked: dict[NodeId, _Announcement] = {}
-        """The announcement of each connected member. It is sent only once per link, so it is kept
-        even if the configuration omits the member: that configuration may be old, or be rolled
-        back.
+        """The state machines that each connected member has announced.
+
+        A member announces them only once per link, so they are kept even if the current
+        configuration omits the member. That configuration may be outdated, or be rolled back.
         """
         self.differing: dict[tuple[str, str, int], NodeId] = {}
-        """Maps each call (type, command, argument count) that a member may lack to such a member.
+        """The calls that this server supports but another member may not. Each key is (machine
+        type, command, argument count), and its value is one member that may lack the call.
 
-        It is usually empty, and callers can then skip `check_call`.
+        The dictionary is usually empty, and callers can then skip `check_call`.
         """
         self.begins_list = False
-        """Whether to add the list of calls to a configuration that has none, as in release 0.1.0.
+        """Whether to start listing the state machines' commands in a Raft configuration that has no
+        such list, such as one written by release 0.1.0.
+
         Real servers set this. Most simulations do not, as the list would be larger than their logs.
         """
 
     def follow(self, own: NodeId, present: Configuration, committed: Configuration) -> None:
-        """Adopt a new configuration. A removed member still counts until its removal commits."""
+        """Adopt a new Raft configuration.
+
+        Commands are still checked against a removed member until its removal commits.
+        """
         self._others = sorted({*present.members, *committed.members} - {own})
         self._levels, self._active_calls = present.levels, present.calls or self._own
         self._compare()
@@ -109,8 +116,9 @@ class MemberTypes:
             reported = self._linked.get(node_id)
             theirs = self._active_calls if reported is None else reported.calls
             for type_name, own in self._own.items():
-                # If the member lacks the whole type, assume the active calls. It cannot get past
-                # the creation of such a resource anyway: see `check`.
+                # If the member lacks the whole machine type, assume that it has the calls that are
+                # active in the configuration. It would stop at the entry that creates such a
+                # resource, before any call, and `check` guards against that entry.
                 known = theirs.get(type_name, self._active_calls.get(type_name, b""))
                 if known != own:
                     self._note_lacking(node_id, type_name, checksums(known))
@@ -121,14 +129,17 @@ class MemberTypes:
                 self.differing.setdefault((type_name, name, count), node_id)
 
     def _all_announcements(self) -> list[_Announcement] | None:
-        """Return all other members' announcements, or None if any is missing or empty."""
+        """Return the state machines that each other member has announced.
+
+        Returns None if any member is disconnected, or has announced no versions.
+        """
         reported = [self._linked[node_id] for node_id in self._others if node_id in self._linked]
         return (
             reported if sum(bool(one.versions) for one in reported) == len(self._others) else None
         )
 
     def known_by_all(self, own: Levels) -> Levels:
-        """Lower each level in `own` to the highest that every member supports.
+        """Lower the feature level and machine versions in `own` to what every member supports.
 
         The result is empty while a member is disconnected, since it may return with an older
         version. It is also empty while members disagree about which types are custom.
@@ -148,7 +159,11 @@ class MemberTypes:
         return level_of(self._levels, type_name)
 
     def obstacle(self, levels: Levels) -> str:
-        """Name a member that prevents activating `levels`, and the remedy, or return ""."""
+        """Return a message that names a member that may not support `levels`, and the remedy.
+
+        `levels` holds a feature level and machine versions. The result is "" if all other members
+        are connected and support them.
+        """
         for node_id in self._others:
             reported = self._linked.get(node_id)
             if reported is None:
@@ -161,7 +176,10 @@ class MemberTypes:
         return ""
 
     def calls_due(self, present: Calls, levels: Levels) -> Calls:
-        """Return the calls that should replace `present` when `levels` are activated."""
+        """Return the state machine calls that a Raft configuration with `levels` should list.
+
+        `present` holds the calls that the current configuration lists as active.
+        """
         return self._rules.calls_at(level_of(levels, PROGRAM), self._common_calls(present))
 
     def _common_calls(self, present: Calls) -> Calls:
@@ -185,7 +203,11 @@ class MemberTypes:
         return due
 
     def lacking(self, present: Calls, calls: Calls) -> str:
-        """Describe an active or soon active call that a joining server's `calls` lack, if any."""
+        """Describe a machine type or command that a joining server lacks, or return "".
+
+        The server supports `calls`. They are compared with the active calls (`present`), updated
+        with any change that the leader is about to make.
+        """
         for type_name, listed in sorted(self.calls_due(present, self._levels).items()):
             missing = checksums(listed) - checksums(calls.get(type_name, b""))
             if type_name not in calls:

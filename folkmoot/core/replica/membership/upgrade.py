@@ -30,7 +30,11 @@ from folkmoot.core.state.machine import operates
 
 
 class Upgrade:
-    """Handles requests to finish the upgrade, and reports whether it is finished."""
+    """Handles requests to finish an upgrade, and reports whether it is finished.
+
+    Finishing activates a feature level that earlier releases do not support, so the cluster can no
+    longer be rolled back to them.
+    """
 
     def __init__(
         self,
@@ -49,7 +53,10 @@ class Upgrade:
 
     @operates
     def finish_upgrade(self, now: float) -> int | None:
-        """Activate the newest feature level. Return it once it is applied, and None until then."""
+        """Start activating the newest feature level.
+
+        Returns that level once this server has applied the change, and None until then.
+        """
         self._finish(self._newest, now, "`folkmoot upgrade finish`")
         applied = self._local.multiplexer.levels
         return level_of(applied, PROGRAM) if higher(applied, self._newest) == applied else None
@@ -63,7 +70,11 @@ class Upgrade:
             self._post(leader, encode_finish_upgrade(feature))
 
     def requested(self, now: float, feature: str) -> None:
-        """Raise the level to that of a feature, if this server can do so now."""
+        """Activate the feature level that `feature` needs.
+
+        The request is ignored unless this server leads, no other configuration change is in
+        progress, and all members support that level.
+        """
         directory = self._local.multiplexer.directory
         if level := directory.level_rules.features.get(feature):
             with suppress(FolkmootError):  # the client asks again

@@ -51,14 +51,17 @@ _UNAUTHENTICATED = (
     "administrator can issue one with `folkmoot token issue NAME`"
 )
 EXCESS_PER_S = 2000
-"""How many commands plus KiB per second an identity may send over its rate quota before it is
-disconnected. Excess commands still use log space, as error markers or because they free something.
+"""The limit on an identity's traffic beyond its rate quota, in units per second. Each command and
+each KiB counts as one unit, and a client that exceeds the limit is disconnected.
+
+The limit is needed because commands over the quota still use log space. Those that free something
+are accepted, and the others are replaced by entries that return an error.
 """
 _BUCKETS_MAX = 100_000
 _OPERATION_NAME_MAX = 64
 """The maximum length of an operation's name in the audit trail."""
 _REASON_MAX = 300
-"""The maximum length of the error message that is logged in place of a denied command."""
+"""The maximum length of the error message that replaces a denied command in the Raft log."""
 
 
 class AccessControl:
@@ -168,7 +171,11 @@ class AccessControl:
             )
 
     def sift(self, connection: ClientConnection, group: Group, now: float) -> Group:
-        """Replace a frame's unauthorized and over-quota commands with error markers."""
+        """Replace a frame's unauthorized and over-quota commands with entries that return errors.
+
+        Commands that free something are exempt from the rate quota. Raises Overloaded if the
+        client's traffic beyond its quota exceeds EXCESS_PER_S.
+        """
         directory, identity = self._local.multiplexer.directory, connection.identity
         operations = group.decoded
         markers: dict[int, list[object]] = {}
@@ -192,7 +199,7 @@ class AccessControl:
         return marked(group, markers) if markers else group
 
     def audit_commands(self, connection: ClientConnection, group: Group) -> None:
-        """Audit a frame's administrative commands, such as those that act on others' grants."""
+        """Record in the audit trail each command of a frame that needs the "admin" right."""
         directory = self._local.multiplexer.directory
         for operation in group.decoded:
             if operation[1] not in directory.types.operating:
@@ -259,7 +266,10 @@ class AccessControl:
             raise error
 
     def censored(self, connection: ClientConnection, status: dict[str, Any]) -> dict[str, Any]:
-        """Return the status, hiding other identities' resources and sessions from non-admins."""
+        """Return the status, hiding other identities' resources and sessions from non-admins.
+
+        Resource names are also hidden from an admin while this server's access rules may be stale.
+        """
         identity, state = connection.identity, self._local.multiplexer
         is_admin = self.policy.allows(identity, "admin") and not identity.startswith(NODE)
         if is_admin:
@@ -276,9 +286,10 @@ class AccessControl:
 
 
 def _without_arguments(at: int, operation: list[Any]) -> dict[int, list[object]]:
-    """Return a small replacement, keyed by position, for a command that is certain to fail.
+    """Return `{at: replacement}` for a command that is certain to fail, or else an empty dict.
 
-    Such a command needs no rights, so any client could otherwise fill the log with its arguments.
+    The replacement omits the command's arguments. Such a command needs no rights, so any client
+    could otherwise use its arguments to fill the log.
     """
     if operation[0] != DIRECTORY:
         return {at: [operation[0], "", []]}  # the resource does not exist

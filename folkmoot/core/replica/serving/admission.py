@@ -50,7 +50,7 @@ if TYPE_CHECKING:
     from folkmoot.core.state.resources.directory import Directory
 
 REASON_MAX = 200
-"""The maximum length of a marker's error message, which keeps markers small."""
+"""The maximum length of the error message that replaces an invalid command in the Raft log."""
 BULK_CHECK_MIN = 4
 """The minimum number of commands in a frame for which bulk validation is worth trying."""
 
@@ -94,7 +94,10 @@ def _without_codecs(group: Group) -> Group:
 
 
 def _without_secrets(group: Group) -> Group:
-    """Replace the secret in each lease scope with its hash."""
+    """In each command that acts for a lease, replace the lease's secret with its hash.
+
+    This keeps the secret out of the log.
+    """
     replacements: dict[int, list[object]] = {}
     for position, operation in enumerate(group.decoded):
         if acts_for_lease(operation):
@@ -105,7 +108,10 @@ def _without_secrets(group: Group) -> Group:
 
 
 def _needing_leases(operations: list[Any]) -> dict[int, BadCommand]:
-    """Refuse the commands that a member without leases could not apply."""
+    """Return an error, by position, for each command that uses leases.
+
+    This is called while the feature level that introduces leases is not active.
+    """
     return {
         position: BadCommand(NEEDS_UPGRADE)
         for position, one in enumerate(operations)
@@ -139,7 +145,10 @@ def wrong_codecs(operations: list[Any], first: int, directory: Directory) -> dic
 def _premature(
     operations: list[Any], state: Multiplexer, errors: Mapping[int, BadCommand | None]
 ) -> dict[int, BadCommand]:
-    """Refuse the valid commands that need a higher feature level, and cannot raise it."""
+    """Return errors, by position, for valid commands that need a higher feature level.
+
+    Commands that can activate their feature level on first use are left to feature_gate.py.
+    """
     directory, active_level = state.directory, level_of(state.levels, PROGRAM)
     found: dict[int, BadCommand] = {}
     if active_level >= AUTOMATIC_LEVEL and not directory.level_rules.may_apply(
@@ -162,7 +171,10 @@ def _premature(
 
 
 def command_rule(directory: Directory, reference: list[Any] | int, name: str) -> LevelRule | None:
-    """Return the level rule of a command, if it has one and its resource was not deleted."""
+    """Return the rule that says which feature level a command needs.
+
+    Returns None if the command has no such rule, or addresses a deleted resource by ID.
+    """
     rules = directory.level_rules.by_command
     if isinstance(reference, list):
         return rules.get((reference[1], name))
@@ -171,12 +183,16 @@ def command_rule(directory: Directory, reference: list[Any] | int, name: str) ->
 
 
 def refusal(error: CommandError) -> list[object]:
-    """Return the marker that answers with BadCommand and this error's message."""
+    """Return a replacement command that only fails with BadCommand and this error's message."""
     return [DIRECTORY, "refuse", [str(error)[:REASON_MAX]]]
 
 
 def _replacement(operation: list[Any], error: BadCommand) -> list[object]:
-    """Return the replacement for a command: an error marker, or the call at an older version."""
+    """Return the command to put in the log in place of one that failed validation.
+
+    For `_NewerVersion`, this is the same command with an older state machine version. For any other
+    error, it is a command that only returns the error.
+    """
     if isinstance(error, _NewerVersion):
         reference, command, args, *fence = operation
         if type(reference) is list:
@@ -264,7 +280,8 @@ def _is_valid_in_bulk(operations: list[Any], directory: Directory) -> bool:
     reference, name, count = references[0], names[0], len(operations)
     if type(reference) is not int or references.count(reference) < count:
         return False
-    # The directory's other commands need more checks than their signatures.
+    # Of the resource directory's own commands, only lease commands can be validated in bulk. The
+    # others need more checks than their signatures.
     is_for_leases = reference == DIRECTORY and name in LEASE_COMMANDS
     resource = directory.itself if is_for_leases else directory.resources.get(reference)
     command = None if resource is None else resource.commands.get(name)

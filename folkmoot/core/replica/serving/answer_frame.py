@@ -13,7 +13,9 @@ from folkmoot.core.protocol.client_frames import NIL, FrameType, answers_frame, 
 from folkmoot.transport.codec import pack, pack_checked
 
 FRAME_BYTES = 256 << 10
-"""A frame of results or events is complete once it reaches this size. One result always fits."""
+"""No more results or events are added to a frame once it reaches this size. A frame always takes at
+least one result, even if that is larger.
+"""
 ANSWER_BYTES_MAX = 16 << 20
 """The maximum size of one result. A larger one would stall the server, and becomes AnswerTooLarge.
 """

@@ -42,8 +42,9 @@ _CLIENTS_PER_CLOCK_CHECK = 64
 """How many clients are served between two readings of the clock."""
 
 READ_AHEAD_BYTES, READ_AHEAD_FRAMES = 128 << 10, 256
-"""How far a link is read past blocked commands, to find keep-alives. This is four times the send
-window of a client whose responses are slow.
+"""How many bytes and frames may be queued for a client whose commands are blocked by backpressure.
+The server keeps reading up to these limits, to find keep-alives that follow the commands. This is
+four times the send window of a client whose responses are slow.
 """
 
 HANDSHAKE_WORK = 10
@@ -98,7 +99,10 @@ class Backlog:
             self.waiting[connection] = frames
 
     def end(self, connection: ClientConnection) -> None:
-        """Record that a client's link has closed. Its queued frames get one more share of work."""
+        """Record that a client's link has closed.
+
+        Its queued frames are still handled up to one turn's budget (SHARE). The rest are dropped.
+        """
         self.waiting.setdefault(connection, [])
         self._ended.add(connection)
 
@@ -170,7 +174,10 @@ class Backlog:
         return taken
 
     def _may_read_ahead(self, connection: ClientConnection) -> bool:
-        """Whether the client's commands are blocked, and its queue has room to read ahead."""
+        """Whether to keep reading from a client whose commands are blocked, to find keep-alives.
+
+        True while its queued frames are below both READ_AHEAD_FRAMES and READ_AHEAD_BYTES.
+        """
         frames = self.waiting[connection]
         return (
             0 < len(frames) < READ_AHEAD_FRAMES
@@ -189,7 +196,10 @@ class Backlog:
 
 
 def _extract_liveness(frames: list[Frame], start: int) -> list[Frame]:
-    """Remove and return the keep-alives and liveness probes among the frames from `start` on."""
+    """Remove and return the keep-alives and liveness probes among the frames from `start` on.
+
+    At most READ_AHEAD_FRAMES frames are examined.
+    """
     urgent: list[Frame] = []
     others: list[Frame] = []
     window, keep_alive = slice(start, start + READ_AHEAD_FRAMES), FrameType.KEEP_ALIVE

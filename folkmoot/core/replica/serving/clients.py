@@ -52,7 +52,10 @@ class Clients:
         self._handlers = handlers
 
     def receive(self, connection: ClientConnection, frames: list[tuple[int, int, bytes]]) -> bool:
-        """Accept a client's frames between turns. Return whether they need a turn."""
+        """Accept a client's frames, and return whether the main loop must run to handle them.
+
+        A single read may be answered immediately instead. All other frames are queued.
+        """
         if (
             len(frames) == 1
             and frames[0][0] == READ

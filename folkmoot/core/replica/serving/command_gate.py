@@ -100,8 +100,8 @@ class CommandGate:
         operations = decode_operations(body, self._parts_max)
         count = len(operations)
         self._meter.work += count
-        # A client cannot have results for this frame yet, so cap its acknowledgement at `first -
-        # 1`.
+        # `low_water` is the last sequence number whose result the client has acknowledged. Cap it,
+        # because the client cannot have results for this frame yet.
         unacknowledged = first + count - 1 - min(low_water, first - 1)
         if unacknowledged > self._limits.session_window or outstanding.size_bytes:
             overload = self._overload(session_id, unacknowledged, len(body))
@@ -147,7 +147,11 @@ class CommandGate:
         outstanding.add_commands(session_id, group, now)
 
     def cancel(self, connection: ClientConnection, body: bytes, now: float) -> None:
-        """Handle a CANCEL frame. Commands that are already routed are unaffected."""
+        """Handle a CANCEL frame, by replacing the named commands with entries that only fail.
+
+        This affects only commands that are waiting in a backlog on this server, and not those that
+        are already proposed or forwarded.
+        """
         session_id, sequences = decode(FrameType.CANCEL, body)
         if any(type(one) is not int for one in sequences):
             raise RemoteProtocolError("CANCEL: sequence numbers must be integers")
@@ -166,9 +170,10 @@ class CommandGate:
         return marked(group, {sequence - first: _CANCELLED for sequence in found})
 
     def review_held(self, now: float) -> None:
-        """Release held sessions that have acknowledged results, and disconnect those that time out.
+        """Review the sessions whose commands are held back because their result buffers are full.
 
-        Half of the result buffer must be free, so that each retry can apply many commands.
+        A session continues once acknowledgements have freed half of its buffer, so that the retry
+        can apply many commands. Otherwise its client is disconnected after ACKNOWLEDGE_S.
         """
         for session_id, since in list(self._outstanding.held.items()):
             sessions = self._local.multiplexer.sessions

@@ -16,10 +16,11 @@ from collections.abc import Iterable
 from folkmoot.core.protocol.batch import BATCH_HEADER, COMMANDS_HEADER, Group, Kind
 
 BURST_S = 1.0
-"""Unused allowance accumulates for at most this long."""
+"""The capacity of the throttle's token bucket, in seconds of the permitted byte rate."""
 SMALL_BYTES = 256
 SMALL_SHARE = 0.5
-"""The fraction of the rate left for small frames, such as releases, while the bucket is overdrawn.
+"""While the throttle's token bucket is overdrawn, frames of up to SMALL_BYTES, such as lock
+releases, may still pass at this fraction of the permitted rate.
 """
 
 
@@ -28,9 +29,13 @@ class CommandThrottle:
 
     def __init__(self) -> None:
         self.waiting: dict[int, OrderedDict[tuple[int, int], Group]] = {}
-        """Delayed groups by session ID, then by (first sequence, count), which merges retries."""
+        """The delayed groups of commands, by session ID and then by (first sequence number, count).
+        A resent group has the same key, so it is not queued twice.
+        """
         self._allowance = 0.0
-        """Bytes that may pass now. One frame may overdraw it, so no frame is too large."""
+        """The token bucket's balance in bytes. While it is positive, a frame of any size may pass
+        and make it negative, so even the largest frame passes eventually.
+        """
         self._small_allowance = 0.0
         self._refilled_at = -math.inf
 

@@ -62,7 +62,9 @@ class ClientConnection:
 
     link: ClientLink
     unflushed: list[ClientConnection] = attrs.field(repr=False)
-    """The server's list of connections with output; this one is in it while `out` is not empty."""
+    """The server's shared list of connections that have frames to flush. This connection is in the
+    list while its `out` is not empty.
+    """
     origin: str = ""
     """Where the client connects from (see `transport/address.py`), or empty if that is unknown."""
     identity: str = ""
@@ -76,7 +78,7 @@ class ClientConnection:
     ending: bytes = b""
     """A pending SESSION_ENDED frame, which is sent after the session's last results."""
     opening: bytes = b""
-    """Secret hash of the session that this connection is opening."""
+    """The hash of the secret of the session that this connection is opening, or empty."""
     is_resuming: bool = False
     """Whether the client is waiting for the response to RESUME_SESSION."""
     reads_waiting: int = 0
@@ -90,13 +92,19 @@ class ClientConnection:
     refused_from: int = 0
     """The first sequence number that was refused and has not been resent, or 0."""
     resumed_at: int = 0
-    """The first unanswered sequence number when the session was resumed here, or 0 if it was not. A
-    frame with a lower `low_water` predates this connection's results, and may be a retransmission.
+    """The first unanswered sequence number when the session was resumed here, or 0 if it was not.
+
+    If a frame's acknowledgement (`low_water`) is lower, the client sent the frame before receiving
+    any result on this connection. Its commands may then have been sent before.
     """
     current_for: int = attrs.field(default=0, kw_only=True)
-    """The last sequence number that the latest catch-up with the log covers (feature_gate.py)."""
+    """The last sequence number of the commands for which `FeatureGate` last made this server catch
+    up with the log. The gate needs current state to decide whether they use a new feature.
+    """
     current_until: float = attrs.field(default=0.0, kw_only=True)
-    """When the catch-up for `current_for` becomes stale. Infinite while it is in progress."""
+    """Until when this server's state counts as current for the commands up to `current_for`.
+    Infinite while the server is still catching up with the log for them.
+    """
     resume_keep_alive: int = 0
     """The number of the keep-alive that this server sent on behalf of a resuming client, or 0."""
     ended_session: int = 0
@@ -140,7 +148,7 @@ class ClientConnection:
         self.out.append(frame)
 
     def next_frame(self) -> bytes | None:
-        """Return the session's next frame of results, events or its end. None if nothing is due."""
+        """Return the session's next RESULTS, EVENTS or SESSION_ENDED frame, or None."""
         delivery, frame = self.delivery, None
         if delivery is not None:
             session = delivery.session

@@ -19,8 +19,11 @@ from folkmoot.core.protocol.client_frames import error_fields
 from folkmoot.core.state.apply_results import Results
 
 Correction = CommandError | Callable[[], str | None]
-"""The original error of a command that was replaced by a marker, or a function that returns the
-warning about a resource whose settings differ from the requested ones.
+"""How to correct the result of a command that was rewritten before it entered the log.
+
+If the command was replaced by an entry that only fails, this is the original error. If settings
+were removed, this is a function that returns a warning if the resource's settings differ from the
+requested ones.
 """
 
 

@@ -44,8 +44,9 @@ from folkmoot.core.state.resources.directory import TOGETHER, Directory
 from folkmoot.core.state.sessions.table import Session
 
 CURRENT_S = 5.0
-"""How long a catch-up with the log stays valid for a deferred call. It must expire, because the
-client may cancel the call and reuse its sequence number for a later one.
+"""After catching up with the log for a deferred command, the server treats its state as current for
+that command for this long. The time is limited because the client may cancel the command and reuse
+its sequence number for a later one.
 """
 
 
@@ -55,7 +56,7 @@ class _Rewrite(NamedTuple):
 
 
 class _Call:
-    """One command, with the level rules that it triggers above the active feature level."""
+    """One command, with the rules by which it or its settings need an inactive feature level."""
 
     def __init__(self, directory: Directory, operation: list[Any], active_level: int) -> None:
         self._directory = directory
@@ -78,14 +79,20 @@ class _Call:
         return bool(self._rule or self._creation_rules())
 
     def features(self) -> list[str]:
-        """Return the features that the command uses if it succeeds. Raises CommandError."""
+        """Return the inactive features that the command would use if it succeeded.
+
+        May raise CommandError if the command would fail.
+        """
         rules = self._creation_rules()
         if self._rule is not None and self._older_command() is None:
             rules.append(self._rule)
         return [rule.feature for rule in rules]
 
     def rewritten(self, failure: CommandError | None) -> _Rewrite:
-        """Rewrite for the active level a command that uses no feature, or is expected to fail."""
+        """Rewrite the command so that it can be applied at the active feature level.
+
+        The command must either use no new feature, or be expected to fail with `failure`.
+        """
         operation = [*self._operation]
         if self._rule is not None:
             if failure is not None:
@@ -126,7 +133,9 @@ class FeatureGate:
         self._upgrade = upgrade
         self._read_gate = read_gate
         self.is_needed = True
-        """False once the newest feature level is active. Levels never decrease."""
+        """Whether commands must pass through this gate. False once the newest feature level is
+        active, because feature levels never decrease.
+        """
 
     def sift(self, connection: ClientConnection, group: Group, now: float) -> Group:
         """Return the leading commands that may enter the log now, rewritten where necessary.
@@ -155,7 +164,11 @@ class FeatureGate:
     def _rewrites(
         self, connection: ClientConnection, group: Group, calls: list[_Call], now: float
     ) -> Iterator[_Rewrite]:
-        """Yield an entry for each command, up to the first that is deferred."""
+        """Yield each command in the form in which it may enter the log.
+
+        Stops at the first command that must wait, whether for this server to catch up, for the
+        session's earlier commands or for a higher feature level.
+        """
         session_id, first, low_water, _ = COMMANDS_HEADER.unpack_from(group.payload)
         session = self._local.multiplexer.sessions.get(session_id)
         if session is None:
@@ -210,9 +223,10 @@ class FeatureGate:
     def _is_current(
         self, connection: ClientConnection, sequence: int, last: int, now: float
     ) -> bool:
-        """Return whether this server has caught up since it first saw a command.
+        """Return whether this server has caught up with the log since it saw command `sequence`.
 
-        If not, start catching up for all commands up to `last`.
+        A catch-up is valid for CURRENT_S. Without a valid one, start catching up for all commands
+        up to sequence number `last`, unless a catch-up is already in progress.
         """
         if connection.current_until == math.inf:
             return False

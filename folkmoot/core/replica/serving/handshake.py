@@ -24,8 +24,9 @@ from folkmoot.core.replica.serving.connection import ClientConnection
 from folkmoot.core.replica.serving.connection_table import ConnectionTable
 
 KEEP_ALIVES_PER_S = 2048
-"""The budget for the keep-alives of all sessions. Clients that hold grants send keep-alives more
-often only within this budget. At this rate, they use up to a fifth of the leader's CPU core.
+"""The budget for the keep-alives of all sessions together, as announced to clients. A client that
+holds a lock or similar grant sends extra keep-alives only within this budget. At this rate,
+keep-alives use up to a fifth of the leader's CPU core.
 """
 
 
@@ -48,7 +49,9 @@ class ClientHandshake:
         self._access_control = access_control
         self._meter = meter
         self._welcome: tuple[tuple[object, ...], bytes] = ((), b"")
-        """The inputs and encoding of the last WELCOME, cached as most clients get the same one."""
+        """The inputs and the encoded frame of the last WELCOME. The frame is cached because most
+        clients get the same one.
+        """
 
     def hello(self, connection: ClientConnection, body: bytes, now: float) -> None:
         """Validate a HELLO frame, and answer with WELCOME."""
@@ -66,7 +69,8 @@ class ClientHandshake:
             self._access_control.identify(
                 connection, announced.get("token") if type(announced) is dict else 0
             )
-        # Clients of a cluster that was recovered as this one may connect, with a new session.
+        # Also accept the ID of an earlier cluster from which this one was recovered. Clients of
+        # that cluster may connect, but need new sessions.
         succeeds = self._lifecycle.succeeds
         if cluster_id not in (b"", self._lifecycle.cluster_id, *succeeds):
             if not self._lifecycle.cluster_id:  # the cluster may yet form with the client's ID
@@ -99,7 +103,8 @@ class ClientHandshake:
                 "standby": sessions <= self._table.limit,
                 CODEC_KEY: True,
             }
-            # An embedded server has no network that could fail.
+            # Extra keep-alives guard against network failures, so the clients of an embedded server
+            # are given no budget for them.
             if not self._local.config.is_embedded:
                 limits["keep_alives_per_s"] = KEEP_ALIVES_PER_S
             fields = (PROTOCOL_VERSION, self._lifecycle.cluster_id, self._local.node_id)

@@ -32,12 +32,14 @@ from folkmoot.core.types import Consistency
 from folkmoot.transport.codec import pack_answer
 
 BODY_BYTES_MAX = 512
-"""A larger frame is not decoded here, because it is likely to hold several reads."""
+"""The largest READ frame that may be answered on arrival. A larger frame takes the normal path
+without being decoded here, because it is likely to hold several reads.
+"""
 _CONSISTENCIES = frozenset(level.value for level in Consistency)
 
 
 class InstantReads:
-    """Answers reads between turns.
+    """Answers single reads on arrival, between main loop iterations (turns), on a sole voter.
 
     - A response never overtakes earlier output for the same client.
     - After TURN_S of work one read is declined, so that a flood of reads cannot postpone turns.

@@ -13,9 +13,13 @@ from folkmoot.core.replica.routing import Counts
 from folkmoot.core.replica.serving.backlog import WorkMeter
 
 BUSY_SHARE = 0.75
-"""A server is saturated if turns take more than this fraction of its time. I/O takes the rest."""
+"""A server counts as saturated if its main loop is busy for more than this fraction of the time.
+The fraction is below 1 because I/O takes time too, which is not counted as busy.
+"""
 SAMPLE_MIN_S, SAMPLE_MAX_S = 0.25, 3.0
-"""The shortest and longest interval between two probes that gives a valid sample of the load."""
+"""The load is measured between clients' latency probes. A new sample needs an interval of at least
+SAMPLE_MIN_S. After more than SAMPLE_MAX_S, the load is unknown, and is assumed to be high.
+"""
 DEFERRED_S = 1.0
 """How long the server counts as backlogged after a turn has left client frames waiting."""
 
@@ -32,7 +36,11 @@ class LoadGauge:
         self._may_be_saturated = True
 
     def may_have_backlog(self, now: float) -> bool:
-        """Whether requests queue here. Without a recent sample, the answer is yes."""
+        """Return whether requests may be queueing on this server.
+
+        True if the server is saturated or has no recent sample of its load, if commands are waiting
+        to be routed, or if client frames were recently left waiting.
+        """
         elapsed_s = now - self._sampled_at
         if elapsed_s >= SAMPLE_MIN_S:
             share = (self._counts.busy_s - self._busy_s) / elapsed_s

@@ -33,7 +33,9 @@ TURN_S = 0.02
 TURN_BYTES, it keeps heartbeats on time on a busy CPU, even with output for thousands of clients.
 """
 _FRAME_BYTES_MIN = 2 << 10
-"""The overhead charged per frame against the byte limits, as building one takes about 10 µs."""
+"""The bytes added to each frame of results or events when it is counted against PULL_BYTES and
+TURN_BYTES. Building even a tiny frame takes about 10 µs.
+"""
 RESUMED_MAX = 256
 """The maximum number of due reads and session resumes that one turn takes from the read queue."""
 _WRITES_PER_CLOCK_CHECK = 32
@@ -65,7 +67,7 @@ class ClientOutput:
         self._memory = memory
         self._timings = timings
         self._on_current = on_current
-        """Continues a resume or an admin request that waited for this server to catch up."""
+        """Continues a session resume or admin request that waited for this server to catch up."""
         self.unflushed: list[ClientConnection] = []
         self.ready: dict[ClientConnection, None] = {}
         """The connections that may have output to send, in the order in which they are served."""
@@ -182,7 +184,8 @@ class ClientOutput:
         for read in due:
             if read.connection not in self._table.connections:
                 continue  # the client has disconnected
-            # Reads that need authorization are linearizable until this flag is set.
+            # Until this flag is set, `ReadGate` makes reads that need authorization linearizable.
+            # Once such a read is due, this server has caught up and has current access rules.
             self._access_control.is_current = True
             if read.then is not None:
                 reads.done(read)
@@ -195,7 +198,10 @@ class ClientOutput:
                 self.ready[read.connection] = None
 
     def flush(self) -> None:
-        """Send the queued frames, with one write per connection. After TURN_S, the rest waits."""
+        """Send the queued frames, with one write per connection.
+
+        After about TURN_S, the remaining connections are left for the next call.
+        """
         unflushed, done, ends_at = list(self.unflushed), 0, 0.0
         for connection in unflushed:
             connection.flush()
@@ -218,7 +224,10 @@ class ClientOutput:
             self._note_full(connection)
 
     def _note_full(self, connection: ClientConnection) -> None:
-        """Account for a full link. Over the server's limit, abort the links that filled first."""
+        """Record how many unsent bytes a full link holds.
+
+        While all full links together exceed the server's limit, abort the one that filled first.
+        """
         unsent_bytes = connection.link.unsent_bytes
         self._full_bytes += unsent_bytes - self._full.get(connection, 0)
         self._full[connection] = unsent_bytes

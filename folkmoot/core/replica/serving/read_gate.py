@@ -67,7 +67,8 @@ class ReadGate:
         self._meter.work += len(operations)
         for operation in operations:
             check_operation(operation)
-        # The client sent this read before it learned that its commands were refused.
+        # Do not wait for refused commands, which may never be applied. The client sent this read
+        # before it learned of the refusal.
         if connection.refused_from:
             after_sequence = min(after_sequence, connection.refused_from - 1)
         count = len(operations)
@@ -131,7 +132,7 @@ class ReadGate:
         reads.session_advanced(connection, sequence, commit_index)
 
     def commands_refused(self, connection: ClientConnection, first: int) -> None:
-        """Release the reads that waited for commands from sequence `first` on."""
+        """Stop reads from waiting for the refused commands, from sequence number `first` on."""
         self._reads.refused(connection, first)
         self.release_reads(connection)
 

@@ -131,7 +131,9 @@ class ReadQueue:
     unconfirmed: list[PendingRead] = attrs.field(factory=list)
     """Reads that need a read index, and are not yet part of a round."""
     leased: list[PendingRead] = attrs.field(factory=list)
-    """This turn's lease reads. They move to `unconfirmed` if the lease is invalid at its end."""
+    """The reads that arrived in this turn and rely on the leader's lease. They move to
+    `unconfirmed` if the lease is no longer valid at the end of the turn.
+    """
     rounds: dict[int, list[PendingRead]] = attrs.field(factory=dict)
     """The reads that wait for each read index round, by the round's token."""
     _confirmed: list[tuple[int, int, PendingRead]] = attrs.field(factory=list)
@@ -186,18 +188,22 @@ class ReadQueue:
 
     @property
     def may_be_due(self) -> bool:
-        """Whether any read is confirmed or under a lease, and so may be answered in this turn."""
+        """Whether any read waits only for an index to be applied, or for a leader lease check."""
         return bool(self._confirmed or self.leased)
 
     def begin_round(self) -> int:
-        """Put every unconfirmed read into one new round; return its token."""
+        """Group all reads that need a read index into one request, and return its token."""
         self._token += 1
         self.rounds[self._token] = self.unconfirmed
         self.unconfirmed = []
         return self._token
 
     def confirmed(self, token: int, index: int) -> None:
-        """Finish a round. Its reads can be answered once the read index `index` is applied."""
+        """Record the read index that Raft has confirmed for the request `token`.
+
+        The request's reads can be answered once `index` is applied. A read that asked for a higher
+        index will fail, because its client cannot have seen that index in this cluster.
+        """
         for read in self.rounds.pop(token, ()):
             if read.at_least > index:
                 read.refusal = (
@@ -208,7 +214,7 @@ class ReadQueue:
             self.add_confirmed(read)
 
     def lost(self, token: int) -> None:
-        """Requeue the reads of a round that failed, for example because the leader changed."""
+        """Requeue the reads of a read index request that failed, as after a change of leader."""
         self.unconfirmed.extend(self.rounds.pop(token, ()))
 
     def add_sequential(self, read: PendingRead, sequence: int, commit_index: int) -> None:
@@ -232,7 +238,11 @@ class ReadQueue:
         heapq.heappush(self._confirmed, (read.at_least, self._number, read))
 
     def resolve_leased(self, applied: int, *, is_valid: bool) -> None:
-        """Confirm the lease reads at index `applied`, or make them linearizable without a lease."""
+        """Queue the reads that rely on the leader's lease, now that the lease has been checked.
+
+        If it `is_valid`, they can be answered at index `applied`. Otherwise they wait for a read
+        index, like linearizable reads.
+        """
         leased, self.leased = self.leased, []
         if not is_valid:
             self.unconfirmed += leased

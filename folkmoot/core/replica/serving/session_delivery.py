@@ -34,14 +34,16 @@ class SessionDelivery:
 
     session: Session
     next_sequence: int
-    """The first sequence whose answer has not been sent."""
+    """The sequence number of the first command whose result has not been sent."""
     event_index: int
-    """Index of the last event batch that was sent."""
+    """The log index of the last batch of events that was sent."""
     _corrections: dict[int, Correction] = attrs.field(factory=dict)
-    """Corrections for unsent results, by sequence number. The session window bounds their count."""
+    """Corrections for the unsent results of rewritten commands, by sequence number. Their number is
+    bounded by `session_window`, the limit on a session's unacknowledged commands.
+    """
 
     def correct(self, sequence: int, correction: Correction) -> None:
-        """Correct the answer of a rewritten command when it is sent."""
+        """Store a correction for the result of a rewritten command, unless it was already sent."""
         if sequence >= self.next_sequence:
             self._corrections[sequence] = correction
 

@@ -41,9 +41,13 @@ from folkmoot.core.state.sessions.table import Kept, encode_close, encode_open, 
 DISCONNECTED_MAX = 10_000
 """How many of the most recent disconnections are remembered, to explain expired sessions."""
 ELSEWHERE_MS = 1000
-"""A session that was active this long after disconnecting must have moved to another server."""
+"""If the cluster saw a session's activity more than this long after it disconnected from this
+server, the session must have moved to another server.
+"""
 _SERVER_KEEP_ALIVES = 1 << 62
-"""The lowest number of the keep-alives that servers send on behalf of resuming clients."""
+"""Keep-alives that a server sends on behalf of a resuming client are numbered from this value up,
+which distinguishes them from clients' own keep-alives.
+"""
 
 
 class ClientSessions:
@@ -123,7 +127,11 @@ class ClientSessions:
             raise Unavailable(f"{reason}: it takes no sessions")
 
     def resume(self, connection: ClientConnection, resume: tuple[int, bytes, int, int]) -> None:
-        """Attach an existing session to a connection. Missed output follows the SESSION frame."""
+        """Attach an existing session to a connection, and send SESSION and any missed output.
+
+        If the session is gone or is not this client's, send SESSION_ENDED instead. The connection
+        is refused if it asks for results that were already acknowledged.
+        """
         session_id, secret_hash, event_index, first_sequence = resume
         connection.is_resuming = False
         session = self._local.multiplexer.sessions.get(session_id)
@@ -258,7 +266,7 @@ class ClientSessions:
         connection.put(kept_frame(number, kept.index, len(self._local.multiplexer.sessions)))
 
     def session_ended(self, ended: Ended) -> None:
-        """Queue SESSION_ENDED after the last results. The connection may then open a new session."""
+        """Queue SESSION_ENDED after the last results. The client may then open a new session."""
         connection = self._table.by_session.pop(ended.session_id, None)
         self._outstanding.detach(ended.session_id)
         self._report_loss(ended, connection)
