@@ -44,7 +44,10 @@ class Results:
     errors: list[list[Any]] | None
     """[offset into `values`, code, message, data] per failed command, in order; None if none."""
     size_bytes: int = 0
-    """The approximate size while cached. A slice made by `part` reports the size of the whole."""
+    """The approximate memory that these results take in the session's result cache.
+
+    A slice made by `part` keeps the size of the `Results` that it was taken from.
+    """
     untaken: Untaken | None = None
     """Why the commands were deferred, or None if these are results for the client.
 
@@ -114,12 +117,18 @@ class Ended:
 
 @lazy_attrs.frozen
 class Found:
-    """A member's findings about machines that failed (core/state/machine_faults/votes.py)."""
+    """A decoded FINDINGS entry: one server's report of where state machines did or did not fail.
+
+    Servers compare these reports to detect divergence (core/state/machine_faults/votes.py).
+    """
 
     node_id: int
     faults: list[Fault]
     unsaved: list[int]
-    """Resources that the member could not serialize. All members try them at this entry."""
+    """The IDs of the resources whose machines the reporting server could not serialize.
+
+    Every server tries to serialize them when it applies the report, so all get the same outcome.
+    """
 
 
 @lazy_attrs.frozen
@@ -159,4 +168,4 @@ class Applied:
     resyncs: int = 0
     """The number of `resync` events that this batch published."""
     dropped: list[str] = attrs.field(factory=list)
-    """A queue's name for each dead letter that it has deleted."""
+    """The names of the queues that deleted dead letters in this batch, once per deleted job."""

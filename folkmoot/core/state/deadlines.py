@@ -31,7 +31,7 @@ from folkmoot.core.util.sharded_dict import PLAIN_MAX, sharded
 TIME_MAX = (1 << 63) - 1
 """The greatest log time, about 292 million years. Later deadlines are clamped to it."""
 WALL = TIME_MAX + 1
-"""The Unix epoch on the scale of wall-clock deadlines."""
+"""The offset added to a Unix time in ms to store it as a deadline, above every log time."""
 _MANY = 8
 """`drop` rebuilds the index if it removes more than 1/_MANY as many deadlines as remain."""
 _SHARED_MAX = 20_000
@@ -44,7 +44,10 @@ Due = tuple[int, int, str]
 
 
 class WallDeadline(int):
-    """WALL + a Unix time in ms. A plain int of that size means a log time that never comes."""
+    """A deadline that follows the wall clock. Its value is `WALL` plus a Unix time in ms.
+
+    The type is needed because a plain int that large is taken as a log time that never comes.
+    """
 
     __slots__ = ()
 
@@ -76,13 +79,14 @@ class Deadlines:
         self.is_earlier = False
         """Whether the server must call `next` again, because a deadline may be due sooner.
 
-        Either an earlier one was set, or due ones may be left over. The multiplexer resets it.
+        It is set when an earlier deadline is added, or when a batch may not have fired all that
+        were due. The multiplexer resets it after each batch.
         """
         self._next = TIME_MAX + 1
         self._times: dict[int, MutableMapping[str, int]] = {}
         self._overflows: dict[int, _Overflow] = {}
         self.count_all = 0
-        """The number of deadlines, including those in overflows."""
+        """The number of deadlines, including those in the per-resource `_Overflow` tables."""
         self.unix_offset = 0
         """Unix time minus log time, in ms."""
         self.may_have_wall = False
@@ -132,7 +136,11 @@ class Deadlines:
         self._add((time, resource_id, key))
 
     def _set_in_overflow(self, resource_id: int, key: str, time: int) -> bool:
-        """Set a deadline in the resource's overflow, or return False if it needs none."""
+        """Set a deadline in the resource's own `_Overflow` table, and return True.
+
+        Returns False instead if the resource has no such table and fewer than `_SHARED_MAX`
+        deadlines. The caller then uses the shared index.
+        """
         overflow = self._overflows.get(resource_id)
         if overflow is None:
             if len(self._times.get(resource_id, ())) < _SHARED_MAX:
@@ -250,7 +258,8 @@ class Deadlines:
             return []
         self.is_earlier = True
         found = self._between(0, time, most)
-        if self.may_have_wall and len(found) < most:  # last, so that a backlog delays no lock
+        # Wall-clock deadlines come last, so a backlog of them cannot delay a lock's deadlines.
+        if self.may_have_wall and len(found) < most:
             found += self.due_by_wall(time, most - len(found))
         return found[:most]
 
@@ -327,9 +336,9 @@ class Deadlines:
 
 
 class _Overflow(Deadlines):
-    """A resource's deadlines beyond `_SHARED_MAX`.
+    """A separate table for one resource's deadlines, once it has `_SHARED_MAX` in the main one.
 
-    The earliest is cached, as every batch needs it.
+    The time of the earliest deadline is cached, because every batch asks for it.
     """
 
     __slots__ = ("_is_current",)

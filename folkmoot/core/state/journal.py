@@ -49,18 +49,24 @@ ROUTINE = frozenset({"granted", "released"})
 LOSSES = frozenset({"lost", "taken", "unclaimed"})
 """The kinds of notes that record the involuntary end of a grant."""
 DROPPED = "folkmoot.dropped"
-"""The note of a queue that has deleted a dead letter. It is counted instead of being kept."""
-NAME_MAX = 100
-"""The number of a resource's latest notes that `explain` returns, after older non-routine ones.
+"""The kind of note with which a queue reports that it has deleted a dead letter.
 
-Up to twice as many are stored.
+Such notes are counted through `Applied.dropped`, and are not stored in the journal.
+"""
+NAME_MAX = 100
+"""`explain` returns this many of a resource's latest notes, whatever their kind.
+
+Up to twice as many are stored. Of the older ones, `explain` returns those not in `ROUTINE`.
 """
 HAPPENINGS_MAX = 50_000
 """The limit on all notes, about 10 MB. The least recently active resource is evicted first."""
 ENDED_MAX = 10_000
 """The most ended sessions that the journal remembers."""
 UNTOLD_MAX = 10_000
-"""The limit on "left" notes held back in case a closed session is later reported as lost."""
+"""The most "left" notes that are held back for sessions that their clients closed.
+
+Such a note enters a resource's history only if the client later reports the session as lost.
+"""
 LEADERS_MAX = 100
 REPORTS_MAX = 8
 """The most loss reports stored per session."""
@@ -186,11 +192,14 @@ class Journal:
         self._by_name: OrderedDict[str, list[Happening]] = OrderedDict()
         self._count = 0
         self._withheld: deque[EndedSession] = deque()
-        """A session for each item that was added to its `withheld`, oldest first."""
+        """The session of each note added to an `EndedSession.withheld` list, oldest first.
+
+        This is used to limit the total number of such notes to `UNTOLD_MAX`.
+        """
         self.recently_lost: deque[str] = deque(maxlen=NAME_MAX)
         """The names of the resources whose grants were lost most recently."""
         self.dropped: list[str] = []
-        """`Applied.dropped` of the current batch."""
+        """The current batch's `Applied.dropped`: a queue's name for each dead letter it deleted."""
 
     def note(self, name: str, happening: Happening) -> None:
         """Add a note to the history of the named resource."""
@@ -243,7 +252,11 @@ class Journal:
                 del self.ended[old]
 
     def left(self, name: str, session_id: int, time: int, index: int) -> None:
-        """Note that an ended session left a resource, or hold the note back if it was not lost."""
+        """Add a "left" note to the history of a resource that an ended session had open.
+
+        If the client closed the session itself, the note is held back until it reports a loss.
+        Nothing is recorded for a session that is not in `ended`.
+        """
         session = self.ended.get(session_id)
         if session is None:
             return
@@ -257,7 +270,10 @@ class Journal:
             del self._withheld.popleft().withheld[-1:]  # drop a note of the oldest session, if any
 
     def report(self, report: LossReport) -> None:
-        """Attach a loss report to its ended session."""
+        """Attach a loss report to its ended session, if that is remembered and has room for it.
+
+        If the session now counts as lost, its held-back notes enter their resources' histories.
+        """
         session = self.ended.get(report.session)
         if session is not None and len(session.reports) < REPORTS_MAX:
             session.reports.append(report)

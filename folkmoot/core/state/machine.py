@@ -171,11 +171,14 @@ class Machine:
     folkmoot_settings: ClassVar[Mapping[str, Rule]] = settings
     """The rules of `settings`, available even if a subclass uses that name for something else."""
     folkmoot_setting_rules: ClassVar[Mapping[str, LevelRule]] = {}
-    """The settings that need a feature level, as `needs_level` marks commands."""
+    """The feature level rule of each setting that has one. Commands use `needs_level` instead."""
     folkmoot_shadowed: ClassVar[Mapping[str, Any]] = {}
-    """The defaults of the hooks whose names the class uses for something else."""
+    """The optional hooks whose names this class uses for something else, such as a command.
+
+    Each name maps to the default implementation in `Machine`, which the server calls instead.
+    """
     folkmoot_shapes: ClassVar[Mapping[str, Sequence[Any]]] = {}
-    """The signatures of the commands and settings, which members exchange when they connect."""
+    """The signatures of the commands and settings, which servers exchange when they connect."""
     folkmoot_is_configured: bool = False
     """Whether `folkmoot_config()` has replaced the settings that the resource was created with."""
     has_record: bool = True
@@ -562,13 +565,20 @@ def hooks_of(machine: Machine) -> Machine:
 
 
 def declares(kind: type[Machine], flag: str) -> bool:
-    """Return whether a class sets a flag, rather than having an unrelated member of that name."""
+    """Return whether a machine class sets a boolean flag, such as `can_be_tried`, to true.
+
+    A method or other non-integer attribute that merely has the flag's name does not count.
+    """
     value = getattr(kind, flag)
     return isinstance(value, int) and bool(value)
 
 
 def _default_action(kind: type[Machine]) -> str:
-    """Return the nearest `action` among a class and its bases that names a right."""
+    """Return the right that a machine's commands require by default.
+
+    This is the first `action` in the class's MRO that is a valid right. Other values are skipped,
+    because a subclass may use that attribute name for something else.
+    """
     declared: list[str] = [vars(base).get("action", "") for base in kind.__mro__]
     return next(one for one in declared if one in ACTIONS)
 
@@ -579,7 +589,12 @@ def is_built_in(kind: type[Machine]) -> bool:
 
 
 def _may_replace(kind: type[Machine], other: type[Machine]) -> bool:
-    """Return whether `kind` may have had its type name before the built-in `other` existed."""
+    """Return whether the machine `kind` may take over the type name of the registered `other`.
+
+    An application may have used a type name before a later release gave it to a built-in machine,
+    and must keep working. That cannot apply to a subclass of the built-in, to the types of the
+    first release, or to names that start with "folkmoot.".
+    """
     return (
         is_built_in(other)
         and not issubclass(kind, other)

@@ -96,7 +96,7 @@ class Multiplexer:
         self._deadlines = Deadlines()
         self._changes = Changes(self._deadlines)
         self.queues = self._changes.queues
-        """Cached figures for monitoring. Not replicated."""
+        """Cached job counts and ages of all queues, for monitoring. Not replicated."""
         self.directory = Directory(registry, limits, self.sessions, self._deadlines, self._changes)
         self.limits = limits
         """The cluster-wide limits (see core/snapshot/bootstrap.py)."""
@@ -228,10 +228,11 @@ class Multiplexer:
         self._frame.extra_work = 0 if enabled else 1 << 30
 
     def save_before(self, batch: Batch, is_late: Callable[[], bool]) -> bool:
-        """Serialize, for the freeze in progress, the resources that the next batch will change.
+        """If a snapshot is being captured, serialize the resources that `batch` will change.
 
-        Otherwise `apply` would do so without a pause, and one frame can change a thousand large
-        resources. Returns False if `is_late()` interrupted the work; call this again to continue.
+        The snapshot needs their state from before the batch. `apply` would serialize them too, but
+        all at once, and a batch can change a thousand large resources. Returns False if `is_late()`
+        interrupted the work; call this again to continue.
         """
         freeze = self.freezing
         if freeze is None or not freeze.is_pending:
@@ -277,10 +278,11 @@ class Multiplexer:
         self._frame.context.faults.add_known(by_key)
 
     def expect(self, settled: int, reported: Collection[tuple[int, int]]) -> None:
-        """Make a new failure up to the entry `settled` stop the server, not break a resource.
+        """Stop the server if a machine newly fails while entries up to `settled` are replayed.
 
-        `reported` has the log index and resource ID of the earlier failures. Those given to
-        `add_known_faults` count too, so call that first.
+        Such an entry succeeded before, so the machine's code has changed, and breaking the resource
+        would lose its data. `reported` has the log index and resource ID of the failures that are
+        not new. Those given to `add_known_faults` count too, so call that first.
         """
         self._frame.context.faults.expect(settled, EarlierFaults([*reported, *self.known_faults]))
 
@@ -353,13 +355,20 @@ class Multiplexer:
 
     @property
     def may_have_garbage(self) -> bool:
-        """Whether items were superseded or records may have shrunk since the last freeze."""
+        """Whether a new snapshot might omit data that the previous one or the log still holds.
+
+        This is true if, since the last snapshot freeze, a machine has discarded items such as keys,
+        or any resource's snapshot record has changed or been removed.
+        """
         ledger = self._changes.ledger
         have_died = ledger.superseded or ledger.superseded_parts or ledger.deleted
         return bool(have_died or ledger.unbooked) or self._changes.may_have_shrunk
 
     def book_some(self) -> bool:
-        """Continue the bookkeeping of a large `clear`. Return False if none was left."""
+        """Record, for compaction, some more of the items that a large `clear` has removed.
+
+        Returns False if none were left to record.
+        """
         return self._changes.ledger.book_some(STEP_ITEMS)
 
     @property
@@ -374,7 +383,7 @@ class Multiplexer:
 
     @property
     def freezing(self) -> Freeze | None:
-        """The freeze in progress, until its result is taken or it is aborted."""
+        """The snapshot capture in progress, or None once its result is taken or it is aborted."""
         return self._changes.freezing
 
     def freeze(self) -> Freeze:
@@ -473,7 +482,11 @@ class Multiplexer:
             self._frame.leave()
 
     def _tick(self, group: Group, index: int) -> None:
-        """Advance log time. A payload is a corrected `unix_offset`, or a lease clock's anchor."""
+        """Apply a TICK entry, which usually has no payload and only advances log time.
+
+        If the feature level allows it, a payload either corrects `unix_offset`, or has a reading of
+        the host's boot clock, from which `LeaseClock` measures downtime.
+        """
         if len(group.payload) == 8 and level_of(self.levels, PROGRAM) >= 3:
             self.unix_offset = int.from_bytes(group.payload, signed=True)
             self._frame.wall_time_changed()
@@ -565,7 +578,11 @@ class Multiplexer:
                 self._frame.applied.kept.append(Kept(session_id, number, index))
 
     def _expire_session(self, group: Group, index: int) -> None:
-        """End a session if it is still silent: a keep-alive that got into the log first wins."""
+        """Apply an EXPIRE_SESSION entry, unless the session was renewed after it was proposed.
+
+        An ordinary session ends. A session that lasts as long as its process loses only its waiting
+        requests and unconfirmed grants (sessions/provisional.py).
+        """
         session = self._named_session(group)
         if session is None or self.sessions.expiry(session) > self.time:
             return
@@ -586,7 +603,10 @@ class Multiplexer:
             self._frame.end(session, "closed")
 
     def _process_exit(self, group: Group, index: int) -> None:
-        """End a session with the process lifetime, or release the grants of one that has ended."""
+        """Apply a PROCESS_EXIT entry, which ends a session that is tied to its client's process.
+
+        If the session has already ended but still holds its grants, they can now be released.
+        """
         try:
             session = self.sessions.witnessed.get(decode_session_id(group.payload))
         except RemoteProtocolError:
@@ -620,7 +640,11 @@ class Multiplexer:
         self._frame.context.set_epoch(epoch)
 
     def _findings(self, group: Group, index: int) -> None:
-        """Output a member's findings, and check the machines that it could not serialize."""
+        """Add a server's report on machine faults to the batch's output.
+
+        Also try to serialize each machine that the reporting server could not, and break its
+        resource if that fails here.
+        """
         with suppress(RemoteProtocolError):
             found = decode_findings(group.payload)
             self._frame.applied.found.append(found)

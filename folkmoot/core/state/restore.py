@@ -103,7 +103,7 @@ class Restore:
         yield from self.take_items()
 
     def take_records(self) -> Iterator[int]:
-        """Restore the core, the resources and the sessions."""
+        """Restore the cluster-wide fields, resources and sessions, yielding 0 after each record."""
         loaders = {
             RecordKind.CORE: self._load_core,
             RecordKind.RESOURCE: self._load_resource,
@@ -279,7 +279,10 @@ class Restore:
 
 
 def has_unix_offset(core: bytes) -> bool:
-    """Whether a core record has the time of day, which leaders have logged since 0.2.0."""
+    """Return whether a snapshot's core record has the offset from log time to Unix time.
+
+    Leaders have logged that offset since release 0.2.0.
+    """
     return unpack(core)[6:7] not in ([], [None])
 
 
@@ -297,7 +300,11 @@ def encode_core(
     unix_offset: int | None,
     discarded: Sequence[list[int]] = (),
 ) -> bytes:
-    """Encode the core record. A restore from a backup passes the revisions that it `discarded`."""
+    """Encode a snapshot's core record, which holds the cluster-wide fields.
+
+    A restore from a backup passes the ranges of log indexes that it skips as `discarded`. They are
+    appended to those of earlier restores.
+    """
     fields = [CORE_VERSION, index, time, sessions.floor, epoch, levels, unix_offset]
     ranges = [*sessions.discarded, *discarded]
     restores = [_DISCARDED, ranges] if ranges else []
@@ -305,6 +312,6 @@ def encode_core(
 
 
 def lease_clock_data(sessions: SessionTable) -> list[list[object]]:
-    """Return the lease clock as one field, or as none if it was never anchored."""
+    """Return the lease clock as one snapshot field, or as none if it is in its initial state."""
     clock = sessions.leases.clock
     return [] if clock == LeaseClock() else [list(attrs.astuple(clock))]

@@ -40,11 +40,13 @@ from folkmoot.transport.codec import pack
 
 _BIN_32, _ARRAY_32 = b"\xc6", b"\xdd"
 _RECORD_BYTES = 64
-"""The overhead charged per record, so that a step over many tiny records is also bounded."""
+"""The bytes added to each record's size in `Freeze.step`, to bound a step over tiny records."""
 
 
 class Changes:
-    """The sessions and resources that have changed since the last freeze.
+    """The sessions and resources that have changed since the state was last frozen for a snapshot.
+
+    A *period* is the interval between two such freezes.
 
     - `_changed` has every object whose `touched` equals `period`, or that is new in this period.
     - An object that has been touched in this period is no longer pending in the freeze.
@@ -54,7 +56,7 @@ class Changes:
         self.period = 1
         self.resources_added = 0
         self.ledger = Ledger()
-        """The items that were retained or superseded in this period."""
+        """The items, such as keys, that machines created or removed since the last freeze."""
         self.freezing: Freeze | None = None
         """The freeze whose records are being serialized."""
         self.clear_resource: Callable[[], None] = lambda: None
@@ -88,13 +90,16 @@ class Changes:
                 self.queues.stale[resource.name] = resource
 
     def touch_record(self, resource: Resource) -> None:
-        """Note that a resource's metadata is about to change, even if it is `UNTRACKED`."""
+        """Note that a resource's metadata, such as its codec, is about to change.
+
+        Unlike `touch_resource`, this also marks an `UNTRACKED` resource for the next snapshot.
+        """
         touched, resource.touched = resource.touched, 0
         self.touch_resource(resource)
         resource.touched = max(touched, resource.touched)
 
     def break_resource(self, resource: Resource, fault: Fault) -> None:
-        """Break a resource, first marking it as changed even if it is `UNTRACKED`."""
+        """Replace a failed machine with a `BrokenMachine`, and mark it for the next snapshot."""
         resource.touched = 0
         self.touch_resource(resource)
         resource.mark_broken(fault)
@@ -148,7 +153,7 @@ class Changes:
         self._frozen_index = freeze.after
         for key, subject in freeze.subjects().items():
             later = self._changed.setdefault(key, subject)
-            # created and removed since the last snapshot
+            # An object that was both created and removed since the last snapshot needs no record.
             if later is None and key[1] > freeze.after:
                 del self._changed[key]
 
@@ -227,7 +232,11 @@ class Freeze:
         return bool(self._pending)
 
     def keep(self, key: RecordKey) -> bool:
-        """Serialize or copy an object before it changes. Return False if it was not pending."""
+        """Capture a session or resource for the snapshot before it changes.
+
+        A resource is serialized now, and a session is copied for later. Returns False if the object
+        is not part of this freeze, or was already captured.
+        """
         if key not in self._pending:
             return False
         subject = self._pending.pop(key)
@@ -275,7 +284,10 @@ def record_of(subject: Session | Resource, deadlines: Deadlines) -> bytes:
 
 
 def _large_record(resource: Resource) -> bytes:
-    """Encode a remainder of many megabytes with one copy, where `pack` would make six."""
+    """Encode the snapshot record of a resource whose `remainder()` has many megabytes.
+
+    This copies the data once, where `pack` would copy it six times.
+    """
     state = [*_pieces(resource.machine.remainder())]
     nil = pack(None)
     head = pack([*resource.identity(), None, None]).removesuffix(2 * nil)
@@ -295,7 +307,10 @@ def _pieces(value: object) -> Iterator[bytes]:
 
 
 def _state(resource: Resource, deadlines: Deadlines) -> list[object]:
-    """Return the state that no entry restores: [packed state or None, deadlines or None]."""
+    """Return the last fields of a resource's snapshot record: [packed state, deadlines].
+
+    Either field is None if retained log entries restore that part instead.
+    """
     method = resource.record_method
     state = resource.pack_state(method) if method else None
     return [state, None if resource.by_entries else deadlines.of(resource.id)]

@@ -12,8 +12,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 BATCH_WORK_MAX = 50_000
-"""The budget of one batch. Over it, each frame stops after its next command that publishes or
-counts work. Over twice the budget, the remaining frames are deferred to later batches.
+"""The work budget of one batch, in units of about 2 microseconds.
+
+Once the batch is over budget, each client frame of commands stops after its next command that
+publishes an event or counts work. Over twice the budget, the remaining frames are not started. The
+skipped commands are resent in later batches.
 """
 CLEANUP_WORK_MAX = 3_000
 """The budget, about 10 ms, for cleaning up after sessions that ended or did not read their events.
@@ -48,7 +51,11 @@ class WorkBudget:
 
     @staticmethod
     def cleanup_max(*, is_first_release: bool, is_continuation: bool) -> int:
-        """Return the cleanup budget. 0.1.0 had a smaller one for continuing than for starting."""
+        """Return the work units that a batch may spend on cleaning up after sessions.
+
+        Entries written by release 0.1.0 use that release's budget, of which only a quarter is
+        available for continuing a cleanup that an earlier batch began.
+        """
         if is_first_release:
             return FIRST_RELEASE_CLEANUP_WORK_MAX // (4 if is_continuation else 1)
         return CLEANUP_WORK_MAX

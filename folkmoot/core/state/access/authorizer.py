@@ -76,7 +76,11 @@ class Authorizer:
             self._allowed.add((identity, resource_id, name))
 
     def _check_directory(self, identity: str, name: str, args: list[Any], may_create: bool) -> None:
-        """Check a directory operation. Most take their target's name or ID as first argument."""
+        """Check the right to run an operation of the resource directory, such as `open`.
+
+        An operation on one resource takes that resource's name or ID as its first argument. Any
+        other operation requires "admin", unless it is marked `@for_anybody`.
+        """
         action, first = (
             self._directory.folkmoot_actions.get(name, "admin"),
             args[0] if args else None,
@@ -93,7 +97,8 @@ class Authorizer:
     def _check_name(self, identity: str, action: str | None, name: str, may_create: bool) -> None:
         """Check an action on a resource name.
 
-        `action` is None for a mere lookup or an unknown operation. Any right then suffices.
+        `action` is None for a mere lookup or an unknown operation. Any right on the name then
+        suffices. With `may_create`, a name that does not exist also requires the "create" right.
         """
         rights = self._policy.rights_of(identity).on(name)
         if not rights or (action is not None and action not in rights):
@@ -104,7 +109,7 @@ class Authorizer:
     def _check_resource(self, identity: str, action: str | None, resource: Resource | None) -> None:
         """Check an action on a resource given by ID.
 
-        A missing one passes, and fails later as deleted.
+        A resource that does not exist passes this check. The operation then fails when it runs.
         """
         if resource is None:
             return
@@ -115,7 +120,7 @@ class Authorizer:
 
 
 def denied(identity: str, action: str, name: str) -> PermissionDenied:
-    """Return the error for a missing right, including the command that grants it."""
+    """Return the error for a missing right, with advice on how the client can obtain it."""
     name = name[:_NAME_MAX] or "*"
     absent = ", which does not exist" if action == "create" else ""
     remedy = f"an administrator gives it by `folkmoot access allow {identity} {name!r} {action}`"

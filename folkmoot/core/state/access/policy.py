@@ -39,7 +39,8 @@ ALLOWS: Mapping[str, Actions] = {
 }
 """The rights that allowing each action grants.
 
-Most commands' results reveal state, so their actions include "read".
+The result of a command usually reveals some of the resource's state, so allowing "consume", "write"
+or "lock" also allows "read".
 """
 DENIES: Mapping[str, Actions] = {
     "read": Actions({"read", "consume", "write", "lock", "admin"}),
@@ -63,9 +64,13 @@ LOCAL = "local"
 It is exempt from rules, because it can access the data files anyway.
 """
 QUOTAS = ("sessions", "resources", "bytes", "watches", "rate")
-"""The quotas of every feature level. Error messages in old logs list exactly these."""
+"""The quota names that are valid at every feature level.
+
+Below `LEASE_LEVEL`, the error for an unknown quota lists these names. Old logs must replay with the
+same messages, so do not extend this tuple.
+"""
 ALL_QUOTAS = (*QUOTAS, "leases")
-"""The quotas from the level that introduced leases."""
+"""The quota names that are valid once the cluster's feature level supports leases."""
 _CACHED_MAX = 4096
 """The most identities whose rights and quotas are cached."""
 
@@ -138,7 +143,7 @@ class Policy:
     """All rules, tokens and quotas. A policy is immutable, so its caches never become stale."""
 
     is_on: bool = False
-    """Whether the rules are enforced. Tokens and quotas always are."""
+    """Whether the access rules are enforced. Tokens and quotas apply even if this is False."""
     rules: tuple[Rule, ...] = ()
     tokens: Mapping[bytes, Token] = attrs.field(factory=dict, repr=False)
     """The issued tokens, by hash."""
@@ -154,7 +159,10 @@ class Policy:
         return self.is_on or bool(self.quotas)
 
     def rights_of(self, identity: str) -> Rights:
-        """Return an identity's effective rights, which are unrestricted if rules are off."""
+        """Return an identity's effective rights.
+
+        They are unrestricted if the rules are not enforced, or if the identity is `LOCAL`.
+        """
         if not self.is_on or identity == LOCAL:
             return _UNRESTRICTED
         found = self._rights.get(identity)
@@ -165,7 +173,11 @@ class Policy:
         return found
 
     def by_rules(self, identity: str) -> Rights:
-        """Compute an identity's rights from the rules. Servers have all that are not denied."""
+        """Compute an identity's rights from the rules, even if enforcement is turned off.
+
+        A server's identity ("node/...") has every right that no rule denies. Other identities have
+        only the rights that a rule allows and none denies.
+        """
         rules = [rule for rule in self.rules if fits(rule.who, identity)]
         return Rights([_ALL, *rules] if identity.startswith(NODE) else rules)
 

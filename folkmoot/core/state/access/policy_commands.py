@@ -45,7 +45,10 @@ ENTRIES_MAX = 2000
 TOKEN_ID_BYTES = 6
 """The length of the hash prefix that serves as a token's public ID."""
 _LASTING = frozenset({"read", "lock", "consume"})
-"""Rights that stay in use after a command returns, while a session watches, waits or holds."""
+"""Rights that a session can still be using after its command has returned.
+
+For example, the session may be watching a resource, or holding or waiting for a lock.
+"""
 _PATTERN = re.compile(r"(client|node)/([A-Za-z0-9][A-Za-z0-9._@-]{0,99}\*?|\*)")
 
 Word = Annotated[str, Size(128)]
@@ -170,7 +173,8 @@ class PolicyCommands(Machine):
     def end_session(self, context: EntryContext, session_id: int) -> bool:
         """End another session, and return whether it existed.
 
-        Its locks are released only once its client must have noticed (`Session.early`).
+        The session's client may not learn of the end at once. Its locks are therefore released only
+        when it can no longer rely on them, normally after its timeout (`Session.early`).
         """
         if session_id == context.session:
             raise BadCommand(f"session {session_id} is the one that asks: close it instead")
@@ -194,7 +198,10 @@ class PolicyCommands(Machine):
         }
 
     def _adopt(self, context: EntryContext, new: Policy) -> None:
-        """Activate a policy, and end the sessions that rely on a right that it removes."""
+        """Activate a new policy, and end sessions and leases that may be using a removed right.
+
+        The change is rejected if the caller has no TLS identity, or would lose the "admin" right.
+        """
         old, identity = self._sessions.policy, context.identity
         if not identity:
             raise BadCommand(

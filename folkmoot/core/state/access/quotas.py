@@ -12,9 +12,10 @@ identity is charged for:
 - watches: its sessions' subscription filters, and their waits for a counter's value.
 - bytes: the size of each resource that it wrote to under a quota, or created and may write to.
 
-Bytes and watches are running totals (usage.py). Releases before `TALLY_LEVEL` added them up for a
-check, and charged that work to the batch. The charge decides which commands are deferred, so this
-module reproduces it until that level is active.
+Bytes and watches are running totals (usage.py). Releases before the feature level `TALLY_LEVEL`
+recounted them for a check, and charged the recount to the batch's work budget. That budget decides
+which commands are deferred, and all servers must agree on them. This module therefore makes the
+same charge until `TALLY_LEVEL` is active.
 """
 
 from __future__ import annotations
@@ -34,11 +35,19 @@ if TYPE_CHECKING:
     from folkmoot.core.state.snapshot_freeze import Changes
 
 TALLY_LEVEL = 7
-"""The feature level from which a check uses the exact total, and charges its batch no work."""
+"""From this feature level, quota checks use exact running totals of bytes and watches.
+
+The checks then no longer count against the work budget of the batch that is being applied.
+"""
 _PER_WORK = 2
-"""Below that level, a check charges one unit of work for this many resources."""
+"""Below the feature level `TALLY_LEVEL`, a quota check costs one work unit per this many resources.
+"""
 _WATCHING = "subscribe", "wait_for"
-"""A wait for a counter counts as a watch: it takes memory, and needs only the right to read."""
+"""The commands that count towards the "watches" quota.
+
+A counter's `wait_for` is included because, like a subscription, it takes server memory and needs
+only the right to read.
+"""
 
 
 class _FrameSum(NamedTuple):
@@ -120,7 +129,7 @@ class Quotas:
             )
 
     def begin_frame(self) -> None:
-        """Forget the previous frame's sum."""
+        """Discard the byte total (`_FrameSum`) cached for the previous client frame's commands."""
         self._sum = None
 
     def check_command(self, context: EntryContext, operation: list[Any], pending: int) -> None:
@@ -171,7 +180,11 @@ class Quotas:
         self.check(context.identity, "watches", tally.total() + pending)
 
     def _check_bytes(self, identity: str, resource: Resource | None, used: int) -> None:
-        """Check the bytes quota, and charge the resource (None if new) to the writer."""
+        """Raise LimitExceeded if `used` has reached the identity's bytes quota.
+
+        Otherwise make `resource` count towards that quota from now on. `resource` is None if the
+        command has yet to create it.
+        """
         self.check(identity, "bytes", used)
         if resource is not None and resource not in (tally := self._bytes_of(identity)):
             self._changes.touch_record(resource)
@@ -182,7 +195,11 @@ class Quotas:
     def _check_by_frame(
         self, context: EntryContext, tally: ByteTally, resource: Resource | None
     ) -> None:
-        """Check a write below `TALLY_LEVEL`."""
+        """Check a write against the bytes quota, at feature levels below `TALLY_LEVEL`.
+
+        The total is taken from `_sum` if an earlier command of the same client frame left one.
+        Otherwise it comes from `tally`, and the batch's work budget is charged for a recount.
+        """
         if self._sum is None:
             context.budget.count_work(len(self._charged.get(context.identity, ())) // _PER_WORK)
             used = tally.total_with(resource)
@@ -195,7 +212,7 @@ class Quotas:
             self._sum = _FrameSum.before(resource, used)
 
     def _bytes_of(self, identity: str) -> ByteTally:
-        """Return an identity's tally under the current rules."""
+        """Return the running total of an identity's stored bytes, under its current rights."""
         tally, rights = self._bytes.get(identity), self._sessions.policy.rights_of(identity)
         if tally is None:
             tally = ByteTally(identity, rights, self._charged.get(identity, ()))

@@ -2,8 +2,9 @@
 
 Pure: no I/O, no clock, no randomness.
 
-Servers run it before a rule enters the log, whichever client sent it. The CLI also runs it, for
-older servers. It never runs when the log is applied, so existing rules replay unchanged.
+A server validates a rule before it enters the log, whichever client sent it. The command line
+validates it too, because older servers do not. Rules are not validated here when the log is
+applied, so existing rules replay unchanged.
 """
 
 from __future__ import annotations
@@ -12,14 +13,17 @@ import re
 
 from folkmoot.core.errors import BadCommand
 
-# Fillers and variation selectors, which isprintable() accepts. A selector is normal after an emoji.
+# Matches invisible characters that isprintable() accepts: Unicode fillers and variation selectors.
+# A selector is normal in an emoji, so it matches only at the start or after an ASCII character, and
+# not in a keycap emoji.
 _BLANK = re.compile(r"[\u034f\u115f\u1160\u2800\u3164\uffa0]|(?:^|[ -~])[\ufe00-\ufe0f](?!\u20e3)")
 
 
 def check_rule(who: str, name: str, actions: object, allows: bool | None) -> None:
     """Raise BadCommand for arguments of `set_rules` that look like a denial but deny nothing.
 
-    A mistyped allow rule fails safe, and any existing rule must stay removable.
+    Only new deny rules are checked. A mistyped allow rule merely grants nothing, and an existing
+    rule must stay removable however it is spelled.
     """
     if allows is not False:
         return

@@ -3,10 +3,10 @@
 Pure: no I/O, no clock, no randomness.
 
 The totals are caches. They are not stored, and always equal a fresh count of the replicated state,
-so it does not matter when a server builds them. It does so when an identity's total is first
-needed. From then on, a change marks one term of the total as stale, and the next check measures
-only the stale terms. Updating the totals at once would make each write to a shared resource cost
-time for every identity that writes to it.
+so each server can build an identity's total when it first needs it. A total is a sum of *terms*,
+such as the sizes of individual resources. A change only marks the affected term as stale, and the
+next quota check measures the stale terms again. Updating the totals at once would make each write
+to a shared resource cost time for every identity that writes to it.
 """
 
 from __future__ import annotations
@@ -36,7 +36,9 @@ class _Sessions(Protocol):
 
 
 class Tally(Generic[K]):
-    """A sum whose terms are measured again only after they may have changed.
+    """A cached sum, whose parts are measured again only after they may have changed.
+
+    Each part is called a *term*, and is identified by a key such as a resource.
 
     - A term is either in `_stale`, or in `_amounts` with its current amount.
     - `_sum` is the sum of `_amounts`.
@@ -51,17 +53,17 @@ class Tally(Generic[K]):
         return term in self._stale or term in self._amounts
 
     def add(self, term: K) -> None:
-        """Include a term."""
+        """Include `term` in the sum. A new term's amount is measured by the next `total`."""
         if term not in self._amounts:
             self._stale.add(term)
 
     def discard(self, term: K) -> None:
-        """Exclude a term."""
+        """Remove `term` and its amount from the sum, if it is included."""
         self._sum -= self._amounts.pop(term, 0)
         self._stale.discard(term)
 
     def invalidate(self, term: K) -> None:
-        """Mark a term as stale, if it is included."""
+        """Discard the cached amount of `term`, if any, so that `total` measures it again."""
         if term in self._amounts:
             self._sum -= self._amounts.pop(term)
             self._stale.add(term)
@@ -77,15 +79,18 @@ class Tally(Generic[K]):
         return self._sum
 
     def catch_up(self) -> None:
-        """Measure stale terms now, so that they do not pile up for a later check.
+        """Measure the outdated parts of the sum now, so they do not pile up for a later check.
 
-        A single stale term is left alone, because it is likely to change again.
+        If only one part is outdated, it is left alone, because it is likely to change again.
         """
         if len(self._stale) > 1:
             self.total()
 
     def _measure(self, term: K) -> int:
-        """Return a term's amount, and arrange for `invalidate` to be called when it changes."""
+        """Return the amount that `term` contributes to the sum.
+
+        An implementation must also arrange for `invalidate` to be called when that amount changes.
+        """
         raise NotImplementedError
 
 
@@ -113,9 +118,10 @@ class ByteTally(Tally["Resource"]):
                 (self.add if self.counts(resource) else self.discard)(resource)
 
     def total_with(self, resource: Resource | None) -> int:
-        """Return the total as if a resource were included."""
+        """Return the identity's stored bytes, counting `resource` even if it is not charged yet."""
         if resource in self._stale and len(self._stale) == 1:
-            return self._sum + stored_bytes(resource)  # it stays stale for the write that follows
+            # Do not cache the resource's size, because the write being checked will change it.
+            return self._sum + stored_bytes(resource)
         total = self.total()
         if resource is None or resource in self._amounts:
             return total
@@ -135,12 +141,15 @@ class WatchTally(Tally[tuple[int, "Resource"]]):
         self._failing: set[tuple[int, Resource]] = set()
 
     def count_terms(self) -> int:
-        """Return the number of terms, without those whose machine raises when it is asked."""
+        """Return the number of (session, open resource) pairs in the sum.
+
+        A pair is left out if the resource's machine raised when asked for the session's watches.
+        """
         self.total()
         return len(self._amounts) - len(self._failing)
 
     def discard(self, term: tuple[int, Resource]) -> None:
-        """Exclude a term."""
+        """Remove `term` and its amount from the sum, if it is included."""
         super().discard(term)
         self._failing.discard(term)
 
@@ -170,7 +179,7 @@ class WatchTallies:
         self._by_identity: dict[str, WatchTally] = {}
 
     def of(self, identity: str) -> WatchTally:
-        """Return an identity's tally."""
+        """Return the running total of an identity's watches, building it on first use."""
         tally = self._by_identity.get(identity)
         if tally is None:
             tally = WatchTally(self, self._sessions.charged_to(identity))
@@ -201,14 +210,17 @@ class WatchTallies:
 
 
 def watches_of(resource: Resource, session_id: int) -> int:
-    """Return a session's filters and counter waits in a resource. Raises what a machine raises."""
+    """Count a session's subscription filters in a resource, plus its waits if that is a counter.
+
+    Exceptions from the resource's machine propagate.
+    """
     machine = resource.hooks
     waits = machine.owned_by(session_id)["waits"] if resource.type_name == "counter" else 0
     return int(machine.watches_of(session_id) + waits)
 
 
 def stored_bytes(resource: Resource) -> int:
-    """Return the size that a resource's machine reports."""
+    """Return the stored size that a resource's machine reports, or 0 if the machine raises."""
     machine = resource.machine
     try:
         return int((resource.hooks if machine.folkmoot_shadowed else machine).stored_bytes)

@@ -15,7 +15,11 @@ from folkmoot.transport.codec import DEPTH_MAX, pack, unpack
 _ATOMS = frozenset({int, bool, type(None)})
 """Result types that need no copy, and count as a fixed size."""
 ANSWER_DEPTH_MAX = DEPTH_MAX - 3
-"""The nesting limit of a result. A frame adds three levels if the command named its resource."""
+"""The deepest nesting of lists and dicts that a command's result may have.
+
+The response to the client wraps a result in up to three more containers, which count towards the
+codec's `DEPTH_MAX`.
+"""
 INT_MIN, INT_MAX = -(1 << 63), (1 << 64) - 1
 """The range of integers that msgpack can encode."""
 

@@ -72,7 +72,10 @@ from folkmoot.core.state.work_budget import BATCH_WORK_MAX
 _SMALL = frozenset({bool, type(None)})
 """Result types that need no validation or copy."""
 CHANGED = "published, retained, superseded or touched a deadline"
-"""The effects that must not precede a CommandError, as worded in a replicated fault."""
+"""Describes the effects that a command must not have caused before it raises CommandError.
+
+This text becomes part of the replicated fault record of a machine that breaks the rule.
+"""
 
 
 class CommandRunner:
@@ -249,7 +252,8 @@ class CommandRunner:
         """
         if operation[0] != DIRECTORY or operation[1] != TOGETHER:
             if type(operation[0]) is list and CODEC_KEY in operation[0][3]:
-                # Check here: `_resolve_and_apply` must not reject an accepted transaction.
+                # Check the client's codec here rather than in `_resolve_and_apply`. That method
+                # also applies the commands of an accepted transaction, which must not be rejected.
                 self._context.enter(self._directory.itself)
                 self._directory.check_claim(self._context, operation[0], {})
             return self._resolve_and_apply(session, operation)
@@ -297,7 +301,7 @@ class CommandRunner:
             self._refuse(session.id, first, index, count, overload, Untaken.FULL)
 
     def _room(self, session: Session) -> int:
-        """Return how many more results the session's window can hold.
+        """Return how many more commands the session may run before it must acknowledge results.
 
         Returns 0 if the session has ended, or the batch has exceeded twice its work budget.
         """
@@ -340,7 +344,9 @@ class CommandRunner:
     def _act_for(self, lease: Lease, session: Session, operation: list[Any]) -> tuple[object, int]:
         """Apply a session's command so that the machine sees it as the lease's.
 
-        The resource is opened for both: the lease owns what is in it, and the client uses its ID.
+        The resource is opened for the lease, which owns whatever the command creates there. It is
+        also opened for the session, whose client goes on to address it by ID. A directory command
+        is the exception: it runs as the session, and finds the lease in `context.lease`.
         """
         context, directory = self._context, self._directory
         attempt = operation[3][ATTEMPT_AT]
@@ -428,7 +434,11 @@ class CommandRunner:
         return MachineMissing([Unserved(name, type_name, error.here, fault)])
 
     def _break(self, operation: list[object], error: BaseException, what: str) -> CommandError:
-        """Break the resource whose command failed. A new resource is created as broken."""
+        """Mark the resource whose command failed as broken, and return the client's error.
+
+        A resource that the command was creating is added in the broken state. The directory cannot
+        be broken: its failure raises MachineFault, unless the fault was already known.
+        """
         context, (reference, name, *_) = self._context, operation
         resource = context.resource
         if resource.id == DIRECTORY:

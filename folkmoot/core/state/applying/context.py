@@ -55,9 +55,12 @@ T = TypeVar("T")
 BROKEN_MESSAGE_MAX = 1000
 """The most characters in a `broken` event, which keeps it below the size limit of events."""
 ITEMS_MAX = 1 << 24
-"""Items that one entry may own: more than fit into the largest frame."""
+"""The most items, such as map keys, that one log entry may retain. No client frame holds more."""
 _RETAIN_FORBIDDEN = 1 << 64
-"""The value of `EntryContext.retained` during a hook. It exceeds every log index."""
+"""The value of `EntryContext.retained` during a hook, where `retain()` is not allowed.
+
+It exceeds every log index, which sends `retain()` to the slow path that raises the error.
+"""
 
 
 class _NoResource:
@@ -93,7 +96,10 @@ class ReadContext:
         return found.client_name + (" (has left it to the next process)" if found.heir else "")
 
     def lives(self, session: int, request: int = 0) -> bool:
-        """Whether a session has not ended, and wants the request (see `Context.lives`)."""
+        """Return whether a session is alive and still wants `request` fulfilled.
+
+        A request is no longer wanted once any request of its `wait_any` call has been fulfilled.
+        """
         found = self._sessions.get(session)
         return found is not None and request >> NUMBER_BITS not in found.choices
 
@@ -105,11 +111,14 @@ class ListingContext(ReadContext):
 
     @property
     def folkmoot_discarded(self) -> list[list[int]]:
-        """The revisions that restores have discarded. For built-in machines."""
+        """The ranges of log indexes that restores from backups skipped. For built-in machines."""
         return self._sessions.discarded
 
     def client_name(self, session: int) -> str:
-        """Also name a session or lease that has ended early, and still has its grants."""
+        """Return the client name of a session or lease, or an empty string if it is gone.
+
+        One that has ended but still holds its grants (`Session.early`) is named with "(ended)".
+        """
         left = self._sessions.leaving.get(session)
         return (
             f"{left.client_name} (ended)" if left and left.early else super().client_name(session)
@@ -181,8 +190,10 @@ class EntryContext(ReadContext):
         """The feature level and machine versions as of this entry (core/protocol/levels.py)."""
         self.epoch = 0
         self.is_first_release = False
-        """Whether the entry's leader ran 0.1.0, which had no levels and did more work per batch.
-        Acknowledged results may depend on that, so its entries are applied with its limits.
+        """Whether the current entry was written by a leader that ran release 0.1.0.
+
+        That release had no feature levels, and allowed more work per batch. Its entries are applied
+        with its limits, so that a replay gives the results that clients have already received.
         """
         self.unsettled = False
         self.ending: list[tuple[Session, str]] = []
@@ -191,7 +202,7 @@ class EntryContext(ReadContext):
         Their grants are released without waiting for a timeout.
         """
         self.lease: Lease | None = None
-        """The lease in the scope of the current command."""
+        """The lease on whose behalf the current command runs, if any."""
         self.folkmoot_attempt: int | None = None
         """See `Context.folkmoot_attempt`."""
         self.revoked: list[tuple[Session, str]] = []
@@ -220,7 +231,10 @@ class EntryContext(ReadContext):
 
     @property
     def _is_level_1(self) -> bool:
-        """Whether the restrictions of feature level 1 apply. 0.1.0 and level 2 lack them."""
+        """Whether feature level 1 restricts the kinds of events and the items per entry.
+
+        These restrictions apply neither from level 2 on, nor to entries that release 0.1.0 wrote.
+        """
         return level_of(self.levels, PROGRAM) == 1 and not self.is_first_release
 
     def cleanup_work_max(self, *, is_continuation: bool = False) -> int:
@@ -233,7 +247,8 @@ class EntryContext(ReadContext):
         """Move to a batch's first entry, reset its counters, and collect output in `applied`."""
         self.index, self.time = first_index, time
         self.audited, self.journal.dropped = applied.audited, applied.dropped
-        # A lone write is a whole batch, so the parts are reset without a call for each.
+        # Reset the budget and outbox inline. A batch often holds a single write, so extra method
+        # calls here would slow down every such write.
         budget, outbox = self.budget, self.outbox
         budget.used, budget.is_full = -extra_work, False
         outbox.first_index, outbox.sent, outbox.dirty = first_index, 0, applied.dirty
@@ -248,14 +263,17 @@ class EntryContext(ReadContext):
         self.resource = resource
 
     def begin_period(self) -> None:
-        """Switch to the current ledger of items, after a snapshot freeze has replaced it."""
+        """Record retained and superseded items in the current `Changes.ledger` from now on.
+
+        Call this whenever that ledger is replaced, as when a snapshot freeze starts or is aborted.
+        """
         ledger = self._changes.ledger
         self._retained_items = ledger.retained
         self._restated = ledger.restated
         self._superseded_items = ledger.superseded
 
     def clear_resource(self) -> None:
-        """Make a saved context unusable until the next resource is entered."""
+        """Unset the current resource, so a machine cannot act through a context that it stored."""
         self.resource = _NO_RESOURCE
 
     def for_machine(self) -> MachineContext:
@@ -274,7 +292,10 @@ class EntryContext(ReadContext):
         self.lease = self.folkmoot_attempt = None
 
     def enter_lease(self, lease: Lease, attempt: int, *, as_owner: bool) -> None:
-        """Begin a lease scope. With `as_owner`, machines see the lease as the current session."""
+        """Run the current command on behalf of a lease, until `act_as` is called.
+
+        With `as_owner`, machines see the lease's ID as `context.session`.
+        """
         self.lease, self.folkmoot_attempt = lease, attempt
         if as_owner:
             self.provisional.sender, self.session = self.session, lease.id
@@ -288,11 +309,18 @@ class EntryContext(ReadContext):
         self.epoch = epoch
 
     def set_unix_offset(self, offset: int | None) -> None:
-        """Adopt the leader's clock offset. None identifies a 0.1.0 leader, which logged none."""
+        """Set the difference between Unix time and log time, in ms, as the leader logged it.
+
+        None means that the leader ran release 0.1.0, which did not log the time of day.
+        """
         self.is_first_release, self.unix_offset = offset is None, offset or 0
 
     def forget_effects(self) -> None:
-        """Keep the effects of deadlines and cleanup from counting as the next command's."""
+        """Forget that deadline handlers or session cleanup had effects at the current index.
+
+        They share that index with the batch's first command. If the command then raised
+        CommandError, it would seem to have done so after an effect, which breaks its resource.
+        """
         self.effect = 0
 
     @staticmethod
@@ -336,8 +364,9 @@ class EntryContext(ReadContext):
             return True
         if found.is_lease:  # its holder need not be running
             return False
-        # Log time does not show how long there was no leader, and a keep-alive that was sent before
-        # the election may reach the log after it.
+        # Treat a session that predates the last election as overdue for one timeout. Its
+        # `last_seen` may look more recent than it is: log time pauses without a leader, and a
+        # keep-alive that was sent before the election may reach the log after it.
         elected_at = self._sessions.floor
         if found.opened_at <= elected_at and self.time <= elected_at + found.timeout_ms:
             return True
@@ -358,19 +387,27 @@ class EntryContext(ReadContext):
         return isinstance(found, Lease) and found.is_released
 
     def folkmoot_track_record(self) -> None:
-        """Include the current resource's record in snapshots whenever it has changed."""
+        """Start tracking changes to the current resource's machine for snapshots.
+
+        A machine that is rebuilt from log entries alone is not tracked. It calls this before it
+        first holds other state, which snapshots must store in the resource's record.
+        """
         resource = self.resource
         resource.touched = 0
         self._changes.touch_resource(resource)
         self.resource = resource
 
     def end_later(self, session: Session, why: str) -> None:
-        """End a session or lease when the current entry is settled."""
+        """End a session or lease after the current command, when `EntryFrame.leave` runs."""
         self.ending.append((session, why))
         self.unsettled = True
 
     def revoke_later(self, sessions: Iterable[Session], why: str) -> None:
-        """Like `end_later`, but grants stay held until the clients must have noticed the end."""
+        """End sessions or leases after the current command, but delay releasing their grants.
+
+        Their clients may not learn of the end at once, so the grants stay held until
+        `SessionTable.release_time`.
+        """
         self.revoked += [(session, why) for session in sessions]
         self.unsettled = True
 
@@ -436,7 +473,7 @@ class EntryContext(ReadContext):
         self._deadlines.drop(self.resource.id)
 
     def retain(self, count: int = 1) -> None:
-        """Record that this entry owns items (see `Context.retain`)."""
+        """Record that this entry creates `count` items, such as keys, that compaction must keep."""
         index = self.index
         if count != 1 or self.retained >= index or self.resource.owned is not None:
             self._retain_many(count)
@@ -480,7 +517,11 @@ class EntryContext(ReadContext):
             self._changes.ledger.superseded_parts.extend(parts)
 
     def record_retaining_resource(self) -> None:
-        """Record the resource's ID if this entry retains items, as the entry has only its name."""
+        """Tell compaction which resource owns the items that this entry retained, if any.
+
+        This is needed for a command that addresses its resource by name, because the log entry then
+        does not contain the resource's ID.
+        """
         if self.retained == self.index:
             self._changes.ledger.named[self.index] = self.resource.id
 
@@ -684,7 +725,10 @@ class MachineContext:
 
     @property
     def folkmoot_attempt(self) -> int | None:
-        """The attempt of a command that acts for a lease (see `Context.folkmoot_attempt`)."""
+        """The ID of the client call, if the command acts for a lease; otherwise None.
+
+        0 means that the command is unconditional. See `Context.folkmoot_attempt`.
+        """
         return self._entry.folkmoot_attempt
 
     @property

@@ -49,7 +49,10 @@ def check_item_count(count: int, count_max: int) -> None:
 
 
 def pack_event(source: int, kind: str, payload: object, bytes_max: int, *, keep: bool) -> bytes:
-    """Encode an event of the resource `source`. `bytes_max` applies only with `keep`."""
+    """Encode an event of the resource whose ID is `source`.
+
+    Raises UsageError if the event must never be dropped (`keep`) and is larger than `bytes_max`.
+    """
     event = pack((source, kind, payload))
     if keep and len(event) > bytes_max:
         raise UsageError(

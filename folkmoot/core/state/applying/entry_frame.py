@@ -36,7 +36,7 @@ DUE_MAX = 800
 FIRST_RELEASE_DUE_MAX = 2000
 """`DUE_MAX` for entries that a 0.1.0 leader wrote."""
 DUE_SHARE = 256
-"""A batch may also fire 1/DUE_SHARE of all deadlines.
+"""In addition to `DUE_MAX`, a batch may fire 1/DUE_SHARE of the number of existing deadlines.
 
 Otherwise a client that sets more than `DUE_MAX` per batch would grow the backlog without bound.
 """
@@ -63,7 +63,10 @@ class EntryFrame:
         self.context = context
         self.applied = Applied()
         self.extra_work = 0
-        """Work that each batch may do beyond its limits (see core/server/migration.py)."""
+        """Extra work units, and extra deadlines, that each batch is allowed beyond its limits.
+
+        This is nonzero only to replay a log from before those limits (core/server/migration.py).
+        """
         self._sessions = sessions
         self._directory = directory
         self._deadlines = deadlines
@@ -98,9 +101,10 @@ class EntryFrame:
     def shed_unread(self) -> None:
         """Free memory by dropping unacknowledged events, starting with the largest backlog.
 
-        Results and events such as grants cannot be dropped. If large backlogs of those exceed a
-        quarter of the total limit, the sessions with the largest end. A session within its share of
-        the limit is never ended for this reason.
+        Command results cannot be dropped, and neither can events such as grants. If large backlogs
+        of such data together exceed a quarter of `kept_bytes_max` and memory is still short, their
+        sessions are ended, largest first. A session within its own share of that limit is never
+        ended for this reason.
         """
         context, kept = self.context, self._sessions.kept
         large = [one for one in self._sessions if 4 * one.kept_bytes > 3 * kept.share]
@@ -203,7 +207,10 @@ class EntryFrame:
         context.mark_settled()
 
     def _handle_overflow(self, session_id: int) -> None:
-        """Drop an overflowed session's events, unless it lost none and is within limits again."""
+        """Drop the droppable events of a session whose event queue overflowed in this entry.
+
+        Nothing is dropped if the queue is back within its limits and has missed no event.
+        """
         context = self.context
         overflowing = context.outbox.overflowed.pop(session_id, None)
         session = self._sessions.get(session_id)
@@ -214,7 +221,7 @@ class EntryFrame:
             self._drop_events(session, discarded)
 
     def apply_known_faults(self, last_index: int) -> None:
-        """Enforce the known faults up to `last_index` that replaying did not reproduce.
+        """Break each resource that is known to have failed by `last_index`, but is still intact.
 
         Corrected code may never reach the call that failed, or the fault may have occurred while
         loading a snapshot. Resources that were restored as broken are also reported here.
@@ -255,7 +262,9 @@ class EntryFrame:
             if resource is not None:
                 context.resync(resource, session)
                 self.applied.resyncs += 1
-            del lost[resource_id]  # only now, or the machine's hook could queue more events
+            # Do this after the resync. While the resource is in `lost`, its machine's
+            # `cut_subscriptions` hook cannot queue more droppable events for the session.
+            del lost[resource_id]
         if session.events.last < context.outbox.first_index:
             # No event of this batch is left to deliver.
             context.outbox.dirty.pop(session.id, None)

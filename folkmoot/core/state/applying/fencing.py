@@ -18,7 +18,10 @@ from folkmoot.core.state.resources.directory import Directory
 
 
 def check_fence(context: EntryContext, directory: Directory, resource_id: int, token: int) -> None:
-    """Raise Fenced unless the grant with this token is held. A machine that fails is broken."""
+    """Raise Fenced unless the grant with this fencing token is still held in the resource.
+
+    If the resource's machine raises when asked, the resource breaks and the grant counts as ended.
+    """
     resource = directory.resources.get(resource_id)
     is_held = resource is not None and context.ask(resource, "holds_grant", token, answer=bool)
     if not is_held:

@@ -77,8 +77,10 @@ class EventOutbox:
         self.dirty: dict[int, None] = {}
         """The IDs of the sessions that have new events in this batch."""
         self.overflowed: dict[int, dict[int, bool]] = {}
-        """Sessions whose queues overflowed in this entry. Each maps the resources that published to
-        it, from the overflow on, to whether one of their events was discarded.
+        """The sessions whose event queues overflowed in the current entry, by ID.
+
+        Each value has the IDs of the resources that published to the overflowing queue. A resource
+        maps to True if one of its events was discarded instead of being queued.
         """
         self.flooded: dict[int, Resource] = {}
         """Resources whose events were omitted in this entry because of `BATCH_EVENTS_MAX`."""
@@ -202,8 +204,8 @@ class EventOutbox:
     def retract(self, index: int, resource_id: int) -> None:
         """Undo the events and the work of a resource that broke in the entry `index`.
 
-        A server that already knows of the fault skips the failing call. Both servers must reach the
-        same state, so the result may depend only on the state before that call.
+        A server that already knows of the fault skips the failing call, while other servers run it
+        until it fails. All must reach the same state, so no trace of the call may remain.
         """
         if self._index != index:
             self._begin_entry(index)
@@ -228,7 +230,10 @@ class EventOutbox:
         self._budget.refund(index, resource_id, retracted)
 
     def settle_flooded(self) -> None:
-        """Schedule a `resync` for each session of a flooded resource. Queued events stay."""
+        """Schedule `resync` events for resources that lost events to `BATCH_EVENTS_MAX`.
+
+        Every live session that has such a resource open gets one. Events already queued are kept.
+        """
         for resource in self.flooded.values():
             self._budget.count_work(len(resource.sessions))
             for session in filter(None, map(self._sessions.get, sorted(resource.sessions))):
@@ -243,9 +248,12 @@ class EventOutbox:
         return events.count > self._count_max or events.size_bytes > self._bytes_max
 
     def over_share(self, events: PendingEvents) -> bool:
-        """Return whether a queue exceeds its limits, or its share of an exceeded total limit.
+        """Return whether a session's event queue is too large to keep its droppable events.
 
-        Only droppable events trigger this check, so other sessions' backlogs cannot cost a grant.
+        It is if it exceeds the per-session limits, or if all sessions together exceed
+        `kept_bytes_max` and this queue has more than its share. Publishing an undroppable event,
+        such as a grant, checks only the per-session limits, so that other sessions' backlogs cannot
+        end the recipient's session.
         """
         kept = events.kept
         if kept.size_bytes > kept.bytes_max and events.size_bytes > kept.share:
@@ -263,7 +271,11 @@ class EventOutbox:
         self._sent_by.clear()
 
     def _recipients(self, targets: Iterable[int], *, from_server: bool) -> list[int]:
-        """Return an event's recipients in order, replacing each lease with its followers."""
+        """Return the IDs of the sessions that receive an event, in a deterministic order.
+
+        A lease has no connection, so it is replaced by the sessions that use it
+        (`Lease.followers`). For an event `from_server`, leases are just left out.
+        """
         found = sorted(targets) if isinstance(targets, (set, frozenset)) else list(targets)
         leases = self._sessions.leases.by_number
         if not leases or leases.keys().isdisjoint(found):

@@ -38,7 +38,7 @@ class _DetachedContext(EntryContext):
 
 
 class Rehearsal(Trials):
-    """Dry-runs the admitted commands of one session as if `levels` were active."""
+    """Dry-runs a session's validated commands as if the feature levels `levels` were active."""
 
     def __init__(self, state: Multiplexer, session: Session, levels: Levels) -> None:
         deadlines = Deadlines()
@@ -58,7 +58,8 @@ class Rehearsal(Trials):
 
         A machine without `can_be_tried` is assumed to accept its command.
         """
-        # `open` is tried as a command by name that does nothing.
+        # Rewrite the directory's `open` as an empty command that addresses the resource by name, so
+        # that the dry run checks only whether the resource can be opened.
         named = [[one[2], "", []] if one[:2] == [DIRECTORY, "open"] else one for one in operations]
         plan = Plan(self._session, operations if is_transaction else named)
         try:
@@ -71,7 +72,10 @@ class Rehearsal(Trials):
             raise BadCommand(f"not applied: a machine raised {text_of(error, repr)}") from error
 
     def _make(self, reference: list[Any], number: int, pending: int) -> Resource:
-        """Unlike `Directory.make`, leave no broken resource behind if the constructor fails."""
+        """Construct a temporary resource for the dry run.
+
+        Unlike `Directory.make`, this adds no broken resource if the machine's constructor fails.
+        """
         name, type_name, version, config = reference
         self._directory.check_creation(self._context, pending)
         machine = self._directory.types.try_machine(type_name, config)

@@ -59,14 +59,17 @@ if TYPE_CHECKING:
 TRANSACTION_FAULT_PREFIX = "was done together with"
 """Starts the fault text of a resource that broke because another failed in its transaction."""
 EVENTS_MAX = 100_000
-"""The most events that a transaction may publish. Unlike a frame, it cannot stop partway."""
+"""The most events that a transaction may publish, as estimated during its dry run.
+
+The work budget can defer ordinary commands, but it cannot interrupt a transaction.
+"""
 PART = 100
 """The work charged for each command's dry run, which may examine a thousand keys."""
 
 
 @lazy_attrs.define
 class Answers:
-    """The results of a transaction: first the marker's, then one for each command."""
+    """A transaction's results: one for its opening `together` entry, then one per command."""
 
     values: list[object]
     errors: dict[int, CommandError] = attrs.field(factory=dict)
@@ -92,7 +95,8 @@ class _TrialContext:
         self.work = 0
         """The work reported during the dry run, charged only if the transaction is rejected.
 
-        It is not charged after a fault, because a server that knows of the fault skips calls.
+        It is not charged if a machine failed. A server that already knows of the fault skips the
+        failing call, so servers would otherwise charge different amounts.
         """
         self._entry = entry
 
@@ -126,7 +130,11 @@ class _TrialContext:
 
 
 class _DraftContext(_TrialContext):
-    """The context of a command that runs on a draft. Effects after `accept` are ignored."""
+    """The context of a dry run on a scratch copy of a machine (`Machine.draft`).
+
+    The command continues past `accept` and changes the copy, but its effects through this context,
+    such as events and deadlines, are ignored.
+    """
 
     is_accepted = False
 
@@ -148,13 +156,17 @@ class Plan:
     session: Session
     operations: Sequence[list[Any]]
     tried: dict[str, Resource | None] = attrs.field(factory=dict)
-    """The names of the resources used, each mapped to its draft once a second command uses it."""
+    """The resources that the commands have used so far, by name.
+
+    The value is None until a second command uses the resource. From then on it is the scratch copy
+    (`Machine.draft`) on which that resource's commands are tried.
+    """
     made: dict[str, Resource] = attrs.field(factory=dict)
     """The resources that the transaction will create, by name."""
     opened: set[str] = attrs.field(factory=set)
     """The names of the resources that the transaction will open for the session."""
     codecs: dict[str, str] = attrs.field(factory=dict)
-    """The codec records that the transaction will leave, by resource name."""
+    """The value that `Resource.codec` will have after the transaction, by resource name."""
     events: int = 0
     """The estimated number of events that the transaction will publish."""
 
@@ -198,7 +210,9 @@ class Trials:
         name, args = operation[1], operation[2]
         if context.faults.known:
             if any(type(one[1]) is FailingName for one in plan.operations):
-                return True  # originally all were accepted, and one failed when applied
+                # This replays a transaction whose commands all passed the dry run, and one of which
+                # then failed when it was applied.
+                return True
             context.faults.raise_if_known(context.index, resource, _call(name, position))
         if resource.name not in plan.tried:
             plan.events = _checked_events(plan.events + resource.hooks.count_claims())
@@ -215,7 +229,12 @@ class Trials:
         return False
 
     def _run_on_draft(self, plan: Plan, resource: Resource, position: int) -> bool:
-        """Run a second or later command on its resource's draft. Return whether it accepts."""
+        """Dry-run a command on a resource that the transaction has already used.
+
+        The command must see the earlier commands' changes, so they all run on a scratch copy of the
+        machine (`Machine.draft`). Returns whether the command calls `accept`. Raises BadCommand if
+        the machine cannot make such a copy.
+        """
         draft, positions = plan.tried[resource.name], [position]
         if draft is None:
             commands = {
@@ -242,7 +261,11 @@ class Trials:
         return context.is_accepted
 
     def _resource_of(self, plan: Plan, position: int) -> Resource:
-        """Return a command's resource. A new one is constructed outside the directory."""
+        """Return the resource of the command at `position`, checking any fence or lease first.
+
+        A resource that does not exist yet is constructed and kept in `plan.made`, without being
+        added to the directory.
+        """
         context, directory, session = self._context, self._directory, plan.session
         reference, name, _, *fence = plan.operations[position]
         if type(reference) is int and not fence and reference in session.opened:
@@ -304,7 +327,7 @@ class TransactionRunner(Trials):
         self._miss = miss
 
     def do(self, session: Session, operations: Sequence[list[Any]], *, has_policy: bool) -> Answers:
-        """Run a transaction. The context must be at the entry of its marker.
+        """Run a transaction. The context must be at the `together` entry that starts it.
 
         `has_policy` is whether access rules or quotas must be checked.
         """
@@ -442,7 +465,10 @@ def _refers_to(reference: int | list[Any], resource: Resource) -> bool:
 
 
 def _call(name: str, position: int) -> str:
-    """Name a dry run in a fault. All share the marker's index, so the name has the position."""
+    """Return the text that identifies a command's dry run in a fault record.
+
+    All dry runs of a transaction happen at one log index, so the text includes the position.
+    """
     return f"{name!r} at position {position}"
 
 

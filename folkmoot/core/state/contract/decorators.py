@@ -114,7 +114,7 @@ OlderCommand = Callable[..., tuple[str, list[Any]] | None]
 
 @lazy_attrs.frozen
 class LevelRule:
-    """The feature level that a command or a creation setting needs. See `needs_level`."""
+    """The feature level needed by a command (see `needs_level`) or a new resource's setting."""
 
     level: int | Callable[..., int]
     feature: str
@@ -123,7 +123,7 @@ class LevelRule:
     """For a setting: whether a resource that is created with these settings uses the feature."""
 
     def level_for(self, args: Sequence[object]) -> int:
-        """Return the level that a call with these arguments needs."""
+        """Return the feature level that a call with these arguments needs."""
         return self.level if isinstance(self.level, int) else self.level(*args)
 
 

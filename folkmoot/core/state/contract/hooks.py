@@ -22,7 +22,7 @@ _OPTIONAL = frozenset(
     | {"snapshot_bytes", "stays_until", "stored_bytes"}
 )
 _CALLBACKS = "session_ended", "on_deadline", "cut_subscriptions"
-"""These take a context, so one method can be both the hook and a command."""
+"""Hooks that take a context, as commands do. A machine may therefore also mark them `@command`."""
 _REQUIRED = (
     *("holds_grant", "idle", "trim"),
     *("snapshot", "restore", "restore_item", "remainder", "restore_remainder"),
@@ -32,7 +32,10 @@ ASSIGNABLE = object()
 
 
 class Unshadowed:
-    """A view of a machine in which each shadowed hook has its default behavior."""
+    """A view of a machine whose class uses the names of optional hooks for other purposes.
+
+    Those names resolve to the default hooks of `Machine`. All other attributes are the machine's.
+    """
 
     def __init__(self, machine: Any) -> None:
         self._machine = machine
@@ -43,7 +46,10 @@ class Unshadowed:
 
 
 def shadowed_hooks(kind: type, root: type) -> dict[str, Any]:
-    """Return the defaults, from `root`, of the optional hooks that `kind` shadows."""
+    """Find the optional hooks whose names the class `kind` uses for something else.
+
+    Returns their default implementations from the base class `root`, by name.
+    """
     methods = [one for base in kind.__mro__ for one in vars(base).values()]
     assigned = set(chain.from_iterable(map(_assigned_by, methods)))
     found = {}
@@ -55,7 +61,11 @@ def shadowed_hooks(kind: type, root: type) -> dict[str, Any]:
 
 
 def check_hooks(kind: Any) -> None:
-    """Raise UsageError if a class hides a hook for which the default is no substitute."""
+    """Raise UsageError if a machine class reuses the name of a hook that servers must call.
+
+    This covers the mandatory hooks, and any optional hook that a base class implements. The server
+    cannot fall back to the default for these.
+    """
     hidden = [name for name in (*_CALLBACKS, *_REQUIRED) if not callable(getattr(kind, name))]
     hidden += [name for name in _CALLBACKS if name in kind.queries]
     hidden += [name for name in _REQUIRED if name in kind.commands or name in kind.queries]
@@ -73,7 +83,10 @@ def check_hooks(kind: Any) -> None:
 
 
 def _implements(kind: type, name: str, default: Any) -> bool:
-    """Return whether a member can be used in the way that the server uses the hook."""
+    """Return whether the attribute `name` of `kind` can serve as the hook `default`.
+
+    An attribute cannot if, for example, it takes other arguments, or is a command or query.
+    """
     own = inspect.getattr_static(kind, name)
     if isinstance(default, property):
         return own is not ASSIGNABLE and not callable(own)
@@ -87,7 +100,10 @@ def _implements(kind: type, name: str, default: Any) -> bool:
 
 
 def _assigned_by(function: object) -> frozenset[str]:
-    """Return the attributes that a method sets on `self`, if any may be named like a hook."""
+    """Return the names of the attributes that a method assigns on `self`.
+
+    To save time, the result is empty if the method does not mention any optional hook's name.
+    """
     if isinstance(function, FunctionType):
         function = inspect.unwrap(function)
     code = function.__code__ if isinstance(function, FunctionType) else None

@@ -308,8 +308,9 @@ _Checks = tuple[
 ]
 """The value checks that remain once the argument types are known to be valid.
 
-They are (position, longest certainly valid length), (position, minimum, maximum) and (position,
-other check).
+The three tuples hold size checks as (position, longest certainly valid length), range checks as
+(position, minimum, maximum), and all others as (position, check). A position is an index into the
+call's arguments.
 """
 
 
@@ -328,7 +329,10 @@ class Operation:
     None means never. See the `frees` decorator.
     """
     bare: Operation | None = attrs.field(default=None, eq=False, repr=False)
-    """This operation without bounds, used to check calls that are already in the log."""
+    """A copy of this operation that checks only argument types, not sizes or ranges.
+
+    It is used for calls that are already in the log, whose effect must not change if a limit does.
+    """
     plain: set[tuple[type, ...]] = attrs.field(factory=set, eq=False, repr=False)
     """Combinations of argument types for which a logged call needs no further check."""
     fitting: dict[tuple[type, ...], _Checks] = attrs.field(
@@ -387,13 +391,17 @@ class Operation:
             return False
 
     def shape(self) -> list[Any]:
-        """Return [required argument count, *argument types], by which members compare machines."""
+        """Return the signature as [required argument count, *argument types].
+
+        Servers exchange these signatures to check that their machines accept the same commands.
+        """
         return [self.required, *(str(rule) for _, rule in self.parameters)]
 
     def fits_all(self, calls: Sequence[list[object]]) -> bool:
         """Return True if all calls certainly pass `check`. Otherwise each must be checked.
 
-        Checking one argument across all calls at a time costs about a tenth as much.
+        This checks the first argument of all calls together, then the second, and so on. That costs
+        about a tenth as much as checking call by call.
         """
         if len(set(map(len, calls))) > 1:
             return False

@@ -42,13 +42,17 @@ LISTED_MAX = 500
 
 Ttl = Annotated[int, Between(LEASE_TTL_MIN_MS, LEASE_TTL_MAX_MS)]
 Terms = tuple[int, int, str]
-"""The remaining time and the TTL, in ms, and the label."""
+"""A lease as reported to its holder: (remaining time in ms, TTL in ms, label)."""
 LeaseRow = tuple[int, str, int, int, str, str]
-"""Number, label, TTL (ms), remaining time (ms), name in holder lists, and identity."""
+"""One lease in the result of `list_leases`.
+
+The fields are its number, its label, its TTL and remaining time in ms, the name under which it
+appears as a holder of locks, and its creator's identity.
+"""
 
 
 class _Lost(CommandError):
-    """LeaseLost as the result of an entry."""
+    """A command rejection with the error code of LeaseLost, which the client raises as such."""
 
     code = LEASE_LOST_CODE
 
@@ -56,7 +60,8 @@ class _Lost(CommandError):
 class LeaseCommands(PolicyCommands):
     """The part of the directory that concerns leases.
 
-    Only creating a lease is refused while space is low, so a full disk costs no lease.
+    While disk space or memory is low, only creating a lease is refused. Renewals still succeed, so
+    the shortage does not make existing leases expire.
     """
 
     quotas: Quotas
@@ -99,7 +104,10 @@ class LeaseCommands(PolicyCommands):
     @frees
     @for_anybody
     def renew_lease(self, context: EntryContext, ttl_ms: Ttl | None) -> Terms:
-        """Make the scope's lease last at least `ttl_ms` from now; None means its own TTL."""
+        """Renew the lease that the command acts for, so it lasts at least `ttl_ms` from now.
+
+        None stands for the TTL with which the lease was created.
+        """
         lease, table = _in_scope(context), self._sessions.leases
         self._changes.touch_session(lease)
         table.extend(lease, context.time, ttl_ms or lease.timeout_ms)
@@ -109,9 +117,10 @@ class LeaseCommands(PolicyCommands):
     @frees
     @for_anybody
     def inspect_lease(self, context: EntryContext) -> Terms:
-        """Return the scope's lease's remaining time, TTL and label.
+        """Return the remaining time, TTL and label of the lease that the command acts for.
 
-        This is a command because a query could overstate the remaining time.
+        This is a command because a query sees only the log time of the last applied entry, and
+        could therefore overstate the remaining time.
         """
         lease = _in_scope(context)
         return self._sessions.leases.promise(lease, context.time), lease.timeout_ms, lease.label
@@ -120,7 +129,7 @@ class LeaseCommands(PolicyCommands):
     @frees
     @for_anybody
     def close_lease(self, context: EntryContext) -> None:
-        """End the scope's lease, and release everything that it owns."""
+        """End the lease that the command acts for, and release everything that the lease owns."""
         context.end_later(_in_scope(context), CLOSED)
 
     @command
@@ -129,7 +138,8 @@ class LeaseCommands(PolicyCommands):
     def revoke_lease(self, context: EntryContext, number: int) -> bool:
         """End a lease at once, so that its grants count as lost. Return whether it existed.
 
-        This also releases the grants that a lease which ended early holds until its deadline.
+        A lease that was ended by a change of access rules keeps its grants until its expiry time.
+        Revoking such a lease releases them without that wait.
         """
         sessions = self._sessions
         lease = sessions.get(number) or sessions.leaving.get(number)
@@ -148,7 +158,8 @@ class LeaseCommands(PolicyCommands):
     def list_leases(self, context: ReadContext, after: int) -> list[LeaseRow]:
         """Return a page of leases with numbers above `after`: the caller's, or all for an admin.
 
-        An admin also sees those that have ended early and keep their grants, to revoke them.
+        An admin also sees leases that have ended but still hold their grants (`Session.early`), so
+        that they can be revoked.
         """
         from folkmoot.core.state.leases.table import Lease  # not loaded in clients
 
@@ -167,7 +178,12 @@ class LeaseCommands(PolicyCommands):
         ]
 
     def check_lease(self, context: EntryContext, number: int, proof: bytes, attempt: int) -> Lease:
-        """Return the lease that a scope names, if the caller may act for it. Changes nothing."""
+        """Return the lease `number` if the caller may act for it, or raise. Changes nothing.
+
+        The lease must not have expired, `proof` must match its secret's hash, and the caller must
+        have its creator's identity. With a nonzero `attempt`, the session will receive the lease's
+        events, so it must also fit within `FOLLOWERS_MAX`.
+        """
         table = self._sessions.leases
         lease = table.by_number.get(number)
         if (
@@ -196,7 +212,7 @@ class LeaseCommands(PolicyCommands):
         return lease
 
     def follow_lease(self, lease: Lease, session_id: int) -> None:
-        """Send a lease's events to a session that is not a follower yet."""
+        """Add a new session to those that receive a lease's events, and drop any that ended."""
         self._changes.touch_session(lease)
         lease.followers = (*filter(self._sessions.get, lease.followers), session_id)
 

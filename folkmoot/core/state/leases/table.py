@@ -10,8 +10,8 @@ ways:
   state machine's deadline, and needs no entry from the leader.
 - It expires on the *lease clock*: log time, plus the downtime that a sole member could prove.
 
-The lease clock never runs faster than real time. A client that is told at time T how much remains
-may therefore rely on the lease until that much has passed since it sent its request.
+The lease clock never runs faster than real time. A client that is told that N ms remain may
+therefore rely on the lease for N ms, counted from when it sent its request.
 """
 
 from __future__ import annotations
@@ -33,10 +33,16 @@ LEASES_MAX = 250_000
 FOLLOWERS_MAX = 1000
 """The most live sessions that may hold or await grants on behalf of one lease."""
 BOOT_TICK = struct.Struct(">16sq")
-"""The payload of a TICK that anchors the lease clock: boot ID, and boot time minus log time."""
+"""The payload of a TICK entry with which a single-server cluster measures its downtime.
+
+The fields are the host's boot ID, and its time since boot minus log time, in ms. See `LeaseClock`.
+"""
 _ROUNDING_MS = 2
 _NO_RESULTS: deque[Results] = deque(maxlen=0)
-"""An empty result cache shared by all leases, since a deque is half the size of a lease."""
+"""An empty result cache that all leases share, because they never store results.
+
+A deque for each lease would add about half to its memory use.
+"""
 _SMALL = 64
 
 
@@ -54,7 +60,7 @@ class Lease(Session):
     expires_at: int = 0
     """The expiry time on the lease clock, in ms."""
     followers: tuple[int, ...] = ()
-    """The sessions that receive its events. Some may have ended."""
+    """The IDs of the sessions that receive the lease's events. Some of them may have ended."""
     is_released: bool = False
     """Whether its holder ended it, so that its grants count as released rather than lost."""
 
@@ -87,25 +93,30 @@ class Lease(Session):
 
 @lazy_attrs.define
 class LeaseClock:
-    """The difference between the lease clock and log time, which pauses without a leader.
+    """The clock on which leases expire: log time plus `offset_ms` of proven downtime.
 
-    A sole member logs an *anchor* in each term: its boot ID, and its boot time minus log time. If
-    two anchors have the same boot ID, their difference is time that passed unlogged.
+    Log time pauses without a leader. To measure the pause, the server of a single-server cluster
+    logs an *anchor* in each Raft term: its host's boot ID, and the time since boot minus log time.
+    If two anchors have the same boot ID, their difference is real time that log time missed.
     """
 
     offset_ms: int = 0
     boot_id: bytes = b""
-    """The boot ID of the latest anchor, or empty if there is no usable anchor."""
+    """The host's boot ID when `anchor_ms` was logged, or empty if `anchor_ms` is not usable."""
     anchor_ms: int = 0
     is_anchored: bool = False
-    """Whether the latest anchor was logged in the current term."""
+    """Whether `boot_id` and `anchor_ms` were logged in the current Raft term."""
 
     def begin_term(self) -> None:
         """Note that log time has paused for an unknown duration."""
         self.is_anchored = False
 
     def anchor(self, boot_id: bytes, anchor_ms: int) -> None:
-        """Count the downtime that this anchor proves."""
+        """Advance the lease clock by the time that log time has missed since the last call.
+
+        `anchor_ms` is the host's time since boot minus log time, so it grows while log time is
+        paused. Two values are comparable only if they have the same boot ID.
+        """
         if boot_id == self.boot_id:
             self.offset_ms += max(0, anchor_ms - self.anchor_ms - _ROUNDING_MS)
         self.boot_id, self.anchor_ms, self.is_anchored = boot_id, anchor_ms, True
@@ -166,8 +177,9 @@ class LeaseTable:
     def promise(self, lease: Lease, time: int) -> int:
         """Return how long a lease still lasts at this log time, for a client that will rely on it.
 
-        Downtime before this moment must not be counted afterwards, so an anchor of an earlier term
-        is dropped.
+        Adding earlier downtime to the lease clock afterwards would cut that time short. If the
+        downtime before this Raft term has not been counted yet, the boot clock reading that would
+        measure it is therefore discarded.
         """
         clock = self.clock
         if not clock.is_anchored:
@@ -175,7 +187,10 @@ class LeaseTable:
         return lease.expires_at - clock.offset_ms - time
 
     def expiry(self, lease: Lease) -> int:
-        """Return the log time at which a lease expires, unless more downtime is proved."""
+        """Return the log time at which a lease expires.
+
+        The result becomes earlier if server downtime is later added to the `LeaseClock`.
+        """
         return lease.expires_at - self.clock.offset_ms
 
     def first(self) -> Lease | None:

@@ -54,8 +54,8 @@ class MachineFault(Exception):
 class Outvoted(MachineFault):
     """A majority of members reported a different outcome for an entry than this member had.
 
-    `fault` is this member's outcome. If it came from an operator's mark, the server removes that
-    mark (see `Server.run`).
+    `fault` is this server's outcome. If an operator had marked the entry as failing on this server,
+    the server removes that mark (see `Server.run`).
     """
 
     fault: Fault
@@ -69,7 +69,10 @@ class Unserved:
     type_name: str
     why: str
     fault: Fault
-    """The known fault to add in order to run without this resource, if its code is lost."""
+    """The fault that an operator can record if the machine's code is lost for good.
+
+    The server then treats the resource as broken, and can start without the machine.
+    """
 
 
 class MachineMissing(ConfigError):
@@ -95,9 +98,10 @@ class MachineMissing(ConfigError):
 
 
 class EarlierFaults:
-    """The pairs of log index and resource ID at which a machine has never succeeded.
+    """The (log index, resource ID) pairs at or after each resource's first recorded fault.
 
-    These are its failure and all later entries, because a broken resource's machine is not called.
+    A failure at such a pair during replay does not show that the machine's code has changed. The
+    original run either failed there too, or did not call the already broken machine.
     """
 
     def __init__(self, faults: Iterable[tuple[int, int]]) -> None:

@@ -30,7 +30,11 @@ class FaultLog:
         self.known = dict(sorted({**self.known, **faults}.items()))
 
     def expect(self, settled: int, earlier: Container[tuple[int, int]]) -> None:
-        """Declare that up to the entry `settled`, machines failed only at the keys in `earlier`."""
+        """Declare where machines may fail while the entries up to index `settled` are replayed.
+
+        `earlier` contains those (log index, resource ID) pairs. Any other new failure in these
+        entries means that a machine's code has changed, and stops the server.
+        """
         self._settled, self._earlier = settled, earlier
 
     def raise_if_known(self, index: int, resource: Resource, call: str) -> None:

@@ -74,28 +74,35 @@ from folkmoot.core.types import NodeId
 from folkmoot.transport.codec import pack, unpack
 
 KEYS_MAX = 1024
-"""The most cases that a running server remembers, besides those that await a verdict.
+"""The most (log index, resource ID) pairs for which a running server remembers fault reports.
 
-The oldest are dropped first. The scan of the log at startup has no limit.
+Pairs that still await a majority do not count, and the oldest of the others are dropped first. The
+scan of the log at startup has no limit.
 """
 SETTLED_MS = 1000
-"""A batch implies that its leader has applied entries this much older, and reported any faults.
+"""The log time within which a leader is assumed to apply an entry and report its machine faults.
 
-A leader that has not, for example after a stall, sets FLAG_UNSETTLED on the batch.
+A batch in the log thus shows that entries at least this much older have no unreported faults. A
+leader that is further behind, for example after a stall, sets FLAG_UNSETTLED on the batch.
+Configuration batches and the first batch of a Raft term show nothing either.
 """
 FAULTS_MAX = 128
 """The most faults in one FINDINGS entry, about 64 KiB."""
 REMIND = 10
-"""A member that awaits a verdict repeats its finding after this multiple of `Findings.retry_s`."""
+"""While no majority agrees on a fault, a server repeats its report every REMIND * `retry_s`."""
 
 Key = tuple[int, int]
-"""Identifies a case: (log index, resource ID)."""
+"""Identifies a possible machine fault on which servers vote: (log index, resource ID)."""
 Quorums = Sequence[Collection[NodeId]]
 """One set of voters, or the two of a joint configuration: a majority of each must agree."""
 
 
 def encode_findings(node_id: int, faults: Sequence[Fault], unsaved: Sequence[int] = ()) -> Group:
-    """Encode a member's findings as an entry. A `Fault` with an empty error means no fault."""
+    """Encode a server's report on machine faults as a FINDINGS entry.
+
+    A `Fault` with an empty error says that the machine did not fail on this server. `unsaved` has
+    the IDs of the resources that the server could not serialize.
+    """
     found = [node_id, [fault.pack() for fault in faults], list(unsaved)]
     return Group(Kind.FINDINGS, 1, pack(found))
 
@@ -115,16 +122,16 @@ def decode_findings(payload: bytes) -> Found:
 
 @lazy_attrs.define
 class Case:
-    """The members' findings about one resource at one entry."""
+    """The servers' votes on whether, and how, one resource's machine failed at one log entry."""
 
     votes: dict[int, Fault] = attrs.field(factory=dict)
-    """Each member's latest finding, by node ID."""
+    """The outcome that each server last reported, by node ID. An empty error means no fault."""
     verdict: Fault | None = None
-    """The first finding on which a majority agreed, if any."""
+    """The first outcome, a fault or its absence, that a majority of voters reported, if any."""
 
 
 class Reports:
-    """The findings in the part of the log read so far, and the resulting verdicts."""
+    """Collects servers' reports on machine faults from the log, and finds the majority outcomes."""
 
     def __init__(self) -> None:
         self.cases: dict[Key, Case] = {}
@@ -132,7 +139,10 @@ class Reports:
         """The index up to which the log reports every fault that occurred (see `SETTLED_MS`)."""
 
     def take(self, found: Found, quorums: Quorums) -> None:
-        """Count a member's findings against the configuration that precedes them in the log."""
+        """Count one server's fault reports as votes, and record a verdict if a majority agrees.
+
+        `quorums` must be the voters of the last configuration before the reports in the log.
+        """
         for fault in found.faults:
             case = self.cases.setdefault((fault.index, fault.resource_id), Case())
             case.votes[found.node_id] = fault
@@ -152,7 +162,7 @@ class Reports:
         for batch in batches:
             recent.append((batch.log_time, batch.last_index))
             # Raft creates configurations and a term's first batch regardless of what has been
-            # applied, so they settle nothing.
+            # applied, so they do not show that the faults of earlier entries were reported.
             if batch.term == term and not batch.flags & (FLAG_UNSETTLED | FLAG_CONFIGURATION):
                 while batch.log_time - recent[0][0] >= SETTLED_MS:
                     self.settled = recent.popleft()[1]
@@ -168,7 +178,10 @@ class Reports:
             yield batch
 
     def reported(self, node_id: int | None = None) -> set[Key]:
-        """Return the cases in which a member, by default any member, reported a fault."""
+        """Return the (log index, resource ID) pairs for which a server has reported a fault.
+
+        If `node_id` is given, only that server's reports count.
+        """
         return {
             key
             for key, case in self.cases.items()
@@ -183,7 +196,10 @@ class Reports:
 
 @lazy_attrs.define
 class Findings:
-    """Reports one member's findings, and compares them with the verdicts.
+    """Reports this server's machine faults, and checks them against the majority's.
+
+    A *case* is one resource at one log entry. A server's *finding* is the fault that it saw there,
+    or that it saw none. The *verdict* is the first finding on which a majority agrees.
 
     - `_unreported` holds findings that this member has not yet seen applied, or must repeat. Those
       also in `_new` have yet to be proposed.
@@ -199,7 +215,7 @@ class Findings:
     known: Collection[Key] = ()
     """The faults that this member knew before it applied their entries, and so reproduced."""
     reports: Reports = attrs.field(factory=Reports)
-    """The findings in the entries that this member has applied."""
+    """All servers' fault reports in the entries that this server has applied."""
     is_quiet: bool = True
     """Whether nothing is to be reported or awaited, so the main loop can skip this object."""
     _own: dict[Key, Fault] = attrs.field(factory=dict)
@@ -207,28 +223,35 @@ class Findings:
     _unreported: dict[Key, Fault] = attrs.field(factory=dict)
     _new: dict[Key, None] = attrs.field(factory=dict)
     _unsaved: dict[int, None] = attrs.field(factory=dict)
-    """Resources that this member could not serialize, until an entry naming them is applied."""
+    """The IDs of the resources that this server could not serialize for a snapshot.
+
+    Each is removed when a FINDINGS entry that names it is applied.
+    """
     _open: set[Key] = attrs.field(factory=set)
     _report_at: float = 0.0
     _remind_at: float = 0.0
-    """When to repeat the findings that still await a verdict."""
+    """When to repeat this server's reports on faults that no majority has decided yet."""
     _forgotten: int = 0
     """The highest log index of a fault that was evicted from `_own`."""
 
     @property
     def is_open(self) -> bool:
-        """Whether a verdict is pending, or the check of a machine that could not be serialized."""
+        """Whether a vote on a machine fault, or a check of a machine, is still outstanding.
+
+        The check is the one that all servers make after this server failed to serialize a machine.
+        """
         return bool(self._open or self._unsaved)
 
     def found_after(self, index: int) -> tuple[Key, ...]:
-        """Return the cases after `index` in which this member found a fault."""
+        """Return (log index, resource ID) for each fault that this server found after `index`."""
         return tuple(key for key in self._own if key[0] > index)
 
     def forbids_freeze(self, *, is_disk_low: bool) -> bool:
         """Return whether a compaction must wait before it freezes the state.
 
-        When disk space is low, it does not wait for a verdict, which an absent member could delay.
-        It always waits after a serialization failure, because another freeze would fail too.
+        A compaction normally waits while a vote on a machine fault is undecided. It does not if
+        disk space is low, because an absent server could delay the vote indefinitely. It always
+        waits for the check of a machine that failed to serialize, as another freeze would fail too.
         """
         return bool(self._unsaved) if is_disk_low else self.is_open
 
@@ -259,7 +282,9 @@ class Findings:
                 own = self._finding(fault, resources)
                 self._compare(key, own, quorums)
                 if self.reports.cases[key].verdict not in (None, fault):
-                    self._queue_report(key, own)  # the dissenter's log may start after our vote
+                    # The sender disagrees with the verdict. Repeat this server's vote, because the
+                    # sender's log may start after the original one.
+                    self._queue_report(key, own)
         _forget_oldest(self.reports.cases, self._open)
         self._forgotten = max(self._forgotten, _forget_oldest(self._own))
         self._note_quiet()
@@ -274,7 +299,7 @@ class Findings:
         self.is_quiet = not (self._unreported or self.is_open)
 
     def _finding(self, theirs: Fault, resources: Mapping[int, Resource]) -> Fault:
-        """Return this member's finding for the case that `theirs` reports.
+        """Return this server's outcome for the entry and resource of the report `theirs`.
 
         A missing resource does not imply agreement. If it broke here and was deleted, the fault is
         in `_own` or `known`, unless it is too old. Otherwise there was no fault here: for example,
@@ -323,7 +348,7 @@ class Findings:
         self._report_at = 0.0
 
     def leader_changed(self) -> None:
-        """Resend unlogged findings at once, because the previous leader may have lost them."""
+        """Make pending fault reports due at once, as the previous leader may have lost them."""
         self._report_at = 0.0
 
     def next_report(self, now: float) -> Group | None:

@@ -2,7 +2,8 @@
 
 Pure: no I/O, no clock, no randomness.
 
-Until the required feature level is active, admission keeps codec claims out of the log.
+A *claim* is the codec that a client sends along with a command. Servers keep claims out of the log
+until the cluster's feature level supports them.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ if TYPE_CHECKING:
     from folkmoot.core.state.snapshot_freeze import Changes
 
 _RECORDING_RIGHTS = frozenset({"write", "publish", "consume", "lock"})
-"""A client that may only read must not decide how others write."""
+"""A client needs one of these rights for its codec to be recorded as a resource's codec.
+
+A client that may only read must not decide how other clients encode their values.
+"""
 
 
 class CodecRecords:
@@ -37,7 +41,11 @@ class CodecRecords:
             raise CodecMismatch(text, record)
 
     def after(self, identity: str, name: str, resource: Resource | None, claim: CodecClaim) -> str:
-        """Return the record that a command will leave if it succeeds. Call it beforehand."""
+        """Return the value that `Resource.codec` will have if a command succeeds.
+
+        The client's codec is adopted only if the resource has neither a codec nor values yet, and
+        the client has one of `_RECORDING_RIGHTS`. Call this before the command can add values.
+        """
         if resource is not None and (resource.codec or not claim.codec or _has_values(resource)):
             return resource.codec
         policy = self._sessions.policy
@@ -46,7 +54,7 @@ class CodecRecords:
         return claim.codec
 
     def set(self, context: EntryContext, resource: Resource, record: str) -> None:
-        """Change a record, and notify the sessions that must switch codecs."""
+        """Set a resource's recorded codec, and notify its sessions if they must switch codecs."""
         if record == resource.codec:
             return
         self._changes.touch_record(resource)
@@ -58,7 +66,10 @@ class CodecRecords:
 
 
 def _has_values(resource: Resource) -> bool:
-    """Return whether a resource stores values, by `folkmoot_has_values` or else by its size."""
+    """Return whether a resource stores values, by `folkmoot_has_values` or else by its size.
+
+    A machine that raises is assumed to have values.
+    """
     try:
         return bool(getattr(resource.machine, "folkmoot_has_values", resource.hooks.stored_bytes))
     except Exception:  # noqa: BLE001 - a user's machine must not stop the server here

@@ -23,7 +23,10 @@ if TYPE_CHECKING:
 SEARCH_WORK_MAX = 20_000
 """The work, in units of the batch's budget, after which a search is abandoned."""
 WALK_WORK_MAX = 500
-"""The largest charge for a machine's scan of its claims, at one unit per KiB that it stores."""
+"""The most work units charged for one scan of a machine's holders and waiters.
+
+The scan's cost is estimated as one unit per KiB that the machine stores.
+"""
 
 
 def has_claim(context: EntryContext, session: Session, claim: Sequence[int]) -> bool:

@@ -78,13 +78,19 @@ REFUSALS = frozenset({"refuse", "no_room", "deny"})
 """Placeholders that are logged instead of rejected commands, and raise the rejection's error."""
 _NONE: Mapping[int, Resource] = {}
 FREEING_MAX = 1000
-"""While space is low, even a command that frees space cannot open more resources than this."""
+"""The limit on a session's open resources while disk space or memory is low.
+
+Opening a resource takes space, so even a `@frees` command is refused if it would exceed this.
+"""
 OFFERED_MAX = 1000
 """The most resources that a session can list in a handover offer."""
 OFFERED_MAX_MS = 600_000
 """The longest time that a session can request for a handover."""
 AHEAD_MAX = 100_000
-"""`delete` ignores a `stays_until` more than this many entries ahead, which may mean forever."""
+"""The most log entries for which a machine's `stays_until` can postpone an explicit `delete`.
+
+An index further ahead is ignored, because the machine may be using it to mean "forever".
+"""
 
 Row = tuple[str, int, str, int, dict[str, Any], int, *tuple[str, ...]]
 """A listed resource: name, ID, type, version, configuration and number of open sessions.
@@ -130,7 +136,12 @@ class Directory(ResourceTable, LeaseCommands):
         version: int,
         config: dict[str, object],
     ) -> _Plain:
-        """Open or create a resource; return [id, None, note], as an operation by name does."""
+        """Open or create a resource, and return [resource ID, None, note].
+
+        A command that addresses its resource by name returns the same list, with its own result in
+        the middle. The note says how an existing resource's settings or version differ from those
+        requested, or is None.
+        """
         resource, note = self.resolve(name, type_name, version, config)
         self.check_open(resource, self._session(context))
         if resource is None:
@@ -204,9 +215,11 @@ class Directory(ResourceTable, LeaseCommands):
     @for_anybody
     @needs_level(CONFIRMATION_LEVEL)
     def confirm_grant(self, context: EntryContext, resource_id: int, request: int) -> None:
-        """Give a provisional grant its owner's lifetime (see core/state/sessions/provisional.py).
+        """Confirm that the client has received a grant for which it had to wait.
 
-        The caller passes the grant as the fence, so this fails if it was dropped first.
+        The grant then lasts as long as the lease or process that owns it, even if the client falls
+        silent (core/state/sessions/provisional.py). The client passes the grant as this command's
+        fence, so the command fails if the grant has already been dropped.
         """
         owner = context.session if context.lease is None else context.lease.id
         context.provisional.forget((resource_id, owner, request))
@@ -281,7 +294,7 @@ class Directory(ResourceTable, LeaseCommands):
             self.mark_open(resource, session.id)
             session.taken = (*session.taken[-OFFERED_MAX:], resource.id)
             context.call_hook(resource, "hand_over", old.id, session.id, until)
-        # Charge this last, so that it excludes no resource from the handover.
+        # Charge this after the loop, or it could exhaust the budget and cut the handover short.
         context.budget.count_work(HOOK_WORK * len(names))
         context.end_later(old, "closed")
         return names
@@ -350,7 +363,7 @@ class Directory(ResourceTable, LeaseCommands):
     @frees
     @for_anybody
     def require(self, context: EntryContext) -> None:
-        """Do nothing. With a fence, it is a condition of a transaction."""
+        """Do nothing. A transaction adds this with a fence, to require that a grant is held."""
         context.accept()
 
     @command

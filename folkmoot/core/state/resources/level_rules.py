@@ -31,9 +31,12 @@ class LevelRules:
             for name in kind.folkmoot_setting_rules.keys() & kind.folkmoot_settings.keys():
                 self.by_command[type_name, SETTING + name] = kind.folkmoot_setting_rules[name]
         self.features: dict[str, int] = {}
-        """The level that each feature needs."""
+        """The lowest feature level that each named feature needs."""
         self._names_above: list[set[str]] = [set() for _ in range(PROGRAM_LEVEL + 1)]
-        """By level: the commands that may need a higher one. "open" stands for the settings."""
+        """For each feature level, the names of the commands that may need a higher level.
+
+        A set includes "open" if some setting of a new resource needs a higher level.
+        """
         for (_, name), rule in self.by_command.items():
             level = rule.level if isinstance(rule.level, int) else PROGRAM_LEVEL
             if rule.feature or isinstance(rule.level, int):
@@ -44,9 +47,10 @@ class LevelRules:
         self._last: tuple[int, Calls, Calls] = 0, {}, {}
 
     def may_apply(self, operations: list[Any], in_force: int) -> bool:
-        """Return False if no command can need a level above both `in_force` and `AUTOMATIC_LEVEL`.
+        """Return whether any of these commands might need a feature level above `in_force`.
 
-        This is a quick test.
+        This quick test ignores the commands' arguments, so True calls for a full check. False
+        guarantees only that no command needs a level above both `in_force` and `AUTOMATIC_LEVEL`.
         """
         names = self._names_above[in_force]
         if not names.isdisjoint(map(_NAME, operations)):
@@ -56,15 +60,16 @@ class LevelRules:
     def settings_above(
         self, level: int, type_name: str, names: Iterable[str]
     ) -> dict[str, LevelRule]:
-        """Return the rules of those creation settings that need a higher level."""
+        """Return the rules of the settings in `names` that need a feature level above `level`."""
         found = ((name, self.by_command.get((type_name, f"{SETTING}{name}"))) for name in names)
         return {name: rule for name, rule in found if rule and rule.level_for(()) > level}
 
     def calls_at(self, level: int, calls: Calls) -> Calls:
-        """Return `calls` without the commands that a higher level adds.
+        """Remove from `calls` the commands and settings added after the feature level `level`.
 
-        A server can join only if it has every call in force, so listing them early would lock out
-        the previous release.
+        `calls` holds checksums of signatures by machine type, and is not modified: the result is a
+        copy. A server can join only if it supports every signature that the cluster lists, so
+        listing newer ones early would lock out servers of the previous release.
         """
         if (level, calls) != self._last[:2]:  # a leader asks at every heartbeat
             found = dict(calls)

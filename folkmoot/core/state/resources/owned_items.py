@@ -17,7 +17,9 @@ from folkmoot.core.errors import UsageError
 
 
 class OwnedItems:
-    """The live items of one resource.
+    """The items, such as keys, that one resource has retained and not yet superseded.
+
+    An item is identified by the index of its log entry, and its ordinal within that entry.
 
     - An entry is in either `_ones` or `_several` for as long as it has a live item.
     - `_left` counts the live items of each entry in `_several`.
@@ -29,7 +31,7 @@ class OwnedItems:
         self._ones: set[int] = set()
         """The indexes of entries whose only live item has the ordinal 0."""
         self._several: dict[int, bytearray] = {}
-        """For each other entry, one byte per ordinal, which is 1 if that item is live."""
+        """For each log index not in `_ones`, one byte per item, which is 1 if the item is live."""
         self._left: dict[int, int] = {}
 
     def __bool__(self) -> bool:

@@ -2,8 +2,9 @@
 
 Pure: no I/O, no clock, no randomness. This is not replicated state.
 
-`Changes` already notices the first change to a resource after a snapshot. Resetting
-`Resource.touched` after a count makes it notice the next one, so commands do no extra work.
+`Changes.touch_resource` marks a queue as stale here, but normally runs only for the queue's first
+change after a snapshot. Resetting `Resource.touched` after counting the queue makes it run for the
+next change too, so commands need no separate check for monitoring.
 """
 
 from __future__ import annotations
@@ -26,9 +27,10 @@ _TALLIES = *COUNTS, "dropped"
 
 
 class QueueCensus:
-    """One column for each figure, by queue name. Zero counts and unknown ages have no entry.
+    """Caches each queue's job counts and job ages, in one dict per figure, keyed by queue name.
 
-    An age is stored as its value at log time 0, in milliseconds, so it stays valid as time passes.
+    Zero counts and unknown ages are omitted. An age is stored minus the log time at which it was
+    measured, in milliseconds, so adding the current log time gives the current age.
     """
 
     def __init__(self) -> None:
@@ -89,7 +91,11 @@ class QueueCensus:
 
 
 def _blocked_ms(figures: Mapping[str, Any], *, by_delay: bool) -> int | None:
-    """Return how long ready jobs have waited for a job that has their key or occupies a worker."""
+    """Estimate how long a queue's ready jobs have been held up by other jobs, or return None.
+
+    A job is held up by an earlier job with the same key, or by running jobs that occupy the
+    workers.
+    """
     ready_ms: int | None = figures["oldest_ready_ms"]
     running_ms: int | None = figures["oldest_running_ms"]
     if ready_ms is not None and running_ms is not None and not by_delay:

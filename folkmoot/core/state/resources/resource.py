@@ -33,14 +33,18 @@ from folkmoot.core.state.resources.owned_items import NOTHING, OwnedItems
 from folkmoot.transport.codec import pack
 
 UNTRACKED = 1 << 63
-"""A value of `Resource.touched` above every period, so touching never marks it as changed."""
+"""The `Resource.touched` of a machine whose whole state is rebuilt from retained log entries.
+
+It exceeds every `Changes.period`, so ordinary commands do not mark the resource to be serialized
+for the next snapshot.
+"""
 
 
 class CachedTotal(Protocol):
     """A total that depends on the state of resources (core/state/access/usage.py)."""
 
     def invalidate(self, term: Any) -> None:
-        """Mark one of its terms as stale."""
+        """Mark the part of the total that `term` identifies as needing to be measured again."""
 
 
 @lazy_attrs.define(eq=False)
@@ -75,11 +79,17 @@ class Resource:
     owned: OwnedItems | None = attrs.field(init=False, repr=False)
     """The items that the machine may supersede, or None if unchecked (`Machine.is_proven`)."""
     touched: int = attrs.field(init=False, repr=False)
-    """The snapshot period in which the resource last changed (core/state/snapshot_freeze.py)."""
+    """The `Changes.period` in which the resource was last marked for the next snapshot.
+
+    0 makes the next change mark it again, and `UNTRACKED` turns marking off.
+    """
     tallies: list[tuple[CachedTotal, object]] | None = attrs.field(
         init=False, default=None, repr=False
     )
-    """The terms of quota totals that its next change makes stale. Not replicated."""
+    """The cached quota amounts to invalidate when the resource next changes. Not replicated.
+
+    Each pair is a total, and the key of this resource's amount in that total.
+    """
 
     @property
     def fault(self) -> Fault | None:
@@ -110,7 +120,7 @@ class Resource:
         return cls(*fields, writers=tuple(writers), codec=codec)
 
     def invalidate_on_change(self, tally: CachedTotal, term: object) -> None:
-        """Have `Changes.touch_resource` invalidate a term once, before the machine next changes."""
+        """Arrange for one call of `tally.invalidate(term)` before the machine next changes."""
         if self.tallies is None:
             self.tallies = [(tally, term)]
         else:
@@ -170,13 +180,18 @@ class Resource:
     def identity(self) -> list[object]:
         """Return the metadata fields with which the resource's snapshot record begins."""
         users: object = [self.creator, *self.writers] if self.writers else self.creator
-        if self.codec:  # nested, because an extra field identifies a broken resource's record
+        # Nest the codec instead of appending a field, because a record with one more field is read
+        # as that of a broken resource.
+        if self.codec:
             users = {"users": users, "codec": self.codec}
         return [self.id, self.name, self.type_name, self.version, self.config, users]
 
     @property
     def record_method(self) -> str:
-        """The machine method that supplies the record's state: "snapshot", "remainder" or ""."""
+        """The name of the machine method whose result snapshots store for this resource.
+
+        It is "snapshot" or "remainder", or "" if retained log entries restore the whole state.
+        """
         if not self.by_entries:
             return "snapshot"
         return "remainder" if self.machine.has_record else ""

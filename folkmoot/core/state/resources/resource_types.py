@@ -22,9 +22,9 @@ from folkmoot.core.state.resources.resource import unknown
 from folkmoot.transport.codec import pack, unpack
 
 _NAME_BYTES = 64
-"""A lock or consume command counts as a write if it has a string argument longer than this.
+"""The longest str or bytes argument with which a lock or consume command avoids the bytes quota.
 
-Shorter ones are typically labels or addresses.
+Short arguments are typically labels or addresses. Longer ones count as data to be stored.
 """
 CONFIG_BYTES_MAX = 4096
 """The size limit of an encoded configuration. One page of a listing can hold a thousand."""
@@ -50,14 +50,14 @@ class ResourceTypes:
     def __init__(self, registry: Registry, limits: LimitsConfig) -> None:
         self.machines = registry.machines
         self.levels = registry.levels
-        """The highest version of each type that this server knows, and its own level."""
+        """The highest version of each machine type, and feature level, that this server knows."""
         self._check_name = Size("name_bytes_max", least=1).under(limits)
         kinds = registry.machines.items()
         built_in = [PROGRAM, *(name for name, kind in kinds if is_built_in(kind))]
         self.built_in_levels = {name: self.levels[name] for name in built_in}
-        """The levels that depend on the release: those of the program and its own machines."""
+        """The part of `levels` that the release fixes: feature level and built-in type versions."""
         self.automatic_levels = {**self.levels, **self.levels_at(AUTOMATIC_LEVEL)}
-        """The highest levels that an existing store adopts without an explicit upgrade."""
+        """The highest feature level and machine versions adopted without an explicit upgrade."""
         self.commands = {name: _under(limits, kind.commands) for name, kind in kinds}
         self._queries = {name: _under(limits, kind.queries) for name, kind in kinds}
         self.operating = frozenset(

@@ -50,7 +50,7 @@ DIFFERENCES_MAX = 10
 
 
 class NoRoom(CommandError):
-    """StorageFull as the result of an entry."""
+    """A command rejection with the error code of StorageFull, which the client raises as such."""
 
     code = StorageFull.code
 
@@ -108,9 +108,13 @@ class ResourceTable:
     def check_claim(
         self, context: EntryContext, reference: list[Any], planned: dict[str, str]
     ) -> None:
-        """Raise if a command by name has a codec claim that does not hold.
+        """Check the codec that a client sent with a command that addresses a resource by name.
 
-        `planned` collects the records that the commands of one transaction will leave.
+        Raises CodecMismatch if the client wants the resource's recorded codec but assumed another,
+        and ResourceDeleted if the name no longer has the resource ID that the client expects.
+
+        `planned` collects, by resource name, the codecs that one transaction's commands will
+        record.
         """
         name, type_name, _, config = reference
         if CODEC_KEY not in config:
@@ -261,7 +265,7 @@ class ResourceTable:
             )
 
     def mark_open(self, resource: Resource, session_id: int) -> None:
-        """Open a resource for a session, so that its machine is notified when that ends."""
+        """Open a resource for a session, so that the machine is notified when the session ends."""
         session = self._sessions.get(session_id)
         assert session is not None, f"session {session_id} opens {resource.describe()} and is gone"
         self._changes.touch_session(session)
@@ -270,10 +274,11 @@ class ResourceTable:
         self._sessions.watches.opened(session, resource)
 
     def open_for_lease(self, context: EntryContext, resource: Resource, lease: Lease) -> None:
-        """Mark a resource as open for a lease, and leave up to two that it no longer uses.
+        """Open a resource for a lease, and close up to two in which the lease owns nothing.
 
-        No client closes a lease's resources, so a long-lived one would otherwise keep every lock
-        that it ever took. Custom machines stay open: they need not report what a session owns.
+        No client closes a lease's resources, so a long-lived lease would otherwise keep open every
+        lock that it ever took. Closing starts above `LEASE_OPENED_MIN` open resources. Custom
+        machines stay open, because they need not report what a session owns.
         """
         self.mark_open(resource, lease.id)
         for _ in range(2 if len(lease.opened) > LEASE_OPENED_MIN else 0):
@@ -287,7 +292,11 @@ class ResourceTable:
         context.enter(resource)
 
     def collect(self, resource_ids: set[int], context: EntryContext) -> None:
-        """Remove each of these resources that is idle and that no session has open."""
+        """Remove each of these resources that is idle and that no session has open.
+
+        A resource is kept if the log has not yet reached its machine's `stays_until` index, except
+        in entries that release 0.1.0 wrote.
+        """
         for resource_id in sorted(resource_ids):
             resource = self.resources.get(resource_id)
             if resource is None or resource.sessions:
@@ -295,7 +304,8 @@ class ResourceTable:
             try:
                 context.faults.raise_if_known(context.index, resource, "idle()")
                 context.clear_resource()
-                machine = resource.hooks  # if it must stay, it is checked again after its next use
+                # A resource that `stays_until` keeps is checked again only after its next use.
+                machine = resource.hooks
                 is_idle = machine.idle() and (
                     context.is_first_release or machine.stays_until <= context.index
                 )

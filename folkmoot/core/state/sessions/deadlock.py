@@ -67,7 +67,9 @@ class BlockedTask:
     def blocking_claims(self) -> tuple[Place, ...]:
         """The claims that can block other tasks until this task proceeds.
 
-        A sole waiting claim is excluded, because it delays others only while it is itself blocked.
+        These are the grants that the task holds, plus its waiting requests if it has several, since
+        one may be granted while it still waits for another. A single waiting request is excluded,
+        because the task proceeds as soon as that request is granted.
         """
         return self.holds + self.waits if len(self.waits) > 1 else self.holds
 
@@ -223,7 +225,10 @@ class _WaitGraph:
                 self._waiting.setdefault(resource_id, {})[task.session, request] = task
 
     def reduce(self) -> None:
-        """Eliminate tasks that can proceed until none can, or all if the budget runs out."""
+        """Repeatedly remove the tasks that can proceed, leaving only the deadlocked ones.
+
+        If the work budget runs out, all tasks are removed, so that no false deadlock is reported.
+        """
         to_examine = dict.fromkeys(self._waiting)
         while to_examine:
             resource_id, _ = to_examine.popitem()

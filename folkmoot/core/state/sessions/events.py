@@ -53,16 +53,16 @@ class PendingEvents:
         self._events: list[bytes] = []
         self._sources: list[int] = []
         self._before = 0
-        """Index of the batch before the first pending one."""
+        """The `previous` log index sent with the oldest pending events, to let clients see gaps."""
         self.kept = KeptTotal()
         """The shared total of all sessions' unacknowledged events and results."""
         self.acked = 0
         self.last = 0
-        """The index of the newest event batch, which becomes the next batch's `previous`."""
+        """The log index of the newest event. Events of a later entry carry it as `previous`."""
         self.lost: dict[int, None] = {}
-        """Resources whose events were dropped.
+        """The IDs of the resources whose events this session has lost.
 
-        Until the `resync`, only their `KEPT` events are queued.
+        Until a resource's `resync` event is published, only its undroppable events are queued.
         """
         self.count = 0
         self.droppable = 0
@@ -86,7 +86,10 @@ class PendingEvents:
         self.kept.size_bytes += size_bytes
 
     def extend(self, events: list[bytes], source: int, size_bytes: int) -> None:
-        """Add droppable events to the newest batch. `size_bytes` includes their overhead."""
+        """Add droppable events at the log index of the newest event.
+
+        `size_bytes` is their total size, including `EVENT_BYTES` of overhead each.
+        """
         self._indexes += [self.last] * len(events)
         self._events += events
         self._sources += [source] * len(events)
@@ -155,7 +158,7 @@ class PendingEvents:
         return found
 
     def next_index(self, event_index: int) -> int | None:
-        """Return the index of the first pending batch above `event_index`."""
+        """Return the log index of the first unacknowledged event after `event_index`, if any."""
         at = bisect_right(self._indexes, event_index)
         return self._indexes[at] if at < self.count else None
 

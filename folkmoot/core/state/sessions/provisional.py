@@ -1,4 +1,4 @@
-"""Provisional claims: those of a long-lived owner whose caller has not received a grant yet.
+"""Provisional claims: requests for locks and the like that are dropped if the caller goes away.
 
 Pure: no I/O, no clock, no randomness.
 
@@ -41,9 +41,10 @@ if TYPE_CHECKING:
     from folkmoot.core.state.work_budget import WorkBudget
 
 AWAITED_MAX = 10_000
-"""The most provisional claims per asker, which bounds the work of dropping them in one entry.
+"""The most provisional claims that one session may await.
 
-Further claims are treated as if they had promised no confirmation.
+This bounds the work of dropping them all in one entry when the session falls silent. Further claims
+are not provisional, and so last as long as the lease or process that owns them.
 """
 _DROP_WORK = 10
 
@@ -62,7 +63,7 @@ class _Entry(Protocol):
 
 class _Request(NamedTuple):
     asker: Session | None
-    """The requesting session, or None if it did not promise a confirmation."""
+    """The requesting session, or None if it did not promise to confirm receiving the grant."""
     is_new: bool
     waits: bool
 
@@ -77,7 +78,7 @@ class ProvisionalClaims:
         self, context: _Entry, sessions: SessionTable, changes: Changes, deadlines: Deadlines
     ) -> None:
         self.sender = 0
-        """The session that sent the current command, if that acts for a lease."""
+        """The ID of the current command's sending session. Valid only if it acts for a lease."""
         self._context = context
         self._sessions = sessions
         self._changes = changes
@@ -151,7 +152,10 @@ class ProvisionalClaims:
                 self.forget(key)
 
     def remove_asker(self, session: Session) -> None:
-        """Drop the claims for which only this session waits. It has ended, or is silent."""
+        """Withdraw an ended or timed-out session from the provisional claims that it awaits.
+
+        A claim that no other session awaits is dropped from its machine, even if it was granted.
+        """
         self._changes.touch_session(session)
         # Later requests go first, so that dropping one claim rarely grants another of them.
         for key in sorted(session.awaited, reverse=True):
@@ -175,7 +179,11 @@ class ProvisionalClaims:
                 self._index(key, session)
 
     def _promiser(self, request: int) -> Session | None:
-        """Return the session that sent the current command, if it promised a confirmation."""
+        """Return the current command's session if it promised to confirm receiving the grant.
+
+        A promise counts only from the feature level `CONFIRMATION_LEVEL`, and only if the grant's
+        owner is a lease or a session that lasts as long as its process. Otherwise return None.
+        """
         context = self._context
         if level_of(context.levels, PROGRAM) < CONFIRMATION_LEVEL:
             return None

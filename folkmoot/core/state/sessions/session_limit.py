@@ -27,21 +27,27 @@ from folkmoot.core.state.sessions.session_state import Session
 RESERVED = 8
 MANY = 16
 MANY_SHARE = 256
-"""An origin has many sessions once it has max(MANY, sessions_max // MANY_SHARE)."""
+"""A client address with at least max(MANY, sessions_max // MANY_SHARE) sessions has "many".
+
+Such an address cannot use the last quarter of the session table.
+"""
 _ALL = ""
 """The key for all origins together. It is also the origin of clients with an unknown address."""
 _SMALL = 64
 
 
 class Places:
-    """Counts sessions by origin, and finds unused sessions to evict.
+    """Counts sessions by origin (client address), and finds never-used sessions to evict.
 
     - `_unused` lists the IDs of all unused sessions in order of opening, both by origin and under
       `_ALL`. It also has stale IDs, which are purged when they far outnumber the sessions.
     """
 
     def __init__(self, sessions: Mapping[int, Session], sessions_max: int) -> None:
-        """`sessions` is the live table in ID order, updated before `taken` or `left` is called."""
+        """`sessions` is the caller's table of live sessions, in ID order.
+
+        The caller must update that table before it calls `taken` or `left`.
+        """
         self._sessions = sessions
         self._sessions_max = sessions_max
         self._many = max(MANY, sessions_max // MANY_SHARE)

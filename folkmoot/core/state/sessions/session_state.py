@@ -21,7 +21,7 @@ from folkmoot.core.state.sessions.events import PendingEvents
 from folkmoot.transport.codec import pack_checked, unpack
 
 LEASE_RECORD = "lease"
-"""The first field of a lease's record (`leases/table.py`). That of any other session is its ID."""
+"""The first field of a lease's snapshot record. An ordinary session's starts with its ID."""
 ClaimKey = tuple[int, int, int]
 """A resource's ID, the session or lease that owns a claim there, and the request number."""
 
@@ -61,9 +61,15 @@ class Session:
     token_hash: bytes = attrs.field(default=b"", repr=False)
     """The hash of the client's token, if it used one. Revoking the token ends the session."""
     witness: int = 0
-    """If the session lasts as long as its process, the member that watches for the exit; else 0."""
+    """The node ID of the server that watches for the exit of the client's process.
+
+    It is 0 unless the session lasts as long as that process, instead of ending on a timeout.
+    """
     awaited: set[ClaimKey] = attrs.field(factory=set, repr=False)
-    """The provisional claims that it has asked for (core/state/sessions/provisional.py)."""
+    """The claims that this session has requested, and whose grants it has yet to confirm.
+
+    They can be dropped if the session falls silent (core/state/sessions/provisional.py).
+    """
     result_bytes: int = 0
     choices: dict[int, None] = attrs.field(factory=dict)
     """The decided `wait_any` calls that may still have requests outstanding, oldest first.
@@ -77,7 +83,7 @@ class Session:
     taken: tuple[int, ...] = ()
     """The IDs of the resources that the session received in handovers."""
     touched: int = attrs.field(default=0, init=False, repr=False)
-    """The snapshot period in which the session last changed (core/state/snapshot_freeze.py)."""
+    """The `Changes.period` in which the session was last marked for the next snapshot."""
     results: deque[Results] = attrs.field(factory=deque, repr=False)
     events: PendingEvents = attrs.field(factory=PendingEvents, repr=False)
     opened: dict[int, Resource] = attrs.field(factory=dict, repr=False)
@@ -99,8 +105,9 @@ class Session:
     def acknowledge(self, low_water: int, event_index: int, index: int) -> None:
         """Discard the results and events that the client acknowledges in the entry `index`.
 
-        Both marks are clamped to what exists. Events of this same entry are never acknowledged,
-        because the client cannot have received them yet.
+        `low_water` is the sequence number of the last result received, and `event_index` the log
+        index of the last event. Both are clamped to what exists. Events of the entry `index` itself
+        are never acknowledged, because the client cannot have received them yet.
         """
         events = self.events
         if event_index > events.acked < events.last:
@@ -186,7 +193,8 @@ class Session:
         results = [
             [r.first_sequence, r.index, r.values, r.errors, r.size_bytes] for r in self.results
         ]
-        # Trailing defaults are omitted, so that a session keeps the record of earlier releases.
+        # Omit trailing fields that have their default values, so that a session that uses no newer
+        # feature is stored in the format of earlier releases.
         awaited = sorted(map(list, self.awaited))
         optional = [self.ended, self.early, self.identity, self.token_hash, self.witness, awaited]
         while len(optional) > 2 and not optional[-1]:
@@ -211,7 +219,10 @@ class Session:
         return pack_checked([*fields, answers, events, opened, choices, blocked, heir, taken])
 
     def ended_copy(self, *, early: bool) -> Session:
-        """Return a reduced copy for the cleanup of this ending session, moving `opened` to it."""
+        """Return the copy that stands for this ended session until its resources are notified.
+
+        The copy has no results or events. It takes over `opened`, sorted by resource ID.
+        """
         opened, self.opened = self.opened, {}
         order = sorted(opened)
         if order != list(opened):  # usually they are already sorted

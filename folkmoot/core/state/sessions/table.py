@@ -61,7 +61,7 @@ __all__ = [
 CLIENT_NAME_MAX = 256
 """The length to which a client's name and origin are truncated."""
 PROCESS_LEVEL = 4
-"""The feature level from which a session can have the process lifetime."""
+"""The feature level from which a session can last as long as its client's process."""
 _NEVER_MS = 1 << 62
 _SMALL = 64
 
@@ -88,13 +88,17 @@ class SessionTable:
         This includes all whose queues have room for them, and possibly some whose queues do not.
         """
         self.witnessed: dict[int, Session] = {}
-        """The live and leaving sessions whose process a member watches (`Session.witness`)."""
+        """The sessions whose client process a server watches for exit (`Session.witness`).
+
+        This includes ended sessions that keep their grants until that exit.
+        """
         self.blocked = BlockedTasks()
         """The blocked tasks of all live sessions, for deadlock detection."""
         self.discarded: list[list[int]] = []
-        """The range of revisions, as [after, upto], that each restore discarded (from level 6).
+        """The range of log indexes, as [after, upto], that each restore from a backup skipped.
 
-        Clients may have seen these revisions before the restore, but this cluster never had them.
+        Clients may have seen these indexes as revisions before the restore, but the restored
+        cluster never had them. The ranges are recorded from feature level 6.
         """
         self.policy = Policy()
         """The access rules, tokens and quotas."""
@@ -123,7 +127,7 @@ class SessionTable:
         return iter(self._sessions.values())
 
     def holder(self, session_id: int) -> Session:
-        """Return the live or leaving session or lease with this ID, which must exist."""
+        """Return the session or lease with this ID, which must be live or still in `leaving`."""
         return self._owners.get(session_id) or self.leaving[session_id]
 
     def find_holder(self, session_id: int) -> Session | None:
@@ -131,10 +135,10 @@ class SessionTable:
         return self._owners.get(session_id) or self.leaving.get(session_id)
 
     def charged_to(self, identity: str) -> Iterator[Session]:
-        """Yield the live and leaving sessions that count towards an identity's quotas.
+        """Yield the sessions that count towards an identity's quotas.
 
-        Leaving sessions still use memory. If they did not count, a client could evade its quota by
-        having one session after another ended early.
+        These include ended sessions that await cleanup, because they still use memory. Otherwise a
+        client could evade its quota by having one session after another ended before its timeout.
         """
         yield from self.by_identity.get(identity, ())
         yield from self._leaving_by_identity.get(identity, ())
@@ -172,7 +176,10 @@ class SessionTable:
         self.places.taken(session)
 
     def watch_silence(self, session: Session) -> bool:
-        """Put a living session into the heap if it can expire. Return whether it was added."""
+        """Add a live session to the expiry heap, and return whether it was added.
+
+        It is not added if it is already there, or if its timeout does not apply (see `expiry`).
+        """
         if session.id in self._in_heap or (expiry := self.expiry(session)) == _NEVER_MS:
             return False
         self._in_heap.add(session.id)
@@ -244,7 +251,11 @@ class SessionTable:
                 self.watches.forget(left.identity)
 
     def expiry(self, session: Session) -> int:
-        """Return the log time at which the session will have been silent for its timeout."""
+        """Return the log time at which the session will have been silent for its timeout.
+
+        An election restarts the timeout. The result is `_NEVER_MS` for a session that lasts as long
+        as its process, unless it awaits a provisional claim, which the timeout would cancel.
+        """
         if session.witness and not session.awaited:
             return _NEVER_MS
         return max(session.last_seen, self.floor) + session.timeout_ms
@@ -357,7 +368,7 @@ def encode_close(session_id: int) -> Group:
 
 
 def encode_process_exit(session_id: int) -> Group:
-    """Make the entry that releases the grants of a session with the process lifetime."""
+    """Encode the entry that ends a session tied to its client's process, and frees its grants."""
     return Group(Kind.PROCESS_EXIT, 1, pack([session_id]))
 
 
