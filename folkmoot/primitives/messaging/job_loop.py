@@ -56,7 +56,7 @@ class JobLoop(Generic[V]):
         self.queue, self.client, self.retry = queue, queue._resource.client, retry
         self._acknowledged: Claim | None = None
         """The previous job, until the answer to its acknowledgement has been read."""
-        self.seat = Seat(queue._resource, self.obtain, self.confirm)
+        self.seat = Seat(queue._resource, self)
 
     def continues(self) -> bool:
         """Return whether to take another job."""

@@ -17,10 +17,9 @@ kind of entry.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any
-from weakref import WeakValueDictionary, ref
+from typing import Any, Protocol
+from weakref import WeakValueDictionary, proxy, ref
 
 import anyio
 
@@ -91,18 +90,21 @@ own group, because it may be in another thread, or stand for a process in a simu
 at_fork(after_in_child=_GROUPS.clear)
 
 
-class Seat:
-    """Decides when one job loop may take and start a job. It gets two methods of that loop."""
+class _Loop(Protocol):
+    """The part of `JobLoop` that its seat uses."""
 
-    def __init__(
-        self,
-        resource: ResourceHandle,
-        obtain: Callable[[float | None], Awaitable[Task[Any]]],
-        confirm: Callable[[], Awaitable[None]],
-    ) -> None:
+    async def obtain(self, timeout_s: float | None) -> Task[Any]: ...
+
+    async def confirm(self) -> None: ...
+
+
+class Seat:
+    """Decides when one job loop may take and start a job."""
+
+    def __init__(self, resource: ResourceHandle, loop: _Loop) -> None:
         self.patience_s = PATIENCE_S
         self._resource, self._client = resource, resource.client
-        self._obtain, self._confirm = obtain, confirm
+        self._loop: _Loop = proxy(loop)  # a cycle would keep the queue open after the loop ends
         self._group = _GROUPS.setdefault(
             None if ON_BEHALF_OF.get() else ref(self._client), _Group()
         )
@@ -141,7 +143,7 @@ class Seat:
     async def _stand_back(self) -> None:
         """Wait without a job until the turns are over, or its own has come."""
         group = self._group
-        await self._confirm()
+        await self._loop.confirm()
         del group.taking[self]
         group.wake()
         ask_at = self._client.now() + _POLL_S
@@ -158,7 +160,7 @@ class Seat:
         """Take a job. Return None if a turn interrupts the wait, or its own turn finds no job."""
         try:
             with self._client.scope_type() as self._receiving:
-                return await self._obtain(0 if self in self._group.turns else None)
+                return await self._loop.obtain(0 if self in self._group.turns else None)
         except TaskTimeout:
             self._end_turn()
             return None

@@ -45,7 +45,10 @@ USES = {
     "registration": "async with cluster.registry('r').register('web', 'a'): pass",
     "job": JOB + "async with cluster.queue('r').take(): pass",
     "failed job": JOB + "with suppress(KeyError):\n async with cluster.queue('r').take(): {}[0]",
-    "worker": JOB + "async with cluster.queue('r').worker(work): pass",
+    "worker": JOB + "async with cluster.queue('r').worker(work) as worker:\n"
+    " await worker.wait(timeout=0.05)",
+    "schedule worker": "async with cluster.schedule('r', every=60).worker(work) as worker:\n"
+    " await worker.wait(timeout=0.05)",
     "rate limit": "await cluster.rate_limiter('r', rate=1).acquire()",
     "barrier": "await cluster.barrier('r', parties=1).wait()",
     "modify": "await cluster.map('r').modify('k', lambda old: 1)",
