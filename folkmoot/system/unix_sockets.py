@@ -30,6 +30,20 @@ def connect(path: str) -> socket.socket:
     return sock
 
 
+def send_descriptor(sock: socket.socket, descriptor: int) -> None:
+    """Pass an open file to the process at the other end. Raises OSError."""
+    if sys.platform == "win32":
+        raise OSError(errno.ENOTSUP, "Windows cannot pass descriptors over a socket")
+    socket.send_fds(sock, [b"?"], [descriptor])
+
+
+def receive_descriptors(sock: socket.socket) -> list[int]:
+    """Wait for one `send_descriptor`. The list is empty once the other end has closed."""
+    if sys.platform == "win32":
+        return []
+    return socket.recv_fds(sock, 1, 1)[1]
+
+
 @contextmanager
 def listening(path: str) -> Iterator[socket.socket]:
     """Listen at `path`, replacing a dead server's socket. The caller must hold the data's lock."""

@@ -15,6 +15,7 @@ from contextlib import suppress
 
 from folkmoot.core.errors import UsageError
 from folkmoot.system.processes import at_fork
+from folkmoot.system.unix_sockets import receive_descriptors, send_descriptor
 
 
 class ForkLink:
@@ -36,7 +37,7 @@ class ForkLink:
         try:
             with ours, ours.makefile("rb") as reader:
                 with theirs:
-                    socket.send_fds(self._parent, [b"?"], [theirs.fileno()])
+                    send_descriptor(self._parent, theirs.fileno())
                     ours.sendall(json.dumps(arguments).encode() + b"\n")
                 answer: dict[str, str] = json.loads(reader.readline())
         except (OSError, json.JSONDecodeError):  # the parent has exited
@@ -66,7 +67,7 @@ class ForkLink:
 
     def _serve(self, questions: socket.socket) -> None:
         with suppress(OSError):  # a greenlet continues in the child, which closes this socket
-            while descriptors := socket.recv_fds(questions, 1, 1)[1]:
+            while descriptors := receive_descriptors(questions):
                 with socket.socket(fileno=descriptors[0]) as child, suppress(OSError):
                     child.sendall(json.dumps(self._answer_to(child)).encode() + b"\n")
 
