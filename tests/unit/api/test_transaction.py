@@ -216,7 +216,9 @@ async def test_what_is_more_than_one_command_is_refused_before_anything_is_done(
         ]
         for operation in several:
             options: Any = {"parents": True} if operation[0] == tree.create else {}
-            with pytest.raises(folkmoot.UsageError, match=r"no single command|together|single"):
+            with pytest.raises(
+                folkmoot.UsageError, match=r"single|cannot be part of a transaction"
+            ):
                 async with cluster.transaction() as t:
                     t.do(sold.add, 1)
                     t.do(*operation, **options)

@@ -11,6 +11,7 @@ def test_the_plugin_imports_little():
         "folkmoot",
         "folkmoot._old_paths",
         "folkmoot.core",
+        "folkmoot.core.environment_hook",
         "folkmoot.core.version",
         "folkmoot.testing",
         "folkmoot.testing.plugin",
