@@ -35,7 +35,7 @@ class Route(Protocol):
 
 
 class Host(BaseTransport):
-    """The part of a transport that links and lanes see."""
+    """The in-memory transport's attributes that `MemoryLink` and `Lane` use."""
 
     host: str
     turns: Turns

@@ -1,4 +1,4 @@
-"""Handles and calls that report to the client's telemetry."""
+"""Subclasses of `ResourceHandle` and `Call` that report operations to the client's telemetry."""
 
 from __future__ import annotations
 

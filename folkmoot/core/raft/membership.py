@@ -161,7 +161,7 @@ class Configuration:
     index: int = 0
     """The log index of this configuration, or 0 for the bootstrap list."""
     quorums: tuple[frozenset[NodeId], ...] = attrs.field(init=False, repr=False, eq=False)
-    """The voter sets, each of which must agree."""
+    """The voter sets (two during joint consensus). A decision needs a majority of each set."""
     everyone: tuple[NodeId, ...] = attrs.field(init=False, repr=False, eq=False)
     """The IDs of all voters, outgoing voters and learners, in ascending order."""
 

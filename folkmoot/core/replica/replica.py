@@ -97,8 +97,9 @@ from folkmoot.core.types import NodeId
 DEFER_ENTRIES = 32
 DEFER_S = 0.03
 """A busy follower without sessions or pending reads postpones applying committed entries until
-DEFER_ENTRIES have accumulated or DEFER_S has passed. Applying several entries together takes less
-CPU time than applying one after each disk sync.
+DEFER_ENTRIES have accumulated or DEFER_S has passed since it last applied any. DEFER_S sets no
+timer, so the entries may wait until the next heartbeat. Applying several entries together takes
+less CPU time than applying one after each disk sync.
 """
 
 

@@ -1,13 +1,15 @@
-"""Keeps a restart with a faulty state machine from discarding results that were already applied.
+"""Stops a restarted server if a state machine now fails on an entry that succeeded before.
 
-A member records how far it has applied its log, and at which entries state machines failed. At the
-next start, a new failure in that range raises MachineFault, unless an operator has quarantined it.
-A sole voter, or a member with custom machines, replays the range before it writes or sends
-anything, and so before it announces its machine versions.
+Continuing would discard results that were already applied. Each member therefore records how far it
+has applied its log, and at which entries state machines failed. At the next start, a new failure in
+that range raises MachineFault, unless an operator has quarantined it. A sole voter, or a member
+with custom machines, replays the range before it writes or sends anything. A faulty machine is thus
+found before the member announces that machine's version.
 
-A clean stop writes the record. A sole voter with custom machines also writes it, without a sync,
-before each reply, because no majority could correct that server after it is killed. The record
-never includes unsynced entries, which may be lost and which change no custom machine.
+The record is written at a clean stop, unless the disk is full. A sole voter with custom machines
+also writes it before each reply, without a sync: if that server is killed and restarts with a
+faulty machine, no other voter can correct it. The record covers only synced entries, because a
+crash may lose the others. Entries that are applied without a sync never change a custom machine.
 """
 
 from __future__ import annotations

@@ -7,7 +7,8 @@ does the same for later state whenever a collection becomes slow. Reference coun
 frozen objects, unless they are part of a cycle.
 
 The C allocator keeps freed pages that lie between pages in use, so a server under steady load would
-appear to grow for an hour. The heap is therefore trimmed periodically.
+appear to grow for an hour. With glibc, the heap is therefore trimmed periodically, unless the
+process has ever exceeded GIVE_BACK_BYTES_MAX.
 
 These settings are only for dedicated server processes. An embedded node leaves the collector to the
 application.

@@ -188,7 +188,9 @@ class IncomingLinks:
         self.client_links: OrderedDict[_ClientLink, None] = OrderedDict()
         self.unidentified: OrderedDict[_MemberLink, None] = OrderedDict()
         self.anonymous: OrderedDict[_ClientLink, None] = OrderedDict()
-        """Clients with no certificate and no frame yet. Only the first ANONYMOUS_MAX are read."""
+        """Clients that presented no certificate and have not yet sent a frame. The server reads
+        from only the first ANONYMOUS_MAX of them at a time.
+        """
         self.members: set[_MemberLink] = set()
         self.inbox: list[tuple[_MemberLink, list[Frame]]] = []
         self.is_closing = False

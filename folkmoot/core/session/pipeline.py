@@ -452,7 +452,8 @@ class Pipeline:
     def take_issued_after(self, number: int) -> list[Command]:
         """Remove and return the unsent commands that were issued after command `number`.
 
-        Commands with `keeps_place`, such as releases, stay. `take_back` requeues the others.
+        Commands with `keeps_place`, such as releases, stay in the outbox. To requeue the removed
+        commands, pass them to `take_back`.
         """
         found = [one for one in self.outbox.values() if one.number > number and not one.keeps_place]
         for command in found:

@@ -86,7 +86,7 @@ class Request:
 
     @property
     def is_relied_on(self) -> bool:
-        """Whether application code may be acting on the assumption that the request exists."""
+        """Whether the application may be relying on this request, as it does on a granted lock."""
         return self.is_granted
 
     def undo(self) -> object:

@@ -246,15 +246,18 @@ class Owner(ref[Any]):
 
 
 class Targets:
-    """The targets of one client.
+    """One client's `Target` objects, each of which refers to a resource.
 
-    - `_by_name` has the newest target of each name and type. Only that one closes the resource.
-      An entry is added only by `setdefault`, and removed only by its own `unregistering`. Both are
-      atomic, so threads and signal handlers need no lock to agree on one handle.
-    - `_by_id` has those that the current session has opened. A deleted resource stays until its
-      last event arrives, even if its target has created another.
-    - `_open` were dropped but could not be closed: the session owned something in them, or a newer
-      target had the name. One of them is tried again with each later drop.
+    - `_by_name` holds the newest target of each name and type. Dropping an older target does not
+      close the resource. A target is added only by `setdefault`, and removed only by advancing its
+      `unregistering` iterator. Both steps are atomic, so threads and signal handlers need no lock
+      to agree on one handle.
+    - `_by_id` holds the targets that the current session has opened, until they are dropped. A
+      deleted resource's ID stays until its last event arrives, even if the target has since created
+      a new resource.
+    - `_open` holds dropped targets whose resources could not be closed, because the session owned
+      something in the resource or a newer target had the name. Each later drop retries closing one
+      of these resources, unless a newer target has its name and type.
     """
 
     def __init__(self) -> None:

@@ -224,7 +224,11 @@ class SessionClient:
             self._close_session(now)
 
     def abandon(self, cause: str, now: float) -> None:
-        """Stop at once. A session that could not be closed ends by itself, after its timeout."""
+        """Stop at once, without closing the session.
+
+        The cluster ends an unclosed session after its timeout or, if the session is tied to this
+        process, when the process exits.
+        """
         if self.state is ConnectionState.CLOSED:
             return
         self.traffic.session_ended(

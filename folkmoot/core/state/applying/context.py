@@ -624,7 +624,10 @@ class EntryContext(ReadContext):
         return answer
 
     def collect_later(self, resource: Resource) -> None:
-        """Remove the resource at the end of the entry, if it is then idle and unused."""
+        """Remove the resource at the end of the entry, if it is then idle and open in no session.
+
+        Its machine's `stays_until` index may still keep it (see the directory's `collect`).
+        """
         self.maybe_unused.add(resource.id)
         self.unsettled = True
 

@@ -114,7 +114,10 @@ OlderCommand = Callable[..., tuple[str, list[Any]] | None]
 
 @lazy_attrs.frozen
 class LevelRule:
-    """The feature level needed by a command (see `needs_level`) or a new resource's setting."""
+    """The feature level that the cluster must reach before a feature may be used.
+
+    The feature is either a command (see `needs_level`) or a setting for creating a resource.
+    """
 
     level: int | Callable[..., int]
     feature: str

@@ -84,7 +84,7 @@ class Size:
     kinds: ClassVar[frozenset[type]] = frozenset({str, bytes})
 
     def under(self, limits: LimitsConfig) -> Check:
-        """Return the check for a cluster with these limits."""
+        """Return the size check. If `most` names a cluster limit, look it up in `limits`."""
         if isinstance(self.most, str):
             return SizeCheck(self.least, getattr(limits, self.most), f" ({self.most})")
         return SizeCheck(self.least, self.most)

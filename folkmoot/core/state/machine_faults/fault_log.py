@@ -1,4 +1,5 @@
-"""The faults that a server expects while it applies entries, and those that it has just found.
+"""Tracks state machine failures: the known faults that a replay must reproduce, and the resources
+that failed in the current batch.
 
 Pure: no I/O, no clock, no randomness.
 """

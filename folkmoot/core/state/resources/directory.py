@@ -312,7 +312,9 @@ class Directory(ResourceTable, LeaseCommands):
         """Record that one of the session's tasks waits for some claims while it holds others.
 
         The client chooses `number` to identify the task. Each claim is [resource ID, request].
-        Raises Deadlock if the task could never proceed (core/state/sessions/deadlock.py).
+        Claims that the session neither holds nor awaits are ignored, and nothing is recorded if
+        that leaves `waits` empty. Raises LimitExceeded if there is no room to record the task, and
+        Deadlock if the task could never proceed (core/state/sessions/deadlock.py).
         """
         session, tasks = self._session(context), self._sessions.blocked
         waits, holds = (
