@@ -89,5 +89,7 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     markdown = re.sub(r"\]\((?:\.\./)+(clients|deploy|examples/gateway)/", rf"]({up}\1/", markdown)
     if page.file.src_uri in ("contributing.md", "threat-model.md", "changelog.md"):
         markdown = markdown.replace("](docs/", "](")
-    markdown = re.sub(r"\[([^]]+)\]\((?:LICENSE|changes/README\.md)\)", r"\1", markdown)
+    markdown = re.sub(
+        r"\[([^]]+)\]\((?:LICENSE|(?:changes|tests|tools|benchmarks)/README\.md)\)", r"\1", markdown
+    )
     return _COMMENT.sub("", markdown)
