@@ -24,6 +24,8 @@ _MODULES = (
     "folkmoot.admin.owner",
     "folkmoot.admin.data_edits",
     "folkmoot.admin.data_views",
+    "folkmoot.core.state.access.quotas",
+    "folkmoot.core.state.resources.codecs",
     "folkmoot.primitives.values.typed_values",
     "ctypes",
 )
