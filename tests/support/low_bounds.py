@@ -92,6 +92,7 @@ FORMER_NAMES = {
     "BATCH_EVENTS_MAX": "core.state.context.FLOOD_MAX",
     "LEASE_OPENED_MIN": "core.state.resource_directory.LEASE_OPENED_MIN",
     "OPENED_MAX": "core.state.resource_directory.OPENED_MAX",
+    "IN_FLIGHT_COMMANDS": "core.replica.outstanding_commands.UNDER_WAY_COMMANDS",
 }
 """The names that seed the draws of renamed constants, so that stored seeds stay valid."""
 
