@@ -18,7 +18,9 @@ output formats and exit codes that they share.
 
 def commands_page() -> str:
     """Return the Markdown of the page."""
-    root = click.Context(program, info_name="folkmoot", terminal_width=96)
+    root = click.Context(
+        program, info_name="folkmoot", terminal_width=96, **program.context_settings
+    )
     blocks = [INTRODUCTION]
     for title, names in SECTIONS.items():
         blocks.append(f"## {title}\n")
