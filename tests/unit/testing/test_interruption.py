@@ -102,7 +102,8 @@ def test_what_swallows_everything_is_given_up(
         interrupt()
         while True:
             with suppress(asyncio.CancelledError, error):
-                await asyncio.sleep(0)
+                while True:  # noqa: ASYNC110 - a signal between two blocks would end the task
+                    await asyncio.sleep(0)
 
     monkeypatch.setattr(virtual_time, "_REPEAT_S", 0.05)
     # conftest.py never unfreezes, so the abandoned task would be reported after the last test.
