@@ -139,7 +139,7 @@ def running(command: list[str], family: int, address: Any) -> Iterator[None]:
 async def measure_startup(place: Path) -> dict[str, float]:
     """Time each way of starting a server on a used store, up to the first acknowledged write."""
     for name in "plain", "data":
-        copy_used_store(place / name)
+        await asyncio.to_thread(copy_used_store, place / name)
     figures, (peer, port) = {}, free_ports(2)
     command = [sys.executable, "-m", "folkmoot", "server", "--data-dir", str(place / "plain")]
     command += ["--address", f"127.0.0.1:{peer},127.0.0.1:{port}"]
