@@ -125,6 +125,11 @@ _MOVES = {
         "_subscription:subscription _subscriptions:subscription_table _watch:watch "
         "_range_waiters:range_waiters"
     ),
+    (".sync", ".sync.grants"): "holder",
+    (".sync", ".sync.runtime"): (
+        "host gevent_host host_detection process thread loop_thread log_thread "
+        "call blocks statement lost"
+    ),
 }
 """Maps (old package, new package) to module names, with `old:new` for a renamed module."""
 

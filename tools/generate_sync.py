@@ -401,7 +401,7 @@ class Writer:
         return "\n".join(lines)
 
     def queued(self, owner, node, returned):
-        self.imports["is_in_loop"] = "folkmoot.sync.thread"
+        self.imports["is_in_loop"] = "folkmoot.sync.runtime.thread"
         cluster = "self" if owner == "Cluster" else "self._cluster"
         call = f"queue_call({cluster}, lambda: self._async.{node.name}({_passed(node.args)}))"
         self.imports["queue_call"] = "folkmoot.sync.proxy"

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable
 
 import folkmoot.sync
-from folkmoot.sync import thread
+from folkmoot.sync.runtime import thread
 
 
 def median_of(call: Callable[[], object]) -> float:

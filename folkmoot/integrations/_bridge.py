@@ -25,8 +25,8 @@ from folkmoot import (
     OperationTimeout,
     OutcomeUnknown,
 )
-from folkmoot.sync import thread
 from folkmoot.sync.cluster import Session
+from folkmoot.sync.runtime import thread
 from folkmoot.system.clocks import unix_time as unix_time
 
 R = TypeVar("R")

@@ -35,7 +35,7 @@ from folkmoot.integrations._future_runs import describe_future_runs
 from folkmoot.integrations._run_requests import RunRequests, is_on_schedule, may_be_shared, spread_s
 from folkmoot.primitives.watching.callbacks import Loop
 from folkmoot.sync.background import SCHEDULER, Background
-from folkmoot.sync.lost import Lost
+from folkmoot.sync.runtime.lost import Lost
 
 logger = logging.getLogger("folkmoot.apscheduler")
 

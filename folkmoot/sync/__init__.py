@@ -3,7 +3,7 @@
     with folkmoot.sync.open() as cluster:
         with cluster.lock("nightly").hold(timeout=5) as held: ...
 
-Each class wraps its async counterpart. All clusters share one background event loop (`thread.py`).
+Each class wraps its async counterpart. All clusters share one background event loop (`runtime/`).
 Do not edit `generated.py`: it is generated from the async API.
 
 May import `api` and the layers below it.
@@ -15,6 +15,7 @@ import os
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from folkmoot import _old_paths
 from folkmoot.api import opening as _opening
 from folkmoot.core.config import ClientConfig
 from folkmoot.core.diagnostics.usage_hints import explained
@@ -155,5 +156,7 @@ if not TYPE_CHECKING:  # for them it takes what is written above
     )
 
     def __getattr__(name: str) -> object:
+        if f"{__name__}.{name}" in _old_paths.NEW_PATHS:
+            return _old_paths.moved_submodule(__name__, name)
         hint = ": write `folkmoot.sync.open(url)`" if name == "connect" else ""
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}{hint}")

@@ -20,11 +20,12 @@ from folkmoot.core.errors import FolkmootError, UsageError
 from folkmoot.core.runtime import native
 from folkmoot.core.runtime.reloader import is_reloader_parent
 from folkmoot.primitives.watching.callbacks import Loop
-from folkmoot.sync import grace, thread, uvicorn_check
+from folkmoot.sync import grace, uvicorn_check
 from folkmoot.sync.cluster import ClusterBase
-from folkmoot.sync.host_detection import detect_host
-from folkmoot.sync.lost import Lost
-from folkmoot.sync.process import ON_START, Process, this_process
+from folkmoot.sync.runtime import thread
+from folkmoot.sync.runtime.host_detection import detect_host
+from folkmoot.sync.runtime.lost import Lost
+from folkmoot.sync.runtime.process import ON_START, Process, this_process
 from folkmoot.sync.workers.preloading import after_uwsgi_fork, is_server_master
 from folkmoot.system.processes import at_fork
 

@@ -27,9 +27,9 @@ from folkmoot.primitives.watching.callbacks import (
     take_timeout,
 )
 from folkmoot.primitives.watching.watch import Asking
-from folkmoot.sync import thread
 from folkmoot.sync.background import CALLBACK, AfterFork, Background
 from folkmoot.sync.proxy import Reader
+from folkmoot.sync.runtime import thread
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -20,12 +20,12 @@ from folkmoot.primitives.base.options import ReadOptions
 from folkmoot.primitives.coordination import election
 from folkmoot.primitives.coordination._candidacy import Candidacy, Nomination, warn_unstarted
 from folkmoot.primitives.watching.callbacks import check_callback
-from folkmoot.sync import thread
 from folkmoot.sync.background import CAMPAIGN, Background
 from folkmoot.sync.grant import Term, finished_answer, run_under
 from folkmoot.sync.lease import Lease, async_lease
 from folkmoot.sync.proxy import Proxy
-from folkmoot.sync.statement import unless_left, watched
+from folkmoot.sync.runtime import thread
+from folkmoot.sync.runtime.statement import unless_left, watched
 
 V = TypeVar("V")
 Function = Callable[[Term[Any]], object]

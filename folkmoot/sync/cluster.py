@@ -29,8 +29,8 @@ from folkmoot.core.session.requests import Request
 from folkmoot.core.types import ConnectionState
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.messaging.worker_pool import Pool, finish_jobs, pools_of, unfinished_pools
-from folkmoot.sync import thread
 from folkmoot.sync.direct.lender import Lane
+from folkmoot.sync.runtime import thread
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster as AsyncCluster

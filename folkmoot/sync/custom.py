@@ -25,7 +25,7 @@ from folkmoot.sync.grant import Entered, Guarded, obtain_all, release_through, t
 from folkmoot.sync.lease import async_argument
 from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.reader import Watch
-from folkmoot.sync.thread import run_later
+from folkmoot.sync.runtime.thread import run_later
 
 _END = object()
 

@@ -97,7 +97,7 @@ from folkmoot.sync.proxy import Proxy, queue_call
 from folkmoot.sync.queue_worker import Worker, call_job
 from folkmoot.sync.reader import Consumer, Messages, StateChanges, Watch
 from folkmoot.sync.resource import ResourceHandle
-from folkmoot.sync.thread import is_in_loop
+from folkmoot.sync.runtime.thread import is_in_loop
 from folkmoot.sync.transaction import Transaction
 from folkmoot.sync.views import MapView, SetView, ValueView
 

@@ -26,10 +26,11 @@ from folkmoot.core.errors import ClosedError
 from folkmoot.core.runtime import real_time
 from folkmoot.primitives.grants.drain import wait_while
 from folkmoot.primitives.messaging.worker_pool import Pool
-from folkmoot.sync import executors, thread
+from folkmoot.sync import executors
 from folkmoot.sync.cluster import worker_pools
-from folkmoot.sync.host import is_own_thread
-from folkmoot.sync.process import Process, this_process
+from folkmoot.sync.runtime import thread
+from folkmoot.sync.runtime.host import is_own_thread
+from folkmoot.sync.runtime.process import Process, this_process
 
 RESUME_AFTER_PUT_S = 0.1
 """If the exit handlers still run this long after one has enqueued a job, its worker resumes."""

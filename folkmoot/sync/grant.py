@@ -45,15 +45,15 @@ from folkmoot.primitives.locking.lock import Lock
 from folkmoot.primitives.messaging import queue, schedule
 from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.sync import shutdown
-from folkmoot.sync.blocks import Block, statement_frame, update_request
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.direct.calls import borrow
 from folkmoot.sync.direct.locks import DirectAcquire, DirectRelease
-from folkmoot.sync.holder import Holder
-from folkmoot.sync.lost import Lost
+from folkmoot.sync.grants.holder import Holder
 from folkmoot.sync.proxy import Proxy
-from folkmoot.sync.statement import unless_left, watched
-from folkmoot.sync.thread import (
+from folkmoot.sync.runtime.blocks import Block, statement_frame, update_request
+from folkmoot.sync.runtime.lost import Lost
+from folkmoot.sync.runtime.statement import unless_left, watched
+from folkmoot.sync.runtime.thread import (
     Caller,
     end_daemon,
     is_in_loop,

@@ -14,8 +14,8 @@ from folkmoot.primitives.watching.watch import Resync
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.proxy import enter
 from folkmoot.sync.reader import Watch
-from folkmoot.sync.statement import watched
-from folkmoot.sync.thread import this_process
+from folkmoot.sync.runtime.statement import watched
+from folkmoot.sync.runtime.thread import this_process
 
 K = TypeVar("K", bound=_ephemeral_entry.EphemeralEntry[Any])
 V = TypeVar("V")

@@ -18,10 +18,10 @@ from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.watching.callbacks import check_callback
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grant import Grant, Guarded
-from folkmoot.sync.lost import Lost
 from folkmoot.sync.proxy import Proxy, queue_call
-from folkmoot.sync.statement import unless_left, watched
-from folkmoot.sync.thread import is_in_loop, run_later, this_process
+from folkmoot.sync.runtime.lost import Lost
+from folkmoot.sync.runtime.statement import unless_left, watched
+from folkmoot.sync.runtime.thread import is_in_loop, run_later, this_process
 
 
 @instead({"async with": "with lease:", "await": "lease.renew()", "release": "lease.revoke()"})

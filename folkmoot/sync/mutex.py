@@ -32,10 +32,10 @@ from folkmoot.sync.cluster import ClusterBase, Session
 from folkmoot.sync.custom import blocking_proxy
 from folkmoot.sync.grant import Grant, LockRequest, obtain
 from folkmoot.sync.mutex_hold import Gate, Hold
-from folkmoot.sync.process import Process
 from folkmoot.sync.proxy import Proxy
-from folkmoot.sync.statement import unless_left, watched
-from folkmoot.sync.thread import evaluate, is_in_loop, this_caller, this_process
+from folkmoot.sync.runtime.process import Process
+from folkmoot.sync.runtime.statement import unless_left, watched
+from folkmoot.sync.runtime.thread import evaluate, is_in_loop, this_caller, this_process
 from folkmoot.sync.workers.sharing import Member, copy_of
 
 

@@ -16,7 +16,7 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import GrantLost, NotHeld
 from folkmoot.core.runtime import real_time
 from folkmoot.sync.grant import Grant
-from folkmoot.sync.host import Caller
+from folkmoot.sync.runtime.host import Caller
 
 LONG_WAIT_S = 30.0
 """A wait at the gate is logged after this time, because the cluster cannot list it."""

@@ -20,7 +20,6 @@ from folkmoot.core.errors import ClosedError, FolkmootError, OperationTimeout, U
 from folkmoot.core.session.loan import NeedsLoop
 from folkmoot.core.types import Duration, seconds
 from folkmoot.primitives.base.proxy_recipe import recipe_of
-from folkmoot.sync import thread
 from folkmoot.sync.cluster import (
     ClusterBase,
     Session,
@@ -29,7 +28,8 @@ from folkmoot.sync.cluster import (
 )
 from folkmoot.sync.direct.calls import DirectCall, borrow, may_call_directly
 from folkmoot.sync.direct.patches import methods_of
-from folkmoot.sync.statement import unless_left, watched
+from folkmoot.sync.runtime import thread
+from folkmoot.sync.runtime.statement import unless_left, watched
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster as AsyncCluster

@@ -19,12 +19,12 @@ from folkmoot.primitives.messaging.job_loop import QueueSlot
 from folkmoot.primitives.messaging.worker import is_undecodable, warn_unstarted
 from folkmoot.primitives.messaging.worker_pool import Function, Limits, NewSlot, Pool
 from folkmoot.primitives.watching.callbacks import check_callback
-from folkmoot.sync import thread
 from folkmoot.sync.background import WORKER, Background, Run
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.grant import Grant, Task, call_under, finished_answer
 from folkmoot.sync.proxy import Proxy
-from folkmoot.sync.statement import unless_left, watched
+from folkmoot.sync.runtime import thread
+from folkmoot.sync.runtime.statement import unless_left, watched
 from folkmoot.system.interrupts import LOCK_WAIT_S
 
 

@@ -16,11 +16,11 @@ from folkmoot.primitives.messaging.topic import Message, TopicItem
 from folkmoot.primitives.watching import watch as _watch
 from folkmoot.primitives.watching.subscription import Gap
 from folkmoot.primitives.watching.watch import Resync
-from folkmoot.sync.blocks import Block
 from folkmoot.sync.callbacks import Callback
 from folkmoot.sync.cluster import ClusterBase
 from folkmoot.sync.proxy import Reader
-from folkmoot.sync.thread import this_caller
+from folkmoot.sync.runtime.blocks import Block
+from folkmoot.sync.runtime.thread import this_caller
 
 C = TypeVar("C")
 V = TypeVar("V")

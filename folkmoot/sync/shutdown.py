@@ -26,10 +26,10 @@ from folkmoot.primitives.grants.drain import (
     wait_while,
 )
 from folkmoot.sync.cluster import close_all, open_sessions, worker_pools
-from folkmoot.sync.host import is_own_thread
-from folkmoot.sync.log_thread import LOG_WITHIN_S
-from folkmoot.sync.process import ON_START, Process, this_caller, this_process
-from folkmoot.sync.thread import Call, run
+from folkmoot.sync.runtime.host import is_own_thread
+from folkmoot.sync.runtime.log_thread import LOG_WITHIN_S
+from folkmoot.sync.runtime.process import ON_START, Process, this_caller, this_process
+from folkmoot.sync.runtime.thread import Call, run
 from folkmoot.transport import shelter
 
 END_WITHIN_S = 2.0

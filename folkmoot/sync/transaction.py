@@ -12,7 +12,7 @@ from folkmoot.sync.grant import Grant
 from folkmoot.sync.lease import async_argument
 from folkmoot.sync.proxy import Proxy
 from folkmoot.sync.reader import Consumer, Delivery
-from folkmoot.sync.thread import present_call, this_process
+from folkmoot.sync.runtime.thread import present_call, this_process
 
 if TYPE_CHECKING:
     from folkmoot.api.transaction import Outcome

@@ -14,7 +14,7 @@ from typing import Any
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.runtime import real_time
 from folkmoot.primitives.watching.callbacks import Loop
-from folkmoot.sync.process import Process, this_process
+from folkmoot.sync.runtime.process import Process, this_process
 
 _POLL_S = 0.5
 _POLLS = 240

@@ -22,9 +22,9 @@ from folkmoot.primitives.maps.view_contents import (
     ValueContents,
 )
 from folkmoot.primitives.maps.view_follower import Follower
-from folkmoot.sync import thread
 from folkmoot.sync.cluster import ClusterBase
-from folkmoot.sync.process import Process
+from folkmoot.sync.runtime import thread
+from folkmoot.sync.runtime.process import Process
 from folkmoot.system.processes import at_fork
 
 V = TypeVar("V")

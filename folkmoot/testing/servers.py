@@ -52,13 +52,13 @@ class Servers:
                     await cluster.delete(resource.name)
 
         self.restart()
-        folkmoot.sync.thread.run(delete_all)
+        folkmoot.sync.runtime.thread.run(delete_all)
 
     def _ready(self) -> int:
         """Wait for a leader among those that were not killed on purpose."""
         others = [one for one in self._cluster.servers if one.node_id not in self._killed]
         cluster = attrs.evolve(self._cluster, servers=others)
-        return folkmoot.sync.thread.run(lambda: cluster.wait_ready(READY_S))
+        return folkmoot.sync.runtime.thread.run(lambda: cluster.wait_ready(READY_S))
 
 
 @contextmanager
@@ -80,4 +80,4 @@ def three_servers(count: int = 3, *, machines: Sequence[str] = ()) -> Iterator[S
         try:
             yield servers
         finally:
-            folkmoot.sync.thread.run(cluster.stop, is_interruptible=False)
+            folkmoot.sync.runtime.thread.run(cluster.stop, is_interruptible=False)

@@ -11,7 +11,7 @@ import folkmoot.sync
 from folkmoot.core.client.client import Client
 from folkmoot.core.config import LimitsConfig
 from folkmoot.core.diagnostics import unapplied
-from folkmoot.sync import log_thread
+from folkmoot.sync.runtime import log_thread
 from tests import ROOT
 from tests.support.asyncio_only import anyio_backend  # noqa: F401
 from tests.support.gateway.harness import running

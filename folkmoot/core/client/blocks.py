@@ -2,7 +2,7 @@
 
 A grant belongs to no task or thread. What matters for re-entry, deadlock detection and calls that
 name no grant is whether the calling code runs inside the grant's block. For a task that means that
-the task entered the block. For threads, `sync/blocks.py` decides and sets `ENCLOSING`.
+the task entered the block. For threads, `sync/runtime/blocks.py` decides and sets `ENCLOSING`.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ from folkmoot.transport.backend import ON_BEHALF_OF, caller
 
 THREAD_REQUEST: ContextVar[object] = ContextVar("folkmoot_request", default=None)
 """Identifies the unit of work, such as a web request, that a reused thread is serving. Set once the
-thread acquires a grant (see `sync/blocks.py`).
+thread acquires a grant (see `sync/runtime/blocks.py`).
 """
 
 

@@ -1,7 +1,8 @@
 """Operating system threads and locks, even where gevent has replaced those of `threading`.
 
 The event loop of `folkmoot.sync` and the storage threads must run while greenlets compute or block.
-A wait here blocks every greenlet of the calling thread; `sync/host.py` has waits that do not.
+A wait here blocks every greenlet of the calling thread; `sync/runtime/host.py` has waits that do
+not.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from django.db.backends.signals import connection_created
 
 from folkmoot.core.client import call_hook
 from folkmoot.core.diagnostics.loggers import client as logger
-from folkmoot.sync.thread import is_in_loop
+from folkmoot.sync.runtime.thread import is_in_loop
 from folkmoot.transport.backend import running_backend
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
 Every form of holding attaches a guard to its claim, and every ending finds holders through
 `Claim.guards` (`drain.py`). A claim has two guards while a task of `folkmoot.sync` holds it for a
-function that runs in a thread. `sync/holder.py` has the thread's guard.
+function that runs in a thread. `sync/grants/holder.py` has the thread's guard.
 """
 
 from __future__ import annotations

@@ -33,10 +33,10 @@ from folkmoot.core.session.codec_state import Encoding
 from folkmoot.core.session.loan import DIRECT_CALL, LentCommand, LentRead, NeedsLoop
 from folkmoot.core.session.pipeline import Command, Scope
 from folkmoot.core.types import Consistency, Duration, integer, level, seconds
-from folkmoot.sync import thread
 from folkmoot.sync.direct.exchange import Exchange
 from folkmoot.sync.direct.lender import Lane
-from folkmoot.sync.process import Process, this_process
+from folkmoot.sync.runtime import thread
+from folkmoot.sync.runtime.process import Process, this_process
 
 if TYPE_CHECKING:
     from folkmoot.sync.direct.loan import Loan

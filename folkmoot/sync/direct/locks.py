@@ -23,9 +23,9 @@ from folkmoot.primitives.grants.acquire import Acquisition
 from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.guarded_grant import Grant
 from folkmoot.primitives.locking.lock import Lock
-from folkmoot.sync import thread
 from folkmoot.sync.direct.exchange import Exchange
-from folkmoot.sync.process import this_process
+from folkmoot.sync.runtime import thread
+from folkmoot.sync.runtime.process import this_process
 from folkmoot.transport.backend import ON_BEHALF_OF
 
 if TYPE_CHECKING:

@@ -37,8 +37,8 @@ from folkmoot.primitives.grants.claim import Claim
 from folkmoot.primitives.grants.drain import claims_among, guards_of
 from folkmoot.primitives.grants.lease_state import LeaseState
 from folkmoot.primitives.watching.feed import Feed
-from folkmoot.sync import thread
 from folkmoot.sync.cluster import ClusterBase, Session
+from folkmoot.sync.runtime import thread
 
 R = TypeVar("R")
 

@@ -22,7 +22,7 @@ import anyio
 import folkmoot
 import folkmoot.node
 import folkmoot.sync
-from folkmoot.sync import thread
+from folkmoot.sync.runtime import thread
 from tests.contracts.grants.cleanups import CLEANUPS
 from tests.contracts.grants.forms import FORMS
 from tests.contracts.grants.runtimes import Tasks, Threads, drive, result

@@ -30,7 +30,7 @@ from folkmoot.integrations import celery as beat_module
 from folkmoot.integrations.apscheduler import only_one
 from folkmoot.node import Node
 from folkmoot.primitives.grants.lease_state import _Background
-from folkmoot.sync import thread
+from folkmoot.sync.runtime import thread
 from tests.support.polling import wait_until
 
 

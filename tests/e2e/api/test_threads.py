@@ -354,7 +354,7 @@ def test_so_has_a_fork_of_which_python_was_not_told(url: str) -> None:
     text = """
         import ctypes, time
         with cluster.lock("uwsgi") as held:
-            loop = folkmoot.sync.thread.this_process().thread
+            loop = folkmoot.sync.runtime.thread.this_process().thread
             loop.pause()
             time.sleep(0.1)  # no other thread is to want the interpreter
             if not ctypes.PyDLL(None).fork():

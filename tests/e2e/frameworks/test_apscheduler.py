@@ -20,7 +20,7 @@ from apscheduler.schedulers.blocking import BlockingScheduler
 import folkmoot.sync
 from folkmoot.cli.local.processes import local_cluster
 from folkmoot.integrations.apscheduler import _Runs, only_one
-from folkmoot.sync import thread
+from folkmoot.sync.runtime import thread
 
 
 @pytest.fixture

@@ -32,7 +32,7 @@ import attrs
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.sync import thread
+from folkmoot.sync.runtime import thread
 from tests.search.programs import blocking_endings
 from tests.search.programs.run import Wrong
 

@@ -32,7 +32,7 @@ BUGS = {
     "close ignores leases": ("api.closing.CLOSE", ignoring_leases(CLOSE)),
     "hand-over ignores leases": ("api.hand_over.HAND_OVER", ignoring_leases(HAND_OVER)),
     "close uses all its time": ("api.closing.drain", drain_slowly),
-    "mutexes are bare": ("sync.holder.Holder.enter_mutex", nothing),
+    "mutexes are bare": ("sync.grants.holder.Holder.enter_mutex", nothing),
     "nothing is offered": ("api.hand_over.HandOver._stopped", lambda _: []),
 }
 

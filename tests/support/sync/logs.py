@@ -1,7 +1,7 @@
 """Reading the log of `folkmoot.sync`, whose records a separate thread delivers."""
 
 from folkmoot.core.diagnostics import loggers
-from folkmoot.sync import thread
+from folkmoot.sync.runtime import thread
 from tests.support.polling import wait_until
 
 

@@ -21,8 +21,8 @@ import folkmoot.sync
 from folkmoot.core.session.loan import CLOSES_MAX, DIRECT_CALL, OPERATION_BYTES_MAX
 from folkmoot.primitives.values import typed_fields, typed_values
 from folkmoot.primitives.values.interruption import raise_interruption
-from folkmoot.sync import thread
 from folkmoot.sync.direct import lender, patches
+from folkmoot.sync.runtime import thread
 from tests.search.programs.blocking import Rival, serving
 from tools.generate_sync import DIRECT
 

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 import folkmoot.sync
-from folkmoot.sync import thread
+from folkmoot.sync.runtime import thread
 from tests.support.polling import wait_until
 from tests.support.sync.interruptions import elsewhere
 from tests.support.sync.logs import logged

@@ -20,8 +20,8 @@ import pytest
 import folkmoot
 import folkmoot.sync
 from folkmoot.core.session.requests import Ending
-from folkmoot.sync import statement, thread
 from folkmoot.sync.generated import Cluster
+from folkmoot.sync.runtime import statement, thread
 from tests.support.sync.interruptions import SoftTimeLimit, is_a_moment, started
 
 WITHIN_S = 5
@@ -371,7 +371,7 @@ def test_a_call_waits_for_a_release_that_an_undo_posts_after_it(cluster):
 def test_a_call_waits_for_the_undo_of_an_interrupted_one_but_not_forever(
     cluster, monkeypatch, is_stuck
 ):
-    monkeypatch.setattr("folkmoot.sync.call._UNDO_TIMEOUT_S", 0.01 if is_stuck else 60)
+    monkeypatch.setattr("folkmoot.sync.runtime.call._UNDO_TIMEOUT_S", 0.01 if is_stuck else 60)
     undone, resume = [], thread.evaluate(asyncio.Event)
 
     async def undo(_):

@@ -8,7 +8,7 @@ import time
 import pytest
 
 import folkmoot.sync
-from folkmoot.sync.call import Call
+from folkmoot.sync.runtime.call import Call
 
 
 def interrupt_after(monkeypatch, owner, name):

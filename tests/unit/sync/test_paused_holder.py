@@ -6,7 +6,7 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.sync import thread
+from folkmoot.sync.runtime import thread
 
 
 def obtain_job(cluster):

@@ -24,8 +24,9 @@ import pytest
 
 import folkmoot
 import folkmoot.sync
-from folkmoot.sync import process, shutdown, thread
-from folkmoot.sync.lost import Lost
+from folkmoot.sync import shutdown
+from folkmoot.sync.runtime import process, thread
+from folkmoot.sync.runtime.lost import Lost
 from tests.support.sync.logs import logged
 
 

@@ -18,8 +18,8 @@ from folkmoot.core.diagnostics import loggers
 from folkmoot.core.errors import ClosedError, FolkmootError
 from folkmoot.core.runtime import native, real_time
 from folkmoot.sync.direct.lender import Lender
-from folkmoot.sync.host import Host
-from folkmoot.sync.log_thread import forward_logs
+from folkmoot.sync.runtime.host import Host
+from folkmoot.sync.runtime.log_thread import forward_logs
 from folkmoot.system.event_loop import waker
 
 STOP_WITHIN_S = 2.0

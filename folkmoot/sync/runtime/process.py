@@ -14,10 +14,10 @@ import sys
 import threading
 from collections.abc import Callable
 
-from folkmoot.sync.blocks import Blocks
-from folkmoot.sync.host import Caller, Host
-from folkmoot.sync.host_detection import detect_host
-from folkmoot.sync.loop_thread import LoopThread, ended_error
+from folkmoot.sync.runtime.blocks import Blocks
+from folkmoot.sync.runtime.host import Caller, Host
+from folkmoot.sync.runtime.host_detection import detect_host
+from folkmoot.sync.runtime.loop_thread import LoopThread, ended_error
 from folkmoot.system.processes import at_fork
 
 ON_START: list[Callable[[], None]] = []

@@ -13,9 +13,9 @@ from folkmoot.core.session.claim_states import GRANTED, State
 from folkmoot.core.session.requests import EXPIRED
 from folkmoot.primitives.grants.guard import ORDERLY, Guard, Role
 from folkmoot.primitives.grants.guarded_grant import Grant, claim_of
-from folkmoot.sync.blocks import Block
-from folkmoot.sync.lost import Lost
-from folkmoot.sync.thread import Caller, is_in_loop, present_call, this_caller, this_process
+from folkmoot.sync.runtime.blocks import Block
+from folkmoot.sync.runtime.lost import Lost
+from folkmoot.sync.runtime.thread import Caller, is_in_loop, present_call, this_caller, this_process
 
 logger = loggers.general
 

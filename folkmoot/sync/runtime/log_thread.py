@@ -15,7 +15,7 @@ from functools import partial
 
 from folkmoot.core.diagnostics import loggers
 from folkmoot.core.runtime import native
-from folkmoot.sync.host import Gate, Host
+from folkmoot.sync.runtime.host import Gate, Host
 
 WAITING_MAX = 10_000
 """So many records wait for handlers that are stuck; more are dropped."""

@@ -20,7 +20,7 @@ from typing import Any
 from weakref import ref
 
 from folkmoot.core.runtime import native
-from folkmoot.sync.host import Caller, Gate, Host
+from folkmoot.sync.runtime.host import Caller, Gate, Host
 
 # gevent ships no type information.
 _gevent: Any = import_module("gevent")

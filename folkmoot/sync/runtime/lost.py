@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 from folkmoot.core.client import call_hook
 from folkmoot.core.diagnostics.loggers import client as logger
 from folkmoot.core.runtime import native
-from folkmoot.sync.host import Gate, Host
-from folkmoot.sync.process import this_process
+from folkmoot.sync.runtime.host import Gate, Host
+from folkmoot.sync.runtime.process import this_process
 
 if TYPE_CHECKING:
     from threading import Event

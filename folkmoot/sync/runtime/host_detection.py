@@ -6,7 +6,7 @@ import sys
 
 from folkmoot.core.errors import UsageError
 from folkmoot.core.runtime import native
-from folkmoot.sync.host import Host
+from folkmoot.sync.runtime.host import Host
 
 
 def detect_host() -> Host:
@@ -18,7 +18,7 @@ def detect_host() -> Host:
             "this process: use gevent or threads instead"
         )
     if any(map(native.gevent_patches, ("_thread", "selectors", "socket"))):
-        from folkmoot.sync.gevent_host import GeventHost
+        from folkmoot.sync.runtime.gevent_host import GeventHost
 
         return GeventHost()
     return Host()

@@ -1,0 +1,1 @@
+"""Grants for threads."""
