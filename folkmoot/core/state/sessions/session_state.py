@@ -22,6 +22,8 @@ from folkmoot.transport.codec import pack_checked, unpack
 
 LEASE_RECORD = "lease"
 """The first field of a lease's snapshot record. An ordinary session's starts with its ID."""
+RENEWAL_LEVEL = 7
+"""From this feature level on, a session whose client renews its token belongs to the new token."""
 ClaimKey = tuple[int, int, int]
 """A resource's ID, the session or lease that owns a claim there, and the request number."""
 
@@ -94,8 +96,15 @@ class Session:
         return self.sequence == 0 and self.last_seen == self.opened_at
 
     def is_of(self, identity: str, token_hash: bytes) -> bool:
-        """Return whether the session was opened with this identity and token."""
+        """Return whether the session belongs to this identity and token."""
         return (self.identity, self.token_hash) == (identity, token_hash)
+
+    def may_resume(self, identity: str, token_hash: bytes) -> bool:
+        """Return whether a client that knows the session's secret may use the session.
+
+        It needs the same identity, and the same kind of credential. A token may have been renewed.
+        """
+        return self.identity == identity and bool(self.token_hash) == bool(token_hash)
 
     @property
     def kept_bytes(self) -> int:
