@@ -20,6 +20,8 @@ KNOWN_FAULTS = "known_faults"
 """The state machine calls that an operator has quarantined."""
 APPLIED = "applied"
 """How far this member has applied its log, and which calls failed."""
+OUTCOMES = "outcomes"
+"""What the entries after the snapshot did. Only a server with custom machines writes it."""
 TAIL_MARKER_PREFIX = "unsynced."
 """Followed by a term whose last entries may have been acknowledged without a sync."""
 
@@ -48,6 +50,7 @@ SHARED_DIR = ".shared"
 # A file that is replaced atomically is first written under one of these names.
 NEW_MANIFEST = f"{MANIFEST}.new"
 NEW_KNOWN_FAULTS = f"{KNOWN_FAULTS}.new"
+NEW_OUTCOMES = f"{OUTCOMES}.new"
 NEW_SEGMENT = f"{LOG_DIR}/segment.new"
 NEW_INCOMING_TABLE = f"{INCOMING_TABLE}.new"
 NEW_RESCUE_FILE = f"{RESCUE_DIR}/manifest.new"
@@ -66,9 +69,9 @@ PAST_LOG_PATTERN = r"(\d{10,})-(\d{10,})-([0-9a-f]{8})\.part"
 
 ESSENTIAL = (MANIFEST, HARD_STATE, LOG_DIR)
 """Every initialized directory has all of these, so any of them identifies a damaged one."""
-OPENED_AT_STARTUP = (LOCK, MANIFEST, HARD_STATE, APPLIED)
+OPENED_AT_STARTUP = (LOCK, MANIFEST, HARD_STATE, APPLIED, OUTCOMES)
 """A server needs read and write access to these, and to the files that the manifest lists."""
-NEEDED_FOR_REPLAY = (HARD_STATE, KNOWN_FAULTS, APPLIED)
+NEEDED_FOR_REPLAY = (HARD_STATE, KNOWN_FAULTS, APPLIED, OUTCOMES)
 """A copy of the directory includes these, besides the manifest and the files that it lists."""
 WRITTEN_BY_RESTORE = (LOCK, *ESSENTIAL, NEW_MANIFEST, SNAPSHOT_DIR)
 """The top-level names that a restore creates, and may remove after an interrupted attempt."""

@@ -51,6 +51,7 @@ from folkmoot.core.storage.metadata.known_faults import (
     write_known_faults,
 )
 from folkmoot.core.storage.metadata.manifest import is_outdated
+from folkmoot.core.storage.metadata.outcomes_file import OutcomesFile
 from folkmoot.core.storage.recovery import Recovered, open_directory
 from folkmoot.core.storage.snapshots.archive import Archive
 from folkmoot.core.storage.snapshots.compaction import Compaction, merged
@@ -97,6 +98,7 @@ class LogStore:
         self._applied_file = AppliedFile(files)
         self.applied = self._applied_file.read(self.identity)
         """How far the previous server is known to have applied the log."""
+        self.outcomes = OutcomesFile(files)
         self._rescue = RescueFolder(files, config)
         self.needs_migration = is_outdated(files)
         """Whether the directory has an earlier format. The first write migrates it, so a start that
