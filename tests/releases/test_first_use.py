@@ -21,6 +21,7 @@ NEW_NAMES = (
     b"\xa6revoke",
     b"\xa7enqueue",
     b"\xbcfolkmoot_add_ensuring_expiry",
+    b"\xaddelete_unused",
 )
 """As MessagePack strings, because the message of a refusal may mention them."""
 
@@ -81,6 +82,12 @@ async def fenced_write(cluster):
 
 def open_directly(cluster, name):
     return cluster.client.directory.command("open", name, "map", 1, {"history": 5})
+
+
+async def delete_unused(cluster):
+    [info] = await cluster.resources(prefix="old")
+    assert await cluster.client.directory.command("delete_unused", info.id) is None
+    assert not await cluster.exists("old")
 
 
 def expecting(outcome):
@@ -167,6 +174,8 @@ CALLS = {
         ResourceTypeError,
         4,
     ),
+    "list sizes": (lambda c: c.client.directory.query("list_usage", "", "", 9), None, 4),
+    "delete if unused": (delete_unused, None, 7),
     "two features": (
         lambda c: transact(c, (new(c).set, "k", 1), (c.queue("q", dead_letters=5).put, 1)),
         None,

@@ -13,7 +13,7 @@ from folkmoot.cli.common.exits import Absent, ExitCode
 from folkmoot.cli.common.lease_id import lease_option
 from folkmoot.cli.common.options import CliCommand, CliGroup, DataCommand, Options
 from folkmoot.core.errors import ResourceTypeError
-from folkmoot.views.units import duration
+from folkmoot.views.units import duration, size
 
 if TYPE_CHECKING:
     from folkmoot.api.cluster import Cluster, ResourceInfo
@@ -21,34 +21,59 @@ if TYPE_CHECKING:
 
 @click.command(cls=CliCommand)
 @click.argument("prefix", default="", type=NAME)
+@click.option("--size", "with_size", is_flag=True, help="Add each resource's approximate size.")
+@click.option(
+    "--sort",
+    type=click.Choice(["name", "size"]),
+    default="name",
+    help="Sort by name (the default), or by size with the largest first, which implies --size.",
+)
 @click.pass_obj
-def ls(options: Options, prefix: str) -> int:
+def ls(options: Options, prefix: str, with_size: bool = False, sort: str = "name") -> int:
     """List resources whose names start with PREFIX.
 
     Columns: name, type, id, sessions, and the error if the resource is broken. A resource is
     broken if its state machine failed. `folkmoot resource delete NAME` frees the name.
+
+    --size adds a last column, which is in bytes when piped. It is the size that quotas count. A
+    custom machine has size 0 unless it defines `stored_bytes`.
     """
     from folkmoot.cli.common.connect import with_cluster
+    from folkmoot.cli.contents.listing import list_usage
+
+    with_size = with_size or sort == "size"
+    out = options.out
 
     async def use(cluster: Cluster) -> int:
-        found = await cluster.resources(prefix=prefix, timeout=options.timeout)
-        rows = [
-            {
-                "name": one.name,
-                "type": one.type_name,
-                "id": one.id,
-                "sessions": one.sessions,
-                "broken": one.broken,
-            }
-            for one in found
-        ]
+        if with_size:
+            listed = await list_usage(cluster, prefix, options.timeout)
+            if sort == "size":
+                listed.sort(key=lambda one: -one.size_bytes)
+            shown = size if out.is_terminal and not out.as_json else int
+            rows = [_row(one.info) | {"size_bytes": shown(one.size_bytes)} for one in listed]
+        else:
+            found = await cluster.resources(prefix=prefix, timeout=options.timeout)
+            rows = [_row(one) for one in found]
         columns = {"name": "name", "type": "type", "id": "id", "sessions": "open in sessions"}
-        if not options.out.is_terminal or any(one.broken for one in found):
+        if not out.is_terminal or any(row["broken"] for row in rows):
             columns["broken"] = "broken"
-        options.out.table(rows, columns, right=["id", "sessions"], empty="There is nothing yet.")
+        if with_size:
+            columns["size_bytes"] = "size"
+        numbers = ["id", "sessions", "size_bytes"]
+        out.table(rows, columns, right=numbers, empty="There is nothing yet.")
         return ExitCode.OK
 
     return with_cluster(options, use)
+
+
+def _row(info: ResourceInfo) -> dict[str, object]:
+    return {
+        "name": info.name,
+        "type": info.type_name,
+        "id": info.id,
+        "sessions": info.sessions,
+        "broken": info.broken,
+    }
 
 
 class _IsQueue(ResourceTypeError):
@@ -249,9 +274,14 @@ resource.add_command(ls, "list")
 
 
 @resource.command(cls=DataCommand)
+@click.option("--prefix", is_flag=True, help="Delete the unused resources that start with NAME.")
+@click.option("--dry-run", is_flag=True, help="With --prefix, only list what would happen.")
+@click.option("--yes", is_flag=True, help="With --prefix, skip the confirmation prompt.")
 @click.argument("name", type=NAME)
 @click.pass_obj
-def delete(options: Options, name: str) -> int:
+def delete(
+    options: Options, name: str, prefix: bool = False, dry_run: bool = False, yes: bool = False
+) -> int:
     """Delete the resource NAME and its contents.
 
     Its clients are notified: holders lose their locks, and watches end. Exits with 1 if the
@@ -259,8 +289,30 @@ def delete(options: Options, name: str) -> int:
 
     After you delete a held lock, another client can acquire the same name immediately. The old
     holder may keep running until it is notified, so only fencing protects shared data.
+
+    With --prefix, a resource is kept if a session or lease has it open, or its lock_delay is
+    running. A client that only reads does not open a resource, and stored data does not count as
+    use. Exits with 1 if no name matches, and with 0 even if resources were kept. Needs feature
+    level 7, and finishes an upgrade to it.
+
+    Piped columns with --prefix: name, type, outcome, and what uses a kept resource (session, lease
+    or lock_delay). The outcome is "deleted", "would delete", "kept", "already gone" or, if the
+    command was interrupted, "unknown".
+
+    \b
+    folkmoot resource delete --prefix reports/2026- --dry-run
+    folkmoot resource delete --prefix reports/2026- --yes
     """
     from folkmoot.cli.common.connect import with_cluster
+
+    if prefix:
+        from folkmoot.cli.contents.bulk_delete import BulkDeletion
+
+        if not name:
+            raise click.UsageError("an empty prefix would match every resource: pass a longer one")
+        return BulkDeletion(options, name).run(is_dry_run=dry_run, is_confirmed=yes)
+    if dry_run or yes:
+        raise click.UsageError(f"{'--dry-run' if dry_run else '--yes'} needs --prefix")
 
     async def use(cluster: Cluster) -> int:
         if not await cluster.delete(name, timeout=options.timeout):

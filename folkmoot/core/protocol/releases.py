@@ -57,6 +57,7 @@ RELEASES = {
         (
             "quota checks do not defer commands",
             "the ensure_expiry option",
+            "deleting resources by prefix",
         ),
         (("queue", 3), ("semaphore", 2), ("topic", 2)),
     ),

@@ -250,6 +250,11 @@ class Machine:
         """Whether `remainder()` has megabytes of byte strings. Internal to built-in machines."""
         return False
 
+    @property
+    def folkmoot_is_delayed(self) -> bool:
+        """Whether a `lock_delay` is running. Internal to built-in machines."""
+        return False
+
     def folkmoot_created(self, index: int) -> None:
         """Note the creation of the resource. Internal to configured built-in machines.
 

@@ -123,6 +123,11 @@ class LockMachine(HeldMachine, ConfigurableMachine):
         context.accept()
         self.folkmoot_load_config(config)
 
+    @property
+    def folkmoot_is_delayed(self) -> bool:
+        """Whether the delay after a lost holder is running."""
+        return self._delayed_until is not None
+
     def is_empty(self) -> bool:
         """Say whether nobody holds or waits, and no delay runs."""
         if self.folkmoot_is_configured:

@@ -56,8 +56,13 @@ class Rehearsal(Trials):
     def check(self, operations: Sequence[list[Any]], *, is_transaction: bool) -> None:
         """Raise the CommandError that would keep these commands from being applied.
 
-        A machine without `can_be_tried` is assumed to accept its command.
+        A machine without `can_be_tried` is assumed to accept its command. So is the directory,
+        outside a transaction, for any command but `open`.
         """
+        first = operations[0]
+        if not is_transaction and first[0] == DIRECTORY and first[1] != "open":
+            self._directory.authorizer.check(self._session.identity, first)
+            return
         # Rewrite the directory's `open` as an empty command that addresses the resource by name, so
         # that the dry run checks only whether the resource can be opened.
         named = [[one[2], "", []] if one[:2] == [DIRECTORY, "open"] else one for one in operations]

@@ -13,6 +13,7 @@ uses the name again next time.
 
 `close` releases everything that the session owns in a resource, as if the session had ended.
 `delete` removes the resource, and sends a "deleted" event to the sessions that have it open.
+`delete_unused` does so only if nothing uses the resource.
 """
 
 from __future__ import annotations
@@ -91,6 +92,7 @@ AHEAD_MAX = 100_000
 
 An index further ahead is ignored, because the machine may be using it to mean "forever".
 """
+DELETE_UNUSED_LEVEL = 7
 
 Row = tuple[str, int, str, int, dict[str, Any], int, *tuple[str, ...]]
 """A listed resource: name, ID, type, version, configuration and number of open sessions.
@@ -99,6 +101,7 @@ A broken resource has its fault as an additional field.
 """
 # These aliases are needed because the query `list` shadows the built-in inside the class.
 _Rows = list[Row]
+_UsageRows = list[tuple[Row, int, str | None, bool]]
 _Ids = list[int]
 _Plain = list[Any]
 _Claims = list[Annotated[list[int], Count(2)]]
@@ -197,6 +200,18 @@ class Directory(ResourceTable, LeaseCommands):
         context.provisional.forget_resource(resource_id)
         self.remove(resource)
         return None
+
+    @command
+    @frees
+    @needs("delete")
+    @needs_level(DELETE_UNUSED_LEVEL, feature="deleting resources by prefix")
+    def delete_unused(self, context: EntryContext, resource_id: int) -> str | int | None:
+        """Return what uses a resource (see `use_of`), or else act like `delete`."""
+        resource = self.resources.get(resource_id)
+        if resource is None:
+            raise deleted(resource_id)
+        context.budget.count_work(HOOK_WORK + len(resource.sessions) // 100)
+        return self.use_of(resource) or self.delete(context, resource_id)
 
     @command
     @needs("write")
@@ -434,6 +449,20 @@ class Directory(ResourceTable, LeaseCommands):
                 break
             if name != after:
                 rows.append(_row(self._by_name[name]))
+        return rows
+
+    @query
+    @for_anybody
+    def list_usage(self, context: ReadContext, prefix: str, after: str, limit: int) -> _UsageRows:
+        """Like `list`, but return [row, stored bytes, `use_of`, whether the caller may delete]."""
+        # Clients import this module too, and do not need the quota code.
+        from folkmoot.core.state.access.usage import stored_bytes
+
+        rows: _UsageRows = []
+        for row in self.list(context, prefix, after, limit):
+            resource = self._by_name[row[0]]
+            may_delete = self._sessions.policy.allows(context.identity, "delete", resource.name)
+            rows.append((row, stored_bytes(resource), self.use_of(resource), may_delete))
         return rows
 
     @query

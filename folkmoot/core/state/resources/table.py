@@ -105,6 +105,17 @@ class ResourceTable:
         """Find what the first field of an operation refers to: an ID, or a name with its type."""
         return self.named(reference[0]) if type(reference) is list else self.numbered(reference)
 
+    def use_of(self, resource: Resource) -> str | None:
+        """Return what uses a resource: "session", "lease" or "lock_delay". None means unused.
+
+        A session or lease that owns or awaits anything in a resource has that resource open. This
+        includes an ended session whose grants are not released yet, and both sides of a hand-over.
+        If there are several, the oldest determines the result.
+        """
+        if resource.sessions:
+            return "lease" if self._sessions.holder(min(resource.sessions)).is_lease else "session"
+        return "lock_delay" if resource.machine.folkmoot_is_delayed else None
+
     def check_claim(
         self, context: EntryContext, reference: list[Any], planned: dict[str, str]
     ) -> None:
