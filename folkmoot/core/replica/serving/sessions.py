@@ -138,7 +138,7 @@ class ClientSessions:
         if (
             session is None
             or session.is_lease
-            or not session.is_of(connection.identity, connection.token_hash)
+            or not session.may_resume(connection.identity, connection.token_hash)
             or not hmac.compare_digest(session.secret_hash, secret_hash)
         ):
             state = self._local.multiplexer
@@ -166,6 +166,12 @@ class ClientSessions:
         )
         self._answers.news(connection)
         self._renew_resumed(connection)
+        if session.token_hash != connection.token_hash:
+            # Repeating the open request with the renewed token binds the session to that token.
+            fields = session.client_name, session.origin, session.identity, connection.token_hash
+            self._outstanding.add_open(
+                secret_hash, encode_open(secret_hash, session.timeout_ms, *fields)
+            )
 
     def _renew_resumed(self, connection: ClientConnection) -> None:
         """Queue a keep-alive on behalf of a client that has just resumed its session.
@@ -232,7 +238,9 @@ class ClientSessions:
             self._table.closed(connection)
             return
         session = self._local.multiplexer.sessions.get(opened.session_id)
-        if session is not None and not session.is_of(connection.identity, connection.token_hash):
+        if session is not None and not session.may_resume(
+            connection.identity, connection.token_hash
+        ):
             self._access_control.audit(DENIED, connection, operation="open a session")
             self._table.refuse(
                 connection, PermissionDenied("this session secret belongs to another identity")
