@@ -459,15 +459,23 @@ class TlsConfig:
     token: str = attrs.field(default="", converter=_stripped, validator=_token, repr=False)
     """Client token (CLUSTER:SECRET) to use instead of a certificate. The TLS directory then
     needs only ca.crt. The token is never displayed, and servers ignore it."""
+    token_file: str = attrs.field(default="", validator=_text)
+    """File that contains the client token, instead of `token`. A running client reads it again
+    every few seconds, so the token can be renewed without a restart."""
 
     def check_token(self) -> None:
         """Raise ConfigError for a token that would travel in plain text.
 
         Not checked when this is made: the folder may still come from another source.
         """
-        if self.token and not self.directory:
+        if self.token and self.token_file:
             raise ConfigError(
-                "tls.token is set and tls.directory is not: a token is sent over TLS only. Set "
+                f"tls.token and tls.token_file ({self.token_file}) are both set: unset one of them"
+            )
+        if (self.token or self.token_file) and not self.directory:
+            name = "token" if self.token else "token_file"
+            raise ConfigError(
+                f"tls.{name} is set and tls.directory is not: a token is sent over TLS only. Set "
                 "tls=DIR or FOLKMOOT_TLS_DIRECTORY to a directory with the cluster's ca.crt"
             )
 
